@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from contextlib import contextmanager
+
 from ._util.messages import printable
 
 
@@ -110,3 +113,46 @@ def shown(value: object) -> str:
     except (ValueError, RecursionError):  # the value may contain a very long number, or be nested too deeply
         return f"a {type(value).__name__}"
     return text if len(text) <= 4 * MOST_SHOWN else f"{text[: 4 * MOST_SHOWN]}…"
+
+
+DRIVERS = {
+    "redis": "redis>=5,<9",
+    "quorum": "redis>=5,<9",
+    "zookeeper": "kazoo>=2.11,<2.12",
+    "postgres": "psycopg[binary,pool]>=3.2.3",
+    "mysql": "pymysql>=1.1,<1.3",
+    "kubernetes": "pyyaml>=6",
+    "mongodb": "pymongo>=4.9",
+    "dynamodb": "boto3>=1.36",
+    "s3": "boto3>=1.36",
+    "cli": "click>=8.1.4 pyyaml>=6 rich>=13",
+    "console": "starlette>=0.40 uvicorn>=0.30",
+    "prometheus": "prometheus-client>=0.16",
+    "opentelemetry": "opentelemetry-api>=1.30",
+    "apscheduler": "apscheduler>=3.11,<3.12",
+    "sqlalchemy": "sqlalchemy>=2,<2.2",
+}
+"""The requirements of the extras in pyproject.toml. A frozen program has no metadata to read them from."""
+
+
+def install_command(extra: str) -> str:
+    """Return the command that installs the packages of ``extra``. It names them, and not the extra, since another
+    project has the name holdfast on PyPI.
+    """
+    return "pip install " + " ".join(map(repr, DRIVERS[extra].split()))
+
+
+@contextmanager
+def needing(extra: str, user: str, error: type[HoldfastError] = Unsupported) -> Generator[None]:
+    """Turn a missing import in the block into ``error``, which says that ``user`` needs the packages of ``extra``."""
+    try:
+        yield
+    except ModuleNotFoundError as missing:
+        package = str(missing.name).partition(".")[0]
+        if package == "holdfast":
+            raise Unsupported(
+                f"this program was packaged without {missing.name}: have the packager include all of holdfast"
+            ) from missing
+        # An engine without a driver can only lack a part of Python, such as _sqlite3, which pip cannot install.
+        advice = f": {install_command(extra)}" if extra in DRIVERS else ""
+        raise error(f"{user} needs the package {package}{advice}") from missing

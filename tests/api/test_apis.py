@@ -499,7 +499,7 @@ def test_a_missing_extra_is_named_with_what_installs_it(api: Api, monkeypatch: p
     ]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "redis", None)
-    with pytest.raises(Unsupported, match=r"pip install 'holdfast\[redis\]'"):
+    with pytest.raises(Unsupported, match=r"pip install 'redis>=5"):
         api.connect("redis://localhost")
 
 

@@ -24,6 +24,7 @@ from holdfast._runtime.threads import drive
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.engines.memory import MemoryEngine
+from holdfast.errors import install_command
 from holdfast.hooks import KINDS
 from holdfast.model import Claim
 from tests.support import ROOT
@@ -295,7 +296,7 @@ except Misuse as wrong:
     print(wrong)
 """
     said = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
-    assert said.strip() == f"hooks.{extra}() needs the package {library}: pip install 'holdfast[{extra}]'"
+    assert said.strip() == f"hooks.{extra}() needs the package {library}: {install_command(extra)}"
 
 
 def test_hooks_load_no_library_that_is_not_used() -> None:

@@ -64,5 +64,5 @@ def test_every_rival_has_a_place_and_is_harmed_only_in_ways_that_all_endure() ->
 def test_a_rival_that_is_not_installed_says_its_package(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> None:
     monkeypatch.setattr(beside, "find_spec", lambda name: None)
     plan = StormPlan(("counter",), (), 1.0, 2, 1)
-    with pytest.raises(Unsupported, match=r"pottery needs the package pottery: pip install 'holdfast\[bench\]'"):
+    with pytest.raises(Unsupported, match=r"pottery needs the package pottery: pip install 'pottery'"):
         beside.beside(["pottery"], plan, 1.0, tmp_path, lambda: None, print, print)

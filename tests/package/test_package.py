@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
+from holdfast.errors import install_command
 from tests.support import ROOT
 
 MOST_BYTES = 1_850_000
@@ -75,7 +76,7 @@ def test_the_wheel_needs_nothing_else_and_has_its_kernel_in_c(built: Built, tmp_
 @pytest.mark.slow
 def test_without_its_extra_the_command_says_what_to_install(built: Built) -> None:
     said = run(built.python.with_name("holdfast"), "status", ends=2)
-    assert said == "holdfast: the command needs click, which is not installed: pip install 'holdfast[cli]'\n"
+    assert said == f"holdfast: the command needs the package click: {install_command('cli')}\n"
 
 
 @pytest.mark.slow

@@ -222,5 +222,5 @@ def test_an_apscheduler_that_would_run_jobs_on_every_machine_is_refused(monkeypa
     from holdfast.integrations.apscheduler import scheduler
 
     monkeypatch.delattr(BaseScheduler, "_process_jobs")
-    with pytest.raises(Unsupported, match=r"has no _process_jobs: pip install 'holdfast\[apscheduler\]'"):
+    with pytest.raises(Unsupported, match=r"has no _process_jobs: pip install 'apscheduler>="):
         runpy.run_path(scheduler.__file__, run_name=f"{scheduler.__package__}.copy")

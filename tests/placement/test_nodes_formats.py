@@ -306,7 +306,7 @@ def test_yaml_names_the_package_that_it_needs(file: Path, monkeypatch: pytest.Mo
     monkeypatch.setitem(sys.modules, "yaml", None)
     file.write_text("- a\n- b\n")
     with pytest.raises(
-        Unsupported, match=f"^{file}: this looks like YAML, which needs the package PyYAML: pip install"
+        Unsupported, match=f"^{file}: this looks like YAML, which needs the package yaml: pip install 'pyyaml"
     ):
         load(file)
 

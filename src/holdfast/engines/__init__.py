@@ -15,7 +15,7 @@ from .._util.messages import get_logger
 from .._util.secret_url import SecretUrl, hide_variables
 from .._util.text_input import decode_text
 from ..contract import Engine, Scope
-from ..errors import Misuse, Unsupported, shown
+from ..errors import Misuse, Unsupported, needing, shown
 from ..model import check_name
 
 REDIS_SCHEMES = ("unix", *(kind + how for kind in ("redis", "rediss") for how in ("", "+sentinel", "+cluster")))
@@ -199,13 +199,5 @@ def _engine_at(target: str, namespace: str) -> Engine:
 
 def _load(engine: str, module: str = "") -> Any:
     """Import an engine's module. Raises `Unsupported` if its client library is not installed."""
-    try:
+    with needing(engine, f"the {engine} engine"):
         return importlib.import_module(f".{module or f'{engine}.engine'}", __name__)
-    except ModuleNotFoundError as error:
-        if error.name and error.name.startswith("holdfast"):
-            raise Unsupported(
-                f"this program was packaged without {error.name}: have the packager include the whole package holdfast"
-            ) from error
-        raise Unsupported(
-            f"the {engine} engine needs the package {error.name}: pip install 'holdfast[{engine}]'"
-        ) from error

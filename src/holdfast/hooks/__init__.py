@@ -12,7 +12,7 @@ import importlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ..errors import Misuse
+from ..errors import Misuse, needing
 from .event import ENDS, KINDS, NOT_HELD, Event, Hook
 from .logs import log_events
 from .route_event import RouteEvent
@@ -78,10 +78,5 @@ def opentelemetry(
 
 
 def _load(module: str, extra: str) -> Any:
-    try:
+    with needing(extra, f"hooks.{extra}()", Misuse):
         return importlib.import_module(f".{module}", __name__)
-    except ModuleNotFoundError as missing:
-        if missing.name and missing.name.startswith("holdfast"):
-            raise
-        package = str(missing.name).partition(".")[0]
-        raise Misuse(f"hooks.{extra}() needs the package {package}: pip install 'holdfast[{extra}]'") from missing

@@ -15,6 +15,7 @@ import pytest
 
 import holdfast
 from holdfast._commands.cli.main import VERBS
+from holdfast.errors import install_command
 from holdfast.lab.servers import eventually
 from tests.support.commands import PROGRAM, Commands
 
@@ -65,7 +66,7 @@ def test_without_an_extra_one_line_says_what_to_install(tmp_path: Path, module: 
                           capture_output=True, text=True, check=False, cwd=tmp_path)  # fmt: skip
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.startswith("holdfast: ")
-    assert done.stderr.endswith(f"pip install 'holdfast[{extra}]'\n")
+    assert done.stderr.endswith(f"needs the package {module}: {install_command(extra)}\n")
     assert done.stderr.count("\n") == 1
 
 

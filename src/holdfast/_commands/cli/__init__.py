@@ -1,6 +1,4 @@
-"""The ``holdfast`` command-line tool, with one file for each subcommand. It needs click and rich, which
-``pip install holdfast[cli]`` installs.
-"""
+"""The ``holdfast`` command-line tool, with one file for each subcommand. It needs the extra ``cli``."""
 
 from __future__ import annotations
 
@@ -9,6 +7,8 @@ import os
 import signal
 import sys
 from collections.abc import Callable
+
+from ...errors import install_command
 
 
 def main() -> None:
@@ -41,10 +41,7 @@ def _load() -> Callable[[], None]:
         import click  # noqa: F401  # pyright: ignore[reportUnusedImport]
         import rich  # noqa: F401  # pyright: ignore[reportUnusedImport]
     except ModuleNotFoundError as missing:
-        print(
-            f"holdfast: the command needs {missing.name}, which is not installed: pip install 'holdfast[cli]'",
-            file=sys.stderr,
-        )
+        print(f"holdfast: the command needs the package {missing.name}: {install_command('cli')}", file=sys.stderr)
         sys.exit(2)
     from .main import run
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from ...errors import Unsupported
+from ...errors import needing
 from ...sync import Client
 from .engine_options import looking_options
 from .output import say
@@ -55,13 +55,9 @@ TLS in front of it, or forward the port by ssh.
 @click.option("--browser/--no-browser", default=True, help="Open the page in a browser, if this machine has a desktop.")
 @looking_options
 def command(client: Client, where: str, browser: bool, **options: Any) -> None:
-    try:
+    with needing("console", "the console"):
         from ..console.app import ConsoleSettings
         from ..console.serve import TOKEN, has_desktop, listen, serve
-    except ModuleNotFoundError as missing:
-        raise Unsupported(
-            f"the console needs {missing.name}, which is not installed: pip install 'holdfast[console]'"
-        ) from None
     context = click.get_current_context()
     namespace = context.params["namespace"]
     engine = context.meta["holdfast.engine"] + (f", namespace {namespace}" if namespace else ", no namespace")

@@ -17,7 +17,7 @@ from ..._util.clock import monotonic
 from ..._util.secret_url import SecretUrl
 from ..._util.text_input import input_lines
 from ...engines import read_url
-from ...errors import Misuse, Unsupported, shown
+from ...errors import Misuse, needing, shown
 from ...store.client import dump
 from ...store.client.admin import StoreAdmin
 from ...store.client.blocking import ShardedStore
@@ -181,13 +181,9 @@ def _import_redis(
     store: ShardedStore, url: SecretUrl, prefix: str, *, replace: bool, dry_run: bool, delete: bool, yes: bool
 ) -> bool:
     """Copy all keys of type string from a Redis server into a store. Return whether every key was copied."""
-    try:
+    with needing("redis", "an import from Redis"):
         from ...store.client.importing import ImportProgress, import_redis
         from ...store.client.redis_source import OWN, RedisSource
-    except ModuleNotFoundError as missing:
-        if missing.name != "redis":
-            raise
-        raise Unsupported("an import from Redis needs the package redis: pip install 'holdfast[redis]'") from missing
     say_progress = progress_lines(first_at=monotonic() + PROGRESS_S)
 
     def tell(progress: ImportProgress) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any
 
-from ...errors import Unsupported
+from ...errors import Unsupported, install_command
 
 try:
     # APScheduler has no type annotations. `import_module` lets type checkers treat its modules as `Any`.
@@ -17,9 +17,8 @@ except ModuleNotFoundError as missing:
     if not (missing.name or "").startswith("apscheduler."):
         raise
     raise Unsupported(
-        "holdfast's scheduler integration needs APScheduler 3: pip install 'apscheduler>=3.10,<4'. With "
-        "APScheduler 4 you do not need this integration, because its schedulers coordinate through a shared "
-        "data store"
+        f"holdfast's scheduler integration needs APScheduler 3: {install_command('apscheduler')}. With "
+        "APScheduler 4 you do not need this integration, because its schedulers coordinate through a shared data store"
     ) from missing
 
 

@@ -9,7 +9,7 @@ from threading import get_ident
 from typing import Any
 
 from ..._util.clock import monotonic
-from ...errors import HoldfastError, Unsupported
+from ...errors import HoldfastError, Unsupported, install_command
 from ...sync import Client
 from .candidate import RETRY_S, SchedulerCandidate, SchedulerParts, log
 from .due_jobs import JobStores
@@ -26,7 +26,7 @@ Run = tuple[str, str, datetime]
 for _name in ("_process_jobs", "_lookup_executor", "_real_add_job"):
     # If APScheduler did not call the overrides, every scheduler would run the jobs.
     if not hasattr(base.BaseScheduler, _name):
-        raise Unsupported(f"this version of APScheduler has no {_name}: pip install 'holdfast[apscheduler]'")
+        raise Unsupported(f"this version of APScheduler has no {_name}: {install_command('apscheduler')}")
 
 
 class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]

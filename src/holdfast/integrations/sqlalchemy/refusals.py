@@ -14,7 +14,7 @@ from sqlalchemy import Delete, Insert, Update, event
 from sqlalchemy.orm import InstanceState, Mapper, ORMExecuteState, Session
 from sqlalchemy.sql import visitors
 
-from ...errors import Misuse, Unsupported
+from ...errors import Misuse, Unsupported, install_command
 from .rows import Fenced
 
 CHECKED = "holdfast_checked"
@@ -53,7 +53,7 @@ def _refuse_statements(state: ORMExecuteState) -> None:
         except AttributeError as error:
             raise Unsupported(
                 f"holdfast cannot tell whether this statement changes Fenced rows, since SQLAlchemy "
-                f"{sqlalchemy.__version__} has no {error.name}: pip install 'holdfast[sqlalchemy]'"
+                f"{sqlalchemy.__version__} has no {error.name}: {install_command('sqlalchemy')}"
             ) from error
 
 

@@ -55,10 +55,7 @@ def beside(
     for name in names:
         if find_spec(RIVALS[name].module) is None:
             package = RIVALS[name].package
-            raise Unsupported(
-                f"comparing holdfast with the lock library {name} needs the package {package}: pip install "
-                "'holdfast[bench]'"
-            )
+            raise Unsupported(f"comparing holdfast with {name} needs the package {package}: pip install '{package}'")
     kept = True
     for site in dict.fromkeys(RIVALS[name].engine for name in names):
         rows: list[list[str]] = []

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from importlib import import_module
 from typing import Any, cast
 
-from ...errors import Unsupported, shown
+from ...errors import needing, shown
 from .limits import TOO_DEEP
 from .short_forms import NUMBER
 from .text import NamedText
@@ -23,12 +23,8 @@ def parse_yaml(text: NamedText) -> Any:
     This allows server names such as ``no`` and ``1e3``. Only weights, and the top-level options other than
     "nodes", are converted to numbers.
     """
-    try:
+    with needing("kubernetes", f"{text.name}: this looks like YAML, which"):  # that extra is PyYAML alone
         yaml: Any = import_module("yaml")
-    except ImportError:
-        raise Unsupported(
-            f"{text.name}: this looks like YAML, which needs the package PyYAML: pip install pyyaml"
-        ) from None
     try:
         data = _Reader(text, yaml.parse(text.text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))).document()
     except yaml.MarkedYAMLError as wrong:

@@ -12,7 +12,7 @@ from urllib.parse import unquote, urlsplit
 from ..._transport.redis.nodes.group import NodeGroup, ServerIdentity
 from ..._transport.urls import warn_if_relative
 from ..._util.secret_url import hide_variables
-from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
+from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, needing
 from ..data.map import Server
 from ..data.marker import SYNCED
 from ..data.requests import (
@@ -130,14 +130,8 @@ def run_id_of(identity: ServerIdentity) -> str:
 
 @hide_variables
 def _target_at(url: str, asynchronous: bool) -> RedisTarget:
-    try:
+    with needing("redis", "a store on Redis servers"):
         from ..._transport.redis.target import target_at
-    except ModuleNotFoundError as missing:
-        if missing.name and missing.name.startswith("holdfast"):
-            raise
-        raise Unsupported(
-            "a store on Redis servers needs the package redis: pip install 'holdfast[redis]'"
-        ) from missing
     return target_at(url, asynchronous)
 
 

@@ -299,5 +299,5 @@ def test_without_yaml_a_kubeconfig_says_what_to_install(
     kubernetes_session: KubernetesServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "yaml", None)
-    with pytest.raises(Unsupported, match=r"pip install 'holdfast\[kubernetes\]'"):
+    with pytest.raises(Unsupported, match=r"pip install 'pyyaml>="):
         KubernetesStore(f"kubernetes://?kubeconfig={kubernetes_session.kubeconfig('default')}")

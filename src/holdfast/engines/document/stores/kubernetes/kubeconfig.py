@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 from ....._util.messages import get_logger
 from ....._util.text_input import read_small_file
-from .....errors import Misuse, Unsupported, shown
+from .....errors import Misuse, Unsupported, needing, shown
 from ..http_client import basic
 from .access import ClusterAccess, tls_context, token_in
 from .api import fields
@@ -154,10 +154,8 @@ def _merged(files: Sequence[Path]) -> dict[str, Any]:
 
 def _parsed(file: Path) -> dict[str, Any]:
     text = _read(file, "the kubeconfig")
-    try:
+    with needing("kubernetes", "a kubeconfig"):
         yaml: Any = importlib.import_module("yaml")
-    except ModuleNotFoundError as error:
-        raise Unsupported("a kubeconfig needs the package PyYAML: pip install 'holdfast[kubernetes]'") from error
     try:
         content = yaml.safe_load(text)
     except yaml.YAMLError as error:
