@@ -77,7 +77,7 @@ install() { # install EXTRAS
 if ! fits "$venv/bin/python"; then
     create
 fi
-say "installing holdfast[$extras] into $venv"
+say "installing this checkout with the extras $extras into $venv"
 rm -f src/holdfast/placement/_kernel*.so # force a rebuild; a failure causes the warning at the end
 case ,$extras, in
 *,test,*)

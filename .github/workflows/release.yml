@@ -1,5 +1,5 @@
 # A tag v1.2.3 becomes release 1.2.3: wheels for every system, the source package, signed by whom they were built.
-# The package index knows this workflow as a trusted publisher (environment "release"), so there is no token to keep.
+# They are attached to a release of the repository, since another project has the name holdfast on PyPI.
 # Started by hand it builds and tests all of them, and publishes nothing.
 name: release
 on:
@@ -60,12 +60,17 @@ jobs:
     timeout-minutes: 20
     environment: release
     permissions:
-      id-token: write # proves to the index which workflow this is, and signs what it publishes
+      contents: write # creates the release
+      id-token: write # proves which workflow signs
+      attestations: write
     steps:
       - uses: actions/download-artifact@d3f86a106a0bac45b974a628896c90dbdf5c8093 # v4.3.0
         with:
           path: dist
           merge-multiple: true
-      - uses: pypa/gh-action-pypi-publish@ed0c53931b1dc9bd32cbe73a98c7f6766f8a527e # v1.13.0
+      - uses: actions/attest-build-provenance@e8998f949152b193b063cb0ec769d69d929409be # v2.4.0
         with:
-          attestations: true
+          subject-path: dist/*
+      - run: gh release create "$GITHUB_REF_NAME" dist/* --repo "$GITHUB_REPOSITORY" --verify-tag --notes "See CHANGELOG.md."
+        env:
+          GH_TOKEN: ${{ github.token }}

@@ -37,7 +37,7 @@ spec:
       terminationGracePeriodSeconds: 20 # above --grace, so that the next one leads at once
       containers:
         - name: scheduler
-          image: registry.example/scheduler:1 # with holdfast[cli] and the program
+          image: registry.example/scheduler:1 # with the program, holdfast and its extra cli
           command: [holdfast, lead, scheduler, --engine, "kubernetes://", --grace, "8", --state, /tmp/lead, --, /usr/bin/scheduler]
           readinessProbe:
             exec: {command: [holdfast, probe, /tmp/lead]}

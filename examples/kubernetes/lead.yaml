@@ -14,7 +14,7 @@ spec:
       terminationGracePeriodSeconds: 20 # above --grace, so that the next one leads at once
       containers:
         - name: scheduler
-          image: registry.example/scheduler:1 # with holdfast[cli,redis] and the program
+          image: registry.example/scheduler:1 # with the program, holdfast and its extras cli and redis
           command: [holdfast, lead, scheduler, --grace, "8", --state, /tmp/lead, --, /usr/bin/scheduler]
           env:
             - {name: HOLDFAST_URL, value: "redis://locks"}
