@@ -9,13 +9,14 @@ import argparse
 import dataclasses
 import datetime
 import json
+import math
 import os
 import platform
 import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -70,43 +71,63 @@ def _markdown(head: Sequence[str], numbers: int, rows: Iterable[Sequence[str]]) 
     return "\n".join(f"| {' | '.join(row)} |".replace("|  |", "| |") for row in (head, rule, *rows))
 
 
-def _marked(found: ClusterFindings, text: str, *of: str) -> str:
-    """Return a figure in bold if it misses an aim, or with the numbers of the exceptions that cover it."""
-    excuses = [aims.excuse_for(found, aim) for aim in of if aim in aims.shortfalls(found)]
+def _marked(runs: Sequence[ClusterFindings], text: str, *of: str) -> str:
+    """Return a figure in bold if a run misses an aim, or with the numbers of the exceptions that cover it."""
+    excuses = [aims.excuse_for(found, aim) for found in runs for aim in of if aim in aims.shortfalls(found)]
     if None in excuses:
         return f"**{text}**"
     return text + "".join(f" ({aims.EXCUSES.index(one) + 1})" for one in dict.fromkeys(excuses) if one)
 
 
-def _seconds(pause_s: float | None) -> str:
-    return "no end" if pause_s is None else f"{pause_s:.1f}"
+def _seconds(runs: Sequence[ClusterFindings], field: str) -> str:
+    """Return the range of a time over the runs."""
+    times = sorted(math.inf if (time_s := getattr(found, field)) is None else time_s for found in runs)
+    return "–".join(dict.fromkeys("no end" if one == math.inf else f"{one:.1f}" for one in (times[0], times[-1])))
 
 
-def _title(found: ClusterFindings) -> str:
-    return f"{CLUSTERS[found.cluster].title}, {found.version}"
+def _scenario(found: ClusterFindings) -> tuple[str, str]:
+    return f"{CLUSTERS[found.cluster].title}, {found.version}", EVENTS[found.event].title
 
 
-def results(rows: Sequence[Row]) -> str:
-    every = [ClusterFindings(**row["findings"]) for row in rows]
-    lines = [
-        [
-            "" if number and _title(every[number - 1]) == _title(found) else _title(found),
-            EVENTS[found.event].title,
-            _marked(found, str(found.second_holders), aims.SECOND, aims.NEW_SECOND),
-            _marked(found, f"{found.lost_writes} of {found.writes}", aims.LOST),
-            _marked(found, f"{found.deposed} of {found.leaders}", aims.DEPOSED),
-            _seconds(found.away_s),
-            "**no end**" if found.pause_s is None else _seconds(found.pause_s),
-            _seconds(found.client_pause_s),
-        ]
-        for number, found in enumerate(every)
+def _kind(found: ClusterFindings) -> tuple[str, str]:
+    event = EVENTS[found.event]
+    unplanned = {"empty": "data lost", "restore": "data lost", "recovery": "with `recovery_s`"}
+    return CLUSTERS[found.cluster].title, "planned" if event.is_planned else unplanned.get(found.event, "faults")
+
+
+def _figures(runs: Sequence[ClusterFindings]) -> list[str]:
+    def total(field: str) -> int:
+        return sum(getattr(found, field) for found in runs)
+
+    pause = _seconds(runs, "pause_s")
+    return [
+        _marked(runs, str(total("second_holders")), aims.SECOND, aims.NEW_SECOND),
+        _marked(runs, f"{total('lost_writes')} of {total('writes')}", aims.LOST),
+        _marked(runs, f"{total('deposed')} of {total('leaders')}", aims.DEPOSED),
+        _seconds(runs, "away_s"),
+        f"**{pause}**" if "no end" in pause else pause,
+        _seconds(runs, "client_pause_s"),
     ]
-    head = ["deployment", "event", "second holders", "writes lost", "leaders deposed"]
+
+
+def results(rows: Sequence[Row], line_of: Callable[[ClusterFindings], tuple[str, str]] = _kind) -> str:
+    """Return the table, with one line for all scenarios for which ``line_of`` gives the same two names."""
+    every = [ClusterFindings(**row["findings"]) for row in rows]
+    groups: dict[str, dict[str, list[ClusterFindings]]] = {}
+    for found in every:
+        deployment, events = line_of(found)
+        groups.setdefault(deployment, {}).setdefault(events, []).append(found)
+    lines = [
+        ["" if number else deployment, events, *_figures(runs)]
+        for deployment, kinds in groups.items()
+        for number, (events, runs) in enumerate(kinds.items())
+    ]
+    head = ["deployment", "events", "second holders", "writes lost", "leaders deposed"]
     head += ["away, s", "holdfast's pause, s", "own client's pause, s"]
     missed = sum(bool(aims.failures(found)) for found in every)
-    problems = [f"- {_title(one)}, {EVENTS[one.event].title}: {text}." for one in every for text in one.problems]
+    failures = [f"- {', '.join(_scenario(one))}: {text}." for one in every for text in aims.failures(one)]
     parts = [f"Of {len(every)} scenarios, {len(every) - missed} met every aim.", _markdown(head, 6, lines)]
-    return "\n\n".join([*parts, *(["Other failures:", "\n".join(problems)] if problems else [])])
+    return "\n\n".join([*parts, *(["The failures:", "\n".join(failures)] if failures else [])])
 
 
 def exceptions() -> str:
@@ -126,6 +147,10 @@ def run(rows: Sequence[Row]) -> str:
     loads = [row["load"] for row in rows]
     stalls = [stall_s for row in rows if (stall_s := row["findings"]["stall_s"])]
     text = f"Made by `make clusters`: {machines}, {days}, with a load average of {min(loads):g} to {max(loads):g}."
+    versions: dict[str, dict[str, None]] = {}
+    for found in (row["findings"] for row in rows):
+        versions.setdefault(found["cluster"], {})[found["version"]] = None
+    text += "\nVersions: " + "; ".join(f"`{name}` {', '.join(each)}" for name, each in versions.items()) + "."
     if stalls:
         text += f"\nIn {len(stalls)} scenarios, the machine held up the clients for 1 to {max(stalls):.1f} s."
     return text
@@ -147,7 +172,11 @@ def main() -> int:
     add("--event", nargs="+", choices=EVENTS, help="only these events")
     add("--jobs", type=int, default=2 * (os.cpu_count() or 1), help="scenarios at a time; two for each core")
     add("--out", type=Path, default=ROOT / "build" / "clusters", help="the folder for histories and logs")
+    add("--show", action="store_true", help="only print the saved results, with a line for each scenario")
     given = parser.parse_args()
+    if given.show:
+        print(results(saved(), _scenario))
+        return 0
     # By event, so that the costly servers do not all run at the same time.
     chosen = scenarios(given.cluster, given.event) if given.run else []
     chosen.sort(key=lambda one: list(EVENTS).index(one[1]))

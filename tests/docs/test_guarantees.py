@@ -11,8 +11,7 @@ import pytest
 from tests.support import ROOT, engines
 
 PAGE = (ROOT / "docs" / "project" / "guarantees.md").read_text()
-_TWO_HOLDERS, GLANCE, *SECTIONS = re.split(r"^## ", PAGE, flags=re.MULTILINE)[1:]
-TABLES = GLANCE.split("\n### ")[1:]
+_TWO_HOLDERS, *SECTIONS = re.split(r"^## ", PAGE, flags=re.MULTILINE)[1:]
 ENGINES = {section.split()[0].strip(":"): section for section in SECTIONS}
 LINK = re.compile(r'\[[^\]]+\]\(\.\./\.\./(tests/[\w/]+\.py) "(test_\w+)"\)')
 
@@ -43,26 +42,15 @@ def test_every_row_is_kept_by_tests_that_there_are(row: list[str]) -> None:
     assert is_kept(kept_by)
 
 
-@pytest.mark.parametrize("row", [row for table in TABLES for row in rows(table)], ids=lambda row: row[0])
-def test_every_cell_at_a_glance_is_kept_by_a_test_that_there_is_or_says_that_it_has_none(row: list[str]) -> None:
-    fault, *cells = row
-    assert fault
-    assert all(is_kept(cell) or cell in ("–", "as redis") or re.fullmatch(r"\*[^*\[]+\*", cell) for cell in cells)
-
-
-def test_every_engine_has_a_column_with_the_same_faults() -> None:
-    columns: list[str] = []
-    for table in TABLES:
-        head = re.findall(r"\[(\w+)\]", next(line for line in table.splitlines() if line.startswith("|")))
-        assert [(row[0], len(row) - 1) for row in rows(table)] == [(row[0], len(head)) for row in rows(TABLES[0])]
-        columns += head
+def test_every_engine_has_a_section() -> None:
+    headings = {word.lower() for section in SECTIONS for word in re.findall(r"\w+", section.partition("\n")[0])}
     tested = {*engines.SHARED, *engines.DOCUMENT_STORES} - {"etcd_three", "pgbouncer"}
-    assert sorted(columns) == sorted("s3" if name == "minio" else name for name in tested)
+    assert {"s3" if name == "minio" else name for name in tested} <= headings
 
 
 @pytest.mark.parametrize("engine", ["sqlite", "redis", "quorum", "zookeeper", "etcd", "postgres", "document"])
 def test_every_engine_says_what_a_dead_holder_a_paused_one_and_a_lost_reply_do(engine: str) -> None:
-    faults = [row[0] for row in rows(ENGINES[engine])]
+    faults = [row[0] for row in rows(ENGINES["several"]) if f"[{engine}](" in row[3]]
     needed = {"holder killed", "holder paused", "waiter killed", "reply lost: put"} - (
         {"reply lost: put"} if engine == "sqlite" else set()  # no reply of a local file is lost
     )

@@ -29,3 +29,12 @@ def test_a_missed_aim_is_bold_and_an_excused_one_names_its_exception() -> None:
     assert "Of 1 scenarios, 0 met every aim." in table
     assert "- etcd, 3.4, planned failover: it rained." in table
     assert "| 2 (2) | 3 of 9 (1) | 0 of 6 |" in shown("empty", second_holders=2, lost_writes=3, pause_s=1.0)
+
+
+def test_a_line_adds_up_its_scenarios_and_hides_no_missed_aim() -> None:
+    good = ClusterFindings("etcd", "kill", 15.0, "3.4", writes=9, leaders=6, away_s=1.0, pause_s=2.0)
+    bad = dataclasses.replace(good, event="hang", lost_writes=1, pause_s=3.0)
+    table = cluster_table.results([{"findings": dataclasses.asdict(found)} for found in (good, bad)])
+    assert "| etcd | faults | 0 | **1 of 18** | 0 of 12 | 1.0 | 2.0–3.0 |" in table
+    assert "- etcd, 3.4, primary hangs: " in table
+    assert "primary killed" not in table
