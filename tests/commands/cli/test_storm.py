@@ -130,7 +130,8 @@ def test_ctrl_c_is_what_ended_it_also_where_an_engine_is_away_just_then() -> Non
 
 
 def test_the_page_says_of_each_fault_and_workload_what_the_command_does() -> None:
-    page = (ROOT / "docs" / "project" / "storm.md").read_text()
-    rows = {row[1]: row[2] for row in re.finditer(r"^\| `(\w+)` \| (.+) \| .+ \|$", page, re.MULTILINE)}
-    assert {name: rows.get(name) for name in FAULTS} == {name: fault.what for name, fault in FAULTS.items()}
-    assert set(rows) >= WORKLOADS.keys()
+    page = (ROOT / "docs" / "reference" / "command.md").read_text().partition("## `holdfast storm`")[2]
+    lists = dict(re.findall(r"(?s)```text\n(\w+):\n(.*?)```", page.partition("\n## ")[0]))
+    faults, workloads = (dict(re.findall(r"  (\w+) +(.+)", lists[name])) for name in ("Faults", "Workloads"))
+    assert all(faults[name].startswith(fault.what) for name, fault in FAULTS.items())
+    assert workloads.keys() == WORKLOADS.keys()
