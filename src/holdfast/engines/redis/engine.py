@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Sequence
 from functools import lru_cache, partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._transport.operations import as_operation
 from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk, pack, wait_command
@@ -30,9 +30,6 @@ from ...model import (
     Turnstile,
 )
 from . import cell_scripts, scripts
-from .async_cluster import AsyncClusterLink
-from .async_links import AsyncRedisLink
-from .cluster import ClusterLink
 from .deployments import ClusterAddresses, ReplicaAcks, SentinelAddresses, deployment_at, deployment_of, split_acks
 from .first_release import LayoutChoice, is_exclusive
 from .keys import RedisKeys
@@ -51,8 +48,10 @@ from .replies import (
     parse_snapshot,
     same,
 )
-from .sentinel import AsyncSentinelLink, PrimarySearch, SentinelLink
 from .witness import Witness
+
+if TYPE_CHECKING:
+    from .sentinel import PrimarySearch
 
 T = TypeVar("T")
 Operation = Generator[Sequence[Request[Any]], Sequence[Any], T]
@@ -112,6 +111,9 @@ class RedisEngine:
         else:
             self._asynchronous, self.deployment = deployment_of(target)
         self._target = target
+        if isinstance(self.deployment, (ClusterAddresses, SentinelAddresses)):
+            # Loaded here, since `blocking_link` may run in a signal handler.
+            from . import cluster, sentinel  # noqa: F401  # pyright: ignore[reportUnusedImport]
         # Unless wait_replicas=0 says otherwise, Sentinel and a cluster have to confirm that the server still leads.
         self._confirms = self.acks is None or self.acks.replicas > 0
         if not self._confirms:
@@ -141,8 +143,12 @@ class RedisEngine:
             )
         deployment = self.deployment
         if isinstance(deployment, ClusterAddresses):
+            from .cluster import ClusterLink
+
             return ClusterLink(deployment, self.changed_channel, self._markers, self._confirms)
         if isinstance(deployment, SentinelAddresses):
+            from .sentinel import SentinelLink
+
             return SentinelLink(deployment, self.changed_channel, *self._through_sentinels(deployment))
         return RedisLink(deployment, self.changed_channel, Witness(self._markers))
 
@@ -155,12 +161,20 @@ class RedisEngine:
         target = self._target
         deployment = deployment_at(target, asynchronous=True) if isinstance(target, str) else self.deployment
         if isinstance(deployment, ClusterAddresses):
+            from .async_cluster import AsyncClusterLink
+
             return AsyncClusterLink(deployment, self.changed_channel, self._markers, self._confirms)
         if isinstance(deployment, SentinelAddresses):
+            from .sentinel import AsyncSentinelLink
+
             return AsyncSentinelLink(deployment, self.changed_channel, *self._through_sentinels(deployment))
+        from .async_links import AsyncRedisLink
+
         return AsyncRedisLink(deployment, self.changed_channel, Witness(self._markers))
 
     def _through_sentinels(self, addresses: SentinelAddresses) -> tuple[PrimarySearch, Witness]:
+        from .sentinel import PrimarySearch
+
         search = PrimarySearch(addresses, self.continuity)
         return search, Witness(self._markers, search if self._confirms else None)
 
