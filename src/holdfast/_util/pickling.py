@@ -5,7 +5,6 @@ Only the arguments that created the object are pickled. The other process makes 
 
 from __future__ import annotations
 
-import pickle
 from collections.abc import Callable
 from typing import Any, NoReturn, Self
 
@@ -44,6 +43,8 @@ _restored: dict[bytes, Any] = {}
 
 def reduce(kind: str, make: Callable[[], Any], is_closed: bool) -> tuple[Callable[[bytes], Any], tuple[bytes]]:
     """Implement ``__reduce__`` by the factory ``make``. Raises `Misuse` if it is closed or cannot be pickled."""
+    import pickle  # The caller has loaded it already, and other programs need none.
+
     if is_closed:
         raise Misuse(f"this {kind} was closed, and cannot be passed to another process")
     try:
@@ -59,6 +60,8 @@ def reduce(kind: str, make: Callable[[], Any], is_closed: bool) -> tuple[Callabl
 
 def restore(data: bytes) -> Any:
     """Return the client or store of this pickle: the same one each time, unless it has been closed."""
+    import pickle
+
     found = _restored.get(data)
     if found is None or found._closed:
         found = _restored[data] = pickle.loads(data)()

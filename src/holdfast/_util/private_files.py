@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-import tempfile
 from pathlib import Path
 
 
@@ -67,10 +66,10 @@ def replace_file(path: str | Path, text: str) -> None:
 
 def new_draft(path: Path) -> Path:
     """Create an empty file with an unguessable name beside ``path``, and return its path."""
-    file, draft = tempfile.mkstemp(prefix=f"{path.name}.", dir=path.parent)
-    os.close(file)
-    os.chmod(draft, 0o660 if is_shared(path.parent) else 0o600)
-    return Path(draft)
+    draft = Path(f"{path}.{os.urandom(6).hex()}")
+    draft.touch(0o600, exist_ok=False)
+    draft.chmod(0o660 if is_shared(path.parent) else 0o600)
+    return draft
 
 
 def is_shared(folder: Path) -> bool:

@@ -12,7 +12,6 @@ from collections.abc import Mapping
 from ..errors import HoldfastError, LeaseLost
 from ..model import Turnstile
 from .claim_state import ClaimState
-from .groups import group
 from .hand_over_requests import StoredRequest, read_requests, requests_turnstile
 from .session import Session
 
@@ -37,6 +36,8 @@ async def asked_to_leave(session: Session) -> list[ClaimState]:
 
 async def ask_to_leave(session: Session, claims: Mapping[str, Turnstile], timeout_s: float) -> set[str]:
     """Ask the supervised holders of these claims to leave. Return the ids that are still there after ``timeout_s``."""
+    from .groups import group  # Holders, who only read requests, need no groups.
+
     runtime, left = session.runtime, set(claims)
     queue = requests_turnstile(session.engine.capabilities, EVICTIONS)
     requests: list[ClaimState] = []

@@ -13,7 +13,6 @@ from typing import Any, cast
 from .._transport.urls import resolve_aliases, split_options
 from .._util.messages import get_logger
 from .._util.secret_url import SecretUrl, hide_variables
-from .._util.text_input import decode_text
 from ..contract import Engine, Scope
 from ..errors import Misuse, Unsupported, needing, shown
 from ..model import check_name
@@ -81,6 +80,8 @@ def read_url(text: str) -> SecretUrl:
             )
         return SecretUrl(found)
     if source == "file":
+        from .._util.text_input import decode_text
+
         try:
             with open(name, "rb") as file:
                 data = file.read(MAX_URL_BYTES + 1)

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
+from urllib.parse import quote, unquote
 
 from ..._transport.urls import warn_if_relative
 from ..._util.clock import wall
@@ -73,8 +74,6 @@ def _state_folder(home: Path) -> Path:
 
 def default_url() -> str:
     """Return the URL of the default SQLite file."""
-    from urllib.parse import quote
-
     return f"sqlite://{'/' if sys.platform == 'win32' else ''}{quote(default_path().as_posix(), safe='/:')}"
 
 
@@ -143,8 +142,6 @@ class SqliteEngine:
                 "absolute path of the file"
             )
         if "%" in rest:
-            from urllib.parse import unquote  # imported here, so that programs without such a URL start faster
-
             rest = unquote(rest)
         if "\0" in rest:
             raise Misuse(f"{url!r}: a path cannot contain a NUL byte")

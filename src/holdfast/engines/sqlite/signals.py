@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import importlib
 import os
 import socket
-import tempfile
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
@@ -205,13 +205,21 @@ def remove(folder: Path, inbox: str) -> None:
         (folder / (inbox + SUFFIX)).unlink(missing_ok=True)
 
 
+def prepare(folder: Path) -> None:
+    """Import what only a long path needs. `Engine.blocking_link` says why that cannot wait until the first use."""
+    if len(os.fsencode(folder)) + 32 > PATH_BYTES:  # more than the name of a socket
+        for module in ("hashlib", "tempfile"):
+            importlib.import_module(module)
+
+
 def _short_path(folder: Path, extra: int) -> Path:
     """Return ``folder``, or a symlink to it in a temporary folder if ``extra`` more bytes would make it too long for a
     Unix socket address.
     """
     if len(os.fsencode(folder)) + extra <= PATH_BYTES:
         return folder
-    import hashlib  # It loads OpenSSL, which few paths need.
+    import hashlib  # `prepare` has loaded both
+    import tempfile
 
     user = os.geteuid()  # type: ignore[attr-defined,unused-ignore]
     for base in dict.fromkeys([tempfile.gettempdir(), "/tmp"]):

@@ -27,6 +27,7 @@ class OperatingSystem:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.folder = live_folder(path)
+        signals.prepare(self.folder)
 
     def boot_id(self) -> str:
         """Return an id that changes whenever the machine starts."""
