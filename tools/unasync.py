@@ -72,6 +72,7 @@ PHRASES = {
     r"self\._running\.get\(asyncio\.get_running_loop\(\)\)": "self._running",
     r"\.\.\.aio\.client\b": "...sync.client",
     r"(holdfast\.)?\baio\.connect\b": "holdfast.connect",
+    r"-> holdfast\.aio\.": "-> holdfast.",
     "asyncio (API|iterators)": r"blocking \1",
     "on_tasks=True": "on_tasks=False",
     "asyncio `Client`": "blocking `Client`",

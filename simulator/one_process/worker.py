@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import faulthandler
 import gc
+import importlib
 import logging
 import os
 import pickle
@@ -40,6 +41,9 @@ def main() -> None:
     # This imports what clients need. A run must not, since a switch could come while it holds the import lock.
     for connect in (holdfast.connect, aio.connect):
         connect(url).lock("a")
+    for name in holdfast.sync.__all__:
+        getattr(holdfast, name), getattr(aio, name, None)
+    importlib.import_module("holdfast.engines.redis.async_links")
     primitives.fix_order_of_sets()
     logging.disable()
     warnings.simplefilter("ignore")

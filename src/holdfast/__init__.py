@@ -22,7 +22,6 @@ __version__ = "0.1.0.dev0"
 with contextlib.suppress(RuntimeError):
     importlib.import_module("concurrent.futures.thread")
 
-_PACKAGES = ("aio", "testing")
 _NAMES = {
     "compat": "ConsistentHash DistributedLock",
     "contract": "Capabilities",
@@ -63,8 +62,6 @@ _NAMES = {
     """,
 }
 """The public names, by their modules. Type checkers read them from the imports below."""
-
-_MODULE_OF = {name: module for module, names in _NAMES.items() for name in names.split()}
 
 TYPE_CHECKING = False  # Type checkers take it for True. Importing `typing` would double the time of this import.
 if TYPE_CHECKING:
@@ -171,18 +168,33 @@ if TYPE_CHECKING:
     from .sync import connect as connect
     from .sync import whoami as whoami
 else:
-    __all__ = list(_MODULE_OF) + list(_PACKAGES)
 
-    def __getattr__(name):
-        if name in _PACKAGES:
-            return importlib.import_module(f".{name}", __name__)
-        if name not in _MODULE_OF:
-            return _old_paths.old_submodule(__name__, name)
-        value = globals()[name] = getattr(importlib.import_module(f".{_MODULE_OF[name]}", __name__), name)
-        return value
+    def _load_on_demand(package: dict, names: dict[str, str]) -> None:
+        """Have the package with these globals import its submodules, and ``names`` from them, when they are asked for.
 
-    def __dir__():
-        return __all__
+        Type checkers must not see this, or they would accept any misspelled name.
+        """
+        module_of = {name: module for module, some in names.items() for name in some.split()}
+
+        def load(name):
+            if name in module_of:
+                module = importlib.import_module(f".{module_of[name]}", package["__name__"])
+                return package.setdefault(name, getattr(module, name))
+            path = f"{package['__name__']}.{name}"
+            if name.isidentifier() and not name.startswith("__"):
+                try:
+                    return importlib.import_module(path)  # which also finds old paths
+                except ModuleNotFoundError as missing:
+                    if missing.name != path:
+                        raise
+            raise AttributeError(f"module {package['__name__']!r} has no attribute {name!r}")
+
+        package["__getattr__"] = load
+        if names:
+            package.update(__all__=list(module_of), __dir__=lambda: package["__all__"])
+
+    _load_on_demand(globals(), _NAMES)
+    globals()["__all__"] += ["aio", "testing"]
 
 
 _old_paths.OldPaths.install()

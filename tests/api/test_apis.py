@@ -78,7 +78,7 @@ def public(cls: type) -> dict[str, Any]:
 
 def awaited(signature: inspect.Signature) -> str:
     text = str(signature).replace("Awaitable[R]", "R").replace("Coroutine[Any, Any, R]", "R")
-    return text.replace("AsyncIterator", "Iterator")
+    return text.replace("AsyncIterator", "Iterator").replace("holdfast.aio.", "holdfast.")
 
 
 @pytest.mark.parametrize("name", CLASSES)

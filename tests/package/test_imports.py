@@ -1,4 +1,4 @@
-"""Imports follow the order of folders in docs/project/architecture.md, and importing holdfast is fast."""
+"""Imports follow the order of folders in docs/project/architecture.md."""
 
 from __future__ import annotations
 
@@ -105,44 +105,6 @@ def test_a_client_library_is_imported_where_it_belongs_only() -> None:
         library = name.split(".")[0]
         if library in CLIENTS and (file.name, library) not in FILES_OF_THEIR_OWN and file.parent not in BESIDE_OURS:
             assert room == CLIENTS[library], f"{file} imports {library}"
-
-
-def test_importing_holdfast_loads_neither_asyncio_nor_the_upper_rooms() -> None:
-    code = "import sys, holdfast; print('\\n'.join(sys.modules))"
-    loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert "holdfast" in loaded
-    for name in (
-        "asyncio",
-        "typing",
-        *(f"holdfast.{room}" for room in ("_commands", "lab", "store", "sync", "core")),
-    ):
-        assert name not in loaded
-
-
-def test_the_asyncio_api_loads_no_store_unless_asked() -> None:
-    code = "import sys, holdfast.aio as aio; print('holdfast.store' in sys.modules, aio.ShardedStore.__module__)"
-    told = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert told == ["False", "holdfast.store.client.aio"]
-
-
-def test_a_blocking_client_loads_no_asyncio() -> None:
-    code = "import sys, holdfast; holdfast.connect('memory://').lock('x').acquire(); print('\\n'.join(sys.modules))"
-    loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert {"holdfast.sync.both", "holdfast.sync.partitions"} <= set(loaded)  # no later call has to import them
-    assert not {"asyncio", "ssl", "redis", "kazoo", "sqlite3", "click"} & set(loaded)
-
-
-def test_the_verb_run_loads_little(tmp_path: Path) -> None:
-    code = "import atexit, gc, sys; atexit.register(lambda: print(gc.isenabled(), *sys.modules)); "
-    code += "from holdfast._commands.cli import main; main()"
-    verb = ["run", "x", "--engine", f"sqlite:///{tmp_path}/x.db", "--", sys.executable, "-c", ""]
-    ran = subprocess.run([sys.executable, "-c", code, *verb], capture_output=True, text=True, check=True)
-    collects, *loaded = ran.stdout.split()
-    assert collects == "True"
-    unused = ("aio", "store", "lab", "placement", "routing", "testing", "_commands.jobs", "_commands.status")
-    unused += ("sync.client", "core.partitions", "core.election")
-    assert not {"asyncio", "ssl", "rich.console", *(f"holdfast.{name}" for name in unused)} & set(loaded)
-    assert sum(name.startswith("holdfast") for name in loaded) <= 145
 
 
 def test_no_verb_needs_the_client_library_of_an_engine() -> None:

@@ -80,7 +80,8 @@ def signature(one: Definition) -> str:
         return f"{one.name}: {result}"
     kinds = [kind for kind in ("classmethod", "staticmethod") if kind in decorators]
     kinds += ["async"] * isinstance(node, ast.AsyncFunctionDef)
-    return " ".join([*kinds, f"{one.name}({parameters(one)}) -> {result}"])
+    whole = " ".join([*kinds, f"{one.name}({parameters(one)}) -> {result}"])
+    return re.sub(r"\bholdfast\.(\w+\.)*(?=[A-Z])", "", whole)  # the paths of types that are loaded on demand
 
 
 def public_members(kind: Definition, without: Collection[Definition] = ()) -> dict[str, Definition]:

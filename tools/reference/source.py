@@ -94,6 +94,8 @@ class Module:
         if name in self.defined:
             return self.defined[name]
         first, dot, rest = name.partition(".")
+        if first == "holdfast":
+            return find(name)
         for node in statements(self.tree.body):
             if isinstance(node, ast.ImportFrom):
                 origin = importlib.util.resolve_name("." * node.level + (node.module or ""), self.package)

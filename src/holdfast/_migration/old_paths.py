@@ -119,13 +119,3 @@ class OldPaths:
 
     def exec_module(self, module: ModuleType) -> None:
         import_module(_new_path(module.__name__) or "")
-
-
-def old_submodule(package: str, name: str) -> ModuleType:
-    """Import ``package.name`` if it is an old path, which programs may use without importing it.
-
-    Raises `AttributeError` otherwise, as the ``__getattr__`` of a package must.
-    """
-    if f"{package}.{name}".removeprefix("holdfast.") not in MOVED:
-        raise AttributeError(f"module {package!r} has no attribute {name!r}")
-    return import_module(f"{package}.{name}")

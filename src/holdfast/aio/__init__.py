@@ -2,62 +2,40 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from .both import Both
-from .cell import Cell, OpenCell
-from .client import Client, connect
-from .election import Election, Leadership
-from .group import Group, Health, MemberLease
-from .lease import Lease, StickyLease
-from .lock import Lock, RWLock
-from .lock_set import Leases, LockSet
-from .once import Once, OncePer
-from .parties import Barrier, Latch, WorkerId
-from .partitions import PartitionLease, Partitions, Share
-from .rate_limit import RateLimit
-
-__all__ = [
-    "Barrier",
-    "Both",
-    "Cell",
-    "Client",
-    "Election",
-    "Group",
-    "Health",
-    "Latch",
-    "Leadership",
-    "Lease",
-    "Leases",
-    "Lock",
-    "LockSet",
-    "MemberLease",
-    "Once",
-    "OncePer",
-    "OpenCell",
-    "PartitionLease",
-    "Partitions",
-    "RWLock",
-    "RateLimit",
-    "Router",
-    "ShardedStore",
-    "Share",
-    "StickyLease",
-    "WorkerId",
-    "connect",
-]
+# Loaded at once, so that it does not hold up an event loop.
+from .client import Client as Client
+from .client import connect as connect
 
 if TYPE_CHECKING:
-    from ..store.client.aio import ShardedStore
-    from .router import Router
+    from ..store.client.aio import ShardedStore as ShardedStore
+    from .both import Both as Both
+    from .cell import Cell as Cell
+    from .cell import OpenCell as OpenCell
+    from .election import Election as Election
+    from .election import Leadership as Leadership
+    from .group import Group as Group
+    from .group import Health as Health
+    from .group import MemberLease as MemberLease
+    from .lease import Lease as Lease
+    from .lease import StickyLease as StickyLease
+    from .lock import Lock as Lock
+    from .lock import RWLock as RWLock
+    from .lock_set import Leases as Leases
+    from .lock_set import LockSet as LockSet
+    from .once import Once as Once
+    from .once import OncePer as OncePer
+    from .parties import Barrier as Barrier
+    from .parties import Latch as Latch
+    from .parties import WorkerId as WorkerId
+    from .partitions import PartitionLease as PartitionLease
+    from .partitions import Partitions as Partitions
+    from .partitions import Share as Share
+    from .rate_limit import RateLimit as RateLimit
+    from .router import Router as Router
+else:
+    from .. import _load_on_demand
+    from ..sync import _NAMES
 
-
-def __getattr__(name: str) -> Any:
-    """Import `ShardedStore` and `Router` on first use, so that programs that do not need them start faster."""
-    module = {"ShardedStore": "..store.client.aio", "Router": ".router"}.get(name)
-    if module is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    import importlib
-
-    value = globals()[name] = getattr(importlib.import_module(module, __name__), name)
-    return value
+    _load_on_demand(globals(), {**_NAMES, "router": "Router", ".store.client.aio": "ShardedStore"})

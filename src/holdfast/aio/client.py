@@ -7,36 +7,27 @@ from datetime import timedelta, tzinfo
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
+import holdfast
+
 from .._renewer_process import HANG_S, RenewerKind, helper_for
 from .._util.secret_url import hide_variables
 from ..contract import Scope
-from ..core import barrier, latch, rate_limit, worker_ids
-from ..core import cell as cells
-from ..core import election as elections
-from ..core.election import OnUnsure
-from ..core.groups import group as groups
 from ..core.locks import detaching
 from ..core.locks import lease as leases
 from ..core.locks import options as lock_options
 from ..core.locks.options import CommonLockOptions, LockOptions, deadline
-from ..core.once import KeyRules, check_marks, periods
-from ..core.once_results import Serializer, check_options
-from ..core.partitions import membership
 from ..engines import resolve, target_or_default
 from ..hooks import Hook
-from .cell import Cell
-from .election import Election
-from .group import Group
 from .lease import Lease
 from .lifetime import AsyncClientBase
 from .lock import Lock, RWLock
 from .lock_set import LockSet
-from .once import Once, OncePer
-from .parties import Barrier, Latch, WorkerId
-from .partitions import Partitions
-from .rate_limit import RateLimit
 
+# All kinds of locks are imported above, since signal handlers and finalizers may use them, and cannot import safely.
+# Other recipes are imported by their methods. Annotations name them through the package, which loads them on demand.
 if TYPE_CHECKING:
+    import holdfast.core.election
+
     from .lock import SkippingLock, SkippingRWLock
 
 
@@ -106,10 +97,13 @@ class Client(AsyncClientBase):
         """
         return Lock(self, lock_options.semaphore(self.capabilities, name, permits, weight, options))
 
-    def rate_limit(self, name: str, calls: int, per_s: float = 60.0) -> RateLimit:
+    def rate_limit(self, name: str, calls: int, per_s: float = 60.0) -> holdfast.aio.RateLimit:
         """Return a rate limiter that allows at most ``calls`` calls in any period of ``per_s`` seconds. All processes
         that use the same ``name`` share this limit.
         """
+        from ..core import rate_limit
+        from .rate_limit import RateLimit
+
         return RateLimit(self, rate_limit.rules(self.capabilities, name, calls, per_s))
 
     def once(
@@ -119,11 +113,11 @@ class Client(AsyncClientBase):
         *,
         at_most_once: bool = False,
         same_arguments: bool | Sequence[str] = False,
-        serializer: Serializer | None = None,
+        serializer: holdfast.Serializer | None = None,
         transaction: Any = None,
         timeout_s: float | None = None,
         ttl_s: float | None = None,
-    ) -> Once:
+    ) -> holdfast.aio.Once:
         """Return a guard that runs a function once for ``key``. Duplicates get its result for ``keep_s`` seconds.
 
         The run holds the lock ``key``, for which a duplicate waits. If the run fails or its process dies, the duplicate
@@ -133,6 +127,10 @@ class Client(AsyncClientBase):
         `KeyReused`. A ``serializer`` replaces JSON. In the ``transaction`` of an SQLAlchemy session, and by default in
         one of Django, the run is recorded and its lock released at the commit; with False, at once.
         """
+        from ..core.once import KeyRules, check_marks
+        from ..core.once_results import check_options
+        from .once import Once
+
         engine = self.capabilities
         check_marks(engine, keep_s)
         check_options(same_arguments, serializer)
@@ -149,7 +147,7 @@ class Client(AsyncClientBase):
         at_most_once: bool = False,
         timeout_s: float | None = None,
         ttl_s: float | None = None,
-    ) -> OncePer:
+    ) -> holdfast.aio.OncePer:
         """Return a guard that runs a function once in each period of the time zone ``tz``, by default the machine's.
 
         The run holds the lock ``name``, for which a duplicate waits, by default for one period. If the run fails or its
@@ -157,27 +155,41 @@ class Client(AsyncClientBase):
         across a boundary: by default 30 seconds, or a quarter of the period. A tick that is that much too early waits
         for its period. `current_run` tells the function its period and its lease.
         """
+        from ..core.once import periods
+        from .once import OncePer
+
         engine = self.capabilities
         rules = periods(engine, name, period_s, slack_s, tz, at_most_once)
         options = {"timeout_s": rules.period_s if timeout_s is None else timeout_s, "on_busy": "skip"}
         spec = lock_options.mutex(engine, name, {**options, "ttl_s": lock_options.ttl_of(engine, ttl_s)})
         return OncePer(self, spec, rules)
 
-    def cell(self, name: str) -> Cell:
+    def cell(self, name: str) -> holdfast.aio.Cell:
         """Return the cell called ``name``. A cell is a value on the engine that only the current holder of a lock can
         write.
         """
+        from ..core import cell as cells
+        from .cell import Cell
+
         return Cell(self, cells.check_cell(self.capabilities, name))
 
-    def group(self, name: str) -> Group:
+    def group(self, name: str) -> holdfast.aio.Group:
         """Return the group called ``name``: a membership list that processes join to show
         others that they are alive.
         """
+        from ..core.groups import group as groups
+        from .group import Group
+
         return Group(self, groups.group_turnstile(self.capabilities, name))
 
     def election(
-        self, name: str, ttl_s: float | None = None, on_unsure: OnUnsure | None = None, *, stop_s: float | None = None
-    ) -> Election:
+        self,
+        name: str,
+        ttl_s: float | None = None,
+        on_unsure: holdfast.core.election.OnUnsure | None = None,
+        *,
+        stop_s: float | None = None,
+    ) -> holdfast.aio.Election:
         """Return the leader election called ``name``, in which one of many processes leads at a time.
 
         A leader that dies is replaced when its lease expires: after ``ttl_s`` seconds, or later on etcd and ZooKeeper.
@@ -187,9 +199,12 @@ class Client(AsyncClientBase):
         to stop: an eighth of ``ttl_s`` by default. With ``on_unsure="stop"``, it stops being the leader at the first
         failure instead, and with ``"keep_until_deadline"`` only when the lease expires.
         """
+        from ..core import election as elections
+        from .election import Election
+
         return Election(self, elections.rules(self.capabilities, name, ttl_s, on_unsure, stop_s))
 
-    def partitions(self, name: str, count: int, ttl_s: float | None = None) -> Partitions:
+    def partitions(self, name: str, count: int, ttl_s: float | None = None) -> holdfast.aio.Partitions:
         """Return an object through which processes divide some work, such as reading the ``count`` shards of a queue.
 
         The work is split into ``count`` partitions, numbered from 0. Your code decides what each number stands for.
@@ -197,25 +212,37 @@ class Client(AsyncClientBase):
 
         If a process dies, the others take over its partitions when its lease of ``ttl_s`` expires, as in `election`.
         """
+        from ..core.partitions import membership
+        from .partitions import Partitions
+
         ttl_s = lock_options.ttl_of(self.capabilities, ttl_s)
         return Partitions(self, membership.member_turnstile(self.capabilities, name, count, ttl_s), ttl_s)
 
-    def barrier(self, name: str, parties: int, ttl_s: float | None = None) -> Barrier:
+    def barrier(self, name: str, parties: int, ttl_s: float | None = None) -> holdfast.aio.Barrier:
         """Return a barrier for ``parties`` processes. One that dies there counts until its lease expires."""
+        from ..core import barrier
+        from .parties import Barrier
+
         return Barrier(self, barrier.rules(self.capabilities, name, parties, ttl_s))
 
-    def latch(self, name: str, parties: int, ttl_s: float | None = None) -> Latch:
+    def latch(self, name: str, parties: int, ttl_s: float | None = None) -> holdfast.aio.Latch:
         """Return a latch that ``parties`` counts open. A death during a count delays others for one lease."""
+        from ..core import latch
+        from .parties import Latch
+
         return Latch(self, latch.rules(self.capabilities, name, parties, ttl_s))
 
     async def worker_id(
         self, name: str, count: int = 1024, *, ttl_s: float | None = None, timeout_s: float | None = None
-    ) -> WorkerId:
+    ) -> holdfast.aio.WorkerId:
         """Acquire the smallest free number from 0 to ``count - 1``, until it is released or the client is closed.
 
         If all are taken, wait for one. Raises `AcquireTimeout` after ``timeout_s`` seconds. The number is returned one
         second after it was acquired, so that ids made of it and the time do not repeat.
         """
+        from ..core import worker_ids
+        from .parties import WorkerId
+
         return await worker_ids.acquire(self.session, WorkerId, name, count, ttl_s, timeout_s)
 
     async def attach(self, text: str) -> Lease:

@@ -1,9 +1,8 @@
 """The protocols of locks, elections, groups and the other recipes, each written once against a `Runtime`."""
 
-from functools import partial
 from typing import TYPE_CHECKING
 
-from .._migration.old_paths import old_submodule
+if not TYPE_CHECKING:
+    from .. import _load_on_demand
 
-if not TYPE_CHECKING:  # Type checkers would accept any misspelled name.
-    __getattr__ = partial(old_submodule, __name__)
+    _load_on_demand(globals(), {})

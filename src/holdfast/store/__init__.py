@@ -13,10 +13,9 @@ this list:
 - `data`: the types for the map, for records and for requests, and a cache of values that were read.
 """
 
-from functools import partial
 from typing import TYPE_CHECKING
 
-from .._migration.old_paths import old_submodule
+if not TYPE_CHECKING:
+    from .. import _load_on_demand
 
-if not TYPE_CHECKING:  # Type checkers would accept any misspelled name.
-    __getattr__ = partial(old_submodule, __name__)
+    _load_on_demand(globals(), {})

@@ -4,63 +4,50 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-__all__ = [
-    "Barrier",
-    "Both",
-    "Cell",
-    "Client",
-    "Election",
-    "Group",
-    "Health",
-    "Latch",
-    "Leadership",
-    "Lease",
-    "Leases",
-    "Lock",
-    "LockSet",
-    "MemberLease",
-    "Once",
-    "OncePer",
-    "OpenCell",
-    "PartitionLease",
-    "Partitions",
-    "RWLock",
-    "RateLimit",
-    "Share",
-    "StickyLease",
-    "WorkerId",
-    "connect",
-    "whoami",
-]
-_MODULES = "both cell client common_client election group lease lock lock_set once parties partitions rate_limit"
+_NAMES = {
+    "both": "Both",
+    "cell": "Cell OpenCell",
+    "client": "Client connect",
+    "election": "Election Leadership",
+    "group": "Group Health MemberLease",
+    "lease": "Lease StickyLease",
+    "lock": "Lock RWLock",
+    "lock_set": "Leases LockSet",
+    "once": "Once OncePer",
+    "parties": "Barrier Latch WorkerId",
+    "partitions": "PartitionLease Partitions Share",
+    "rate_limit": "RateLimit",
+}
+"""The public names that both APIs have, by their modules."""
 
 if TYPE_CHECKING:
-    from .both import Both
-    from .cell import Cell, OpenCell
-    from .client import Client, connect
-    from .common_client import whoami
-    from .election import Election, Leadership
-    from .group import Group, Health, MemberLease
-    from .lease import Lease, StickyLease
-    from .lock import Lock, RWLock
-    from .lock_set import Leases, LockSet
-    from .once import Once, OncePer
-    from .parties import Barrier, Latch, WorkerId
-    from .partitions import PartitionLease, Partitions, Share
-    from .rate_limit import RateLimit
+    from .both import Both as Both
+    from .cell import Cell as Cell
+    from .cell import OpenCell as OpenCell
+    from .client import Client as Client
+    from .client import connect as connect
+    from .common_client import whoami as whoami
+    from .election import Election as Election
+    from .election import Leadership as Leadership
+    from .group import Group as Group
+    from .group import Health as Health
+    from .group import MemberLease as MemberLease
+    from .lease import Lease as Lease
+    from .lease import StickyLease as StickyLease
+    from .lock import Lock as Lock
+    from .lock import RWLock as RWLock
+    from .lock_set import Leases as Leases
+    from .lock_set import LockSet as LockSet
+    from .once import Once as Once
+    from .once import OncePer as OncePer
+    from .parties import Barrier as Barrier
+    from .parties import Latch as Latch
+    from .parties import WorkerId as WorkerId
+    from .partitions import PartitionLease as PartitionLease
+    from .partitions import Partitions as Partitions
+    from .partitions import Share as Share
+    from .rate_limit import RateLimit as RateLimit
 else:
-    from importlib import import_module
-    from importlib.util import find_spec
+    from .. import _load_on_demand
 
-    # `holdfast run` imports only the modules of locks. A public name loads them all, so no later call has to import.
-    def __getattr__(name):
-        if name not in __all__:
-            if name.isidentifier() and find_spec(f".{name}", __name__):
-                return import_module(f".{name}", __name__)
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        modules = [import_module(f".{module}", __name__) for module in _MODULES.split()]
-        globals().update({one: vars(module)[one] for module in modules for one in __all__ if one in vars(module)})
-        return globals()[name]
-
-    def __dir__():
-        return __all__
+    _load_on_demand(globals(), {**_NAMES, "common_client": "whoami"})

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -37,12 +36,9 @@ Options = Mapping[str, Any]
 
 
 def engine_options(
-    command: Callable[..., Any],
-    *,
-    only_looks: Callable[[Options], bool] = lambda options: False,
-    kind: Callable[..., Any] | None = None,
+    command: Callable[..., Any], *, only_looks: Callable[[Options], bool] = lambda options: False
 ) -> Callable[..., Any]:
-    """Add the engine's options to a command, and pass it a connected ``client``: a `Client`, or of the class ``kind``.
+    """Add the engine's options to a command, and pass it a connected ``client``.
 
     If ``only_looks`` is true of the command's options, a missing SQLite file is not created.
     """
@@ -74,7 +70,7 @@ def engine_options(
             click.get_current_context().meta["holdfast.engine"] = name_engine(url, found.capabilities.scope)
         if only_looks(options):
             look_only(found)
-        with contextlib.closing((kind or sync.Client)(found, patience_s=patience)) as client:
+        with sync.Client(found, patience_s=patience) as client:
             return command(*args, client=client, **options)
 
     return with_client

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import re
-import shutil
 import textwrap
 from collections.abc import Iterable, Iterator
 
@@ -21,6 +20,8 @@ _OPTION = re.compile(rf"(?:--\S+|[|<>]) (?=[^-]){_SHELL_WORD.pattern}|{_SHELL_WO
 
 class HelpLayout(click.HelpFormatter):
     def write_text(self, text: str) -> None:
+        import shutil  # It loads the libraries for compression.
+
         width = max(self.width, shutil.get_terminal_size().columns) - self.current_indent
         paragraphs = (_fitted(one, width) for one in inspect.cleandoc(f"\n{text}").split("\n\n"))
         super().write_text("\n\n".join(paragraphs).replace("-", _HYPHEN))

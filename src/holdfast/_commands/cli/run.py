@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import sys
-from functools import partial
 
 import click
 
-from ...core.once import periods
 from ...errors import AcquireTimeout, Misuse
+from ...sync import Client
 from ..processes.run import run
-from ..processes.run_lock import MOST_HOLDERS, LockClient
+from ..processes.run_lock import MOST_HOLDERS
 from .engine_options import engine_options, ttl_option
 from .output import LEASE_LOST, NOT_ACQUIRED, say
 from .parameters import CMD, DURATION, ParamType, grace_option
@@ -129,9 +128,9 @@ class RunVerb(Verb):
     metavar="N",
     help="The exit code if the lock is not acquired within --timeout.",
 )
-@partial(engine_options, kind=LockClient)
+@engine_options
 def command(
-    client: LockClient,
+    client: Client,
     name: str,
     cmd: tuple[str, ...],
     ttl: float | None,
@@ -155,7 +154,11 @@ def command(
         raise Misuse("--at-most-once, --tz and --slack need --once-per")
     if once_per is not None and (shared or (holders or 1) > 1):
         raise Misuse("--once-per needs the lock alone: leave out --shared and -n")
-    rules = None if once_per is None else periods(client.capabilities, name, once_per, slack, tz, at_most_once)
+    rules = None
+    if once_per is not None:
+        from ...core.once import periods
+
+        rules = periods(client.capabilities, name, once_per, slack, tz, at_most_once)
 
     def tell(line: str) -> None:
         if not quiet:

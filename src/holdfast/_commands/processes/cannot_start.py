@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
 
 from ...errors import HoldfastError
 
@@ -13,7 +12,11 @@ class CannotStart(HoldfastError):
     """Raised when a command cannot be started. ``code`` is a shell's exit code: 127 not found, 126 not executable."""
 
     def __init__(self, command: str, error: OSError) -> None:
-        program = shutil.which(command)
+        program = None
+        if isinstance(error, FileNotFoundError):  # After another error, such as too many open files, imports may fail.
+            from shutil import which
+
+            program = which(command)
         hint = f"; to run this as a shell command, write: sh -c {command!r}" if " " in command else ""
         super().__init__(f"cannot run {command!r}: {_explain(command, program, error)}{hint}")
         self.code = 127 if isinstance(error, FileNotFoundError) and program is None else 126

@@ -7,11 +7,11 @@ import math
 import os
 import sys
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
 from ...core.locks.lease import claim_state_of
-from ...core.once import PeriodRun, Periods
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, Unsupported
 from ...sync.lifetime import ClientBase
 from .cannot_start import CannotStart
@@ -20,6 +20,9 @@ from .environment import as_word, environment_for_command, inherited_files
 from .run_lock import RunLock
 from .signals import handling, signals_named, terminal_group
 from .supervisor import SUPERVISOR
+
+if TYPE_CHECKING:
+    from ...core.once import PeriodRun, Periods
 
 FORWARDED = signals_named("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 FROM_TERMINAL = signals_named("SIGINT", "SIGQUIT")
@@ -52,7 +55,11 @@ def run(
     if not 0 <= grace_s < math.inf:
         raise Misuse(f"grace_s must be 0 seconds or more and finite, not {grace_s!r}")
     lock = RunLock(client, name, tell, holders=holders, ttl_s=ttl_s)
-    once = None if once_per is None else PeriodRun(client.session, name, timeout_s, once_per)
+    once = None
+    if once_per is not None:
+        from ...core.once import PeriodRun
+
+        once = PeriodRun(client.session, name, timeout_s, once_per)
 
     def skip(once: PeriodRun) -> int:
         tell(f"skipped: {name} has had its run in this period, by {once.last_run}")

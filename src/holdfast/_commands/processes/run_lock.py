@@ -39,13 +39,6 @@ A command with ``holders=4`` takes a quarter of the others.
 """
 
 
-class LockClient(ClientBase):
-    """A client for locks alone. `Client` imports every recipe, which would make each start an eighth slower."""
-
-    def close(self) -> None:
-        self._close()
-
-
 class HeldLock(NamedTuple):
     """The lease to keep, and the token to give to the command."""
 
