@@ -34,8 +34,3 @@ def obeying_evictions(session: Session, evict: Callable[[ClaimState], None]) -> 
         yield
     finally:
         done.set()
-
-
-def give_up(session: Session, claim_state: ClaimState) -> None:
-    """End a lease as lost, and release it in the background."""
-    session.renewer.revoke(claim_state, "it was evicted")

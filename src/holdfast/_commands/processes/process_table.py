@@ -168,10 +168,8 @@ def command_line(pid: int) -> list[str]:
     return os.fsdecode(_read(pid, "cmdline")).split("\0")
 
 
-def process_start(pid: int) -> str | None:
-    """Return the start time of the process ``pid``: "" if none runs, None on systems other than Linux."""
-    if not os.path.exists("/proc/self/stat"):
-        return None
+def process_start(pid: int) -> str:
+    """Return the start time of the process ``pid``, or "" if none runs. Linux only."""
     found = look_up(pid)
     return "" if found is None else str(found.start)
 

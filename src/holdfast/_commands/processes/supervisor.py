@@ -25,7 +25,7 @@ from ...core.claim_state import ClaimState
 from ...errors import LeaseLost
 from ...sync.lifetime import ClientBase
 from .child import EVICTED, EVICTED_GRACE_S, Child, Limits
-from .evictions import give_up, obeying_evictions
+from .evictions import obeying_evictions
 from .guard import Guard
 from .process_table import MARKS, PACE_S, Family, ProcessTable, has_table, look_up, send
 from .signals import SIGNALS, SUSPENDING, blocked, forking, handling, terminal_group
@@ -227,7 +227,7 @@ class Supervisor:
                 self._evict(child.limits.claim_state)
 
     def _evict(self, claim_state: ClaimState) -> None:
-        """Have the commands under a lease stopped, or give it up if there are none."""
+        """Have the commands under a lease stopped, or end it as lost if there are none."""
         with self._lock:
             EVICTED.add(claim_state)
             under = [child for child in self._children if child.limits and child.limits.claim_state is claim_state]
@@ -235,7 +235,7 @@ class Supervisor:
                 if child.gone is not None:  # `_follow` stops the others
                     self.stop(child, EVICTED_GRACE_S)
             if not under and self._client is not None:
-                give_up(self._client.session, claim_state)
+                self._client.session.renewer.revoke(claim_state, "it was evicted")
 
     def _follow(self, child: Child) -> float:
         """Stop a command if its lease is too short. Return the seconds until it needs the next look."""
