@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import inspect
+import re
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
+from types import ModuleType
+from typing import Any
 
 import pytest
 
-from holdfast.doctor import judge
+from holdfast.doctor import RULES, access, document, judge, machine, redis_failover, ttl
 from holdfast.doctor.findings import SEVERITIES, Finding, by_severity
 from holdfast.engines.common.facts import (
     ClockOffset,
@@ -409,6 +413,41 @@ def test_the_page_names_no_check_that_there_is_not() -> None:
     known |= {found[1] for *_, found, _ in UNSAFE_OR_RISKY} | {check for *_, check in NOTES}
     named = {check for section in SECTIONS.values() for check in rows(section)} - {"check", "---"}
     assert named <= known | {"nodes", "status"}, named - known
+
+
+def checks_of(module: ModuleType) -> Iterator[tuple[str, str]]:
+    """The name of each check that a module defines: in the source, and in its findings."""
+    functions: dict[str, Any] = vars(module)
+    for name, function in functions.items():
+        is_own = inspect.isfunction(function) and function.__module__ == module.__name__
+        if is_own and re.fullmatch(r"Findings?( \| None)?", function.__annotations__.get("return", "")):
+            yield name, function.__name__
+
+
+CHECKS = [
+    *((module, module, SECTIONS[engine]) for engine, module in RULES.items()),
+    (redis_failover, RULES["redis"], SECTIONS["redis"]),
+    (document, document, "Document stores"),
+    *((module, module, "Every engine") for module in (access, machine, ttl)),
+]
+
+
+@pytest.mark.parametrize(("module", "runner", "section"), CHECKS, ids=[module.__name__ for module, *_ in CHECKS])
+def test_every_check_is_run_and_is_on_the_page(module: ModuleType, runner: ModuleType, section: str) -> None:
+    on_page = rows(section).keys() | (rows(SECTIONS["redis"]).keys() if section == "Quorum" else set())
+    assert list(checks_of(module))
+    for function, check in checks_of(module):
+        assert re.search(rf"[( ]{function}[,)]", inspect.getsource(runner.judge)), f"list {function} in judge()"
+        assert check in on_page, f"add a row for {check} to the section {section} of docs/doctor.md"
+
+
+@pytest.mark.parametrize("engine", RULES)
+def test_every_check_of_an_engine_has_a_case_that_it_objects_to(engine: str) -> None:
+    tried = {found[1] for one, _, _, found, _ in UNSAFE_OR_RISKY if one == engine}
+    tried |= {check for one, *_, check in NOTES if one == engine}
+    tried |= {one.check for one in judge(good(engine)) if one.severity == "note"}
+    tried |= {"nodes", "status"}  # They have tests of their own.
+    assert {check for _, check in checks_of(RULES[engine])} <= tried, "add a case to UNSAFE_OR_RISKY or NOTES"
 
 
 # -- who can use the servers

@@ -14,7 +14,7 @@ from ..core.locks.options import DEFAULT_TTL_S
 from ..engines.common.facts import EngineFacts, read_facts
 from . import access, document, etcd, postgres, quorum, redis, sqlite, ttl, zookeeper
 from . import machine as machines
-from .findings import Finding, by_severity, note
+from .findings import Finding, by_severity
 from .machine import Machine
 from .ttl import TtlSuggestion
 
@@ -76,7 +76,7 @@ def judge(facts: EngineFacts) -> list[Finding]:
     """Return the findings on an engine's settings."""
     if facts.engine == "memory":
         what, why = "this engine only works within one process", "other processes do not see its locks"
-        return [note("scope", what, why, "to lock between processes, use the URL of a server, or sqlite://")]
+        return [Finding("note", "scope", what, why, "to lock between processes, use the URL of a server, or sqlite://")]
     found: list[Finding] = RULES.get(facts.engine, document).judge(facts)
     return found if facts.access is None else found + access.judge(facts.access)
 

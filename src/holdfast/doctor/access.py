@@ -3,48 +3,47 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Callable
 
 from ..engines.common.facts import ServerAccess
-from .findings import Finding, fine, note, risky
+from .findings import Finding, Findings, fine, note, risky, run
 
 
 def judge(access: ServerAccess) -> list[Finding]:
     """Return the findings on passwords and TLS. A lack is risky, or only a note if all servers are on this machine."""
-    missing = note if all(map(_is_loopback, access.hosts)) else risky
-    found = [fine("password", "clients have to log in")]
-    if not access.login:
-        found = [
-            missing(
-                "password",
-                "this client did not need a password",
-                ("everybody who can reach the server can take and remove every lock, and read and change all cells"),
-                "give the server a password, and add it to the URL (docs/least-privilege.md)",
-            )
-        ]
+    return run(password, access) + run(tls, access)
+
+
+def password(access: ServerAccess) -> Findings:
+    if access.login:
+        yield fine("clients have to log in")
+    else:
+        yield _lack(access)(
+            "this client did not need a password",
+            ("everybody who can reach the server can take and remove every lock, and read and change all cells"),
+            "give the server a password, and add it to the URL (docs/least-privilege.md)",
+        )
+
+
+def tls(access: ServerAccess) -> Findings:
     if not access.encrypted:
-        found.append(
-            missing(
-                "tls",
-                "the connection is not encrypted",
-                (
-                    "anyone who can intercept the connection can read passwords and cells, and can "
-                    "impersonate the server"
-                ),
-                "set up TLS on the server, and turn on TLS in the connection URL (docs/connecting.md#tls)",
-            )
+        yield _lack(access)(
+            "the connection is not encrypted",
+            ("anyone who can intercept the connection can read passwords and cells, and can impersonate the server"),
+            "set up TLS on the server, and turn on TLS in the connection URL (docs/connecting.md#tls)",
         )
     elif not access.verified:
-        found.append(
-            missing(
-                "tls",
-                "the connection is encrypted, but the server's certificate or host name is not checked",
-                "another server could impersonate this one, and learn the password",
-                "have TLS check both (docs/connecting.md#tls)",
-            )
+        yield _lack(access)(
+            "the connection is encrypted, but the server's certificate or host name is not checked",
+            "another server could impersonate this one, and learn the password",
+            "have TLS check both (docs/connecting.md#tls)",
         )
     else:
-        found.append(fine("tls", "the connection is encrypted, and the server's certificate is checked"))
-    return found
+        yield fine("the connection is encrypted, and the server's certificate is checked")
+
+
+def _lack(access: ServerAccess) -> Callable[[str, str, str], Finding]:
+    return note if all(map(_is_loopback, access.hosts)) else risky
 
 
 def _is_loopback(host: str) -> bool:

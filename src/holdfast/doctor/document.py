@@ -9,23 +9,21 @@ from .findings import Finding, fine, note, of_nodes, risky, unsafe
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    return of_nodes(facts.nodes, clock, datacenter, commits, primary, dumps)
+    return of_nodes(facts.nodes, clock, datacenter, innodb_flush_log_at_trx_commit, primary, backups)
 
 
 def clock(node: NodeFacts) -> Finding:
     if node.says["has_clock"] == "yes":
-        return fine("clock", "the store tells the time")
+        return fine("the store tells the time")
     if node.says["has_clock"] == "rough":
         if node.clock is not None and (off_s := abs(node.clock.offset_s) - node.clock.within_s) > SKEW_S / 2:
             return risky(
-                "clock",
                 f"the clocks of the store's server and of this machine differ by {duration(off_s)}",
                 f"if two of the store's servers differ by {SKEW_S:g} s, a new client can get a lock that is held",
                 "run chrony or systemd-timesyncd on all servers of the store, and on Consul's agents",
             )
-        return fine("clock", "the store tells a rough time: a dead holder's lock is free at most 30 s after its lease")
+        return fine("the store tells a rough time: a dead holder's lock is free at most 30 s after its lease")
     return note(
-        "clock",
         "the store does not tell its time",
         "a machine gets a dead holder's lock only one TTL after its first try, so one that tries once never gets it",
         "implement time() or rough_time() in the store's class; on Consul, add ?clock=yes if all agents run NTP",
@@ -36,42 +34,39 @@ def datacenter(node: NodeFacts) -> Finding | None:
     if (names := node.says.get("datacenters")) is None:
         return None
     return risky(
-        "datacenter",
         f"Consul has several datacenters ({names}), and the URL names none",
         "each datacenter has its own locks, so clients in two of them can both hold one",
         "add the same ?dc=NAME to the URL of every client",
     )
 
 
-def commits(node: NodeFacts) -> Finding | None:
-    setting, check = node.says.get("innodb_flush_log_at_trx_commit"), "innodb_flush_log_at_trx_commit"
+def innodb_flush_log_at_trx_commit(node: NodeFacts) -> Finding | None:
+    setting = node.says.get("innodb_flush_log_at_trx_commit")
     if setting is None:
         return None
     if setting == "1":
-        return fine(check, "each transaction is written to the disk")
+        return fine("each transaction is written to the disk")
     return risky(
-        check,
-        f"{check} is {setting}",
+        f"innodb_flush_log_at_trx_commit is {setting}",
         (
             f"if the {'machine' if setting == '2' else 'server'} crashes, locks acquired and values stored in the "
             "last second are lost. Another client can then acquire a lock that is still in use; the first client "
             "finds out at its next renewal"
         ),
-        f"set {check} = 1",
+        "set innodb_flush_log_at_trx_commit = 1",
     )
 
 
 def primary(node: NodeFacts) -> Finding | None:
     if node.says.get("read_only", "OFF") in ("OFF", "0"):
         return None
-    return unsafe("primary", "read_only is on", "no lock can be acquired", "connect to the primary, not to a replica")
+    return unsafe("read_only is on", "no lock can be acquired", "connect to the primary, not to a replica")
 
 
-def dumps(node: NodeFacts) -> Finding | None:
+def backups(node: NodeFacts) -> Finding | None:
     if node.says.get("other_tables", "0") == "0":
         return None
     return note(
-        "backups",
         "the database has other tables besides holdfast's",
         "by default mysqldump blocks all writes to a database, so leases are lost if the dump outlasts them",
         "dump with --single-transaction, or give holdfast a database of its own",

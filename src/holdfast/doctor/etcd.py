@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from .._util.numbers import duration
 from ..engines.common.facts import EngineFacts, NodeFacts
-from .findings import Finding, fine, majority, note, number, of_nodes, risky, unknown, unreachable, unsafe
+from .findings import Finding, Findings, fine, note, number, of_nodes, risky, run, unknown, unsafe
+from .shared import majority, reachable
 
 MANY_COMMITS, FEW_SYNCS = 8, 4
 """A healthy server syncs before it commits. So fsync counts as off with at most one sync per ``FEW_SYNCS`` commits,
@@ -28,63 +29,55 @@ CORRUPTING = ("3.5.0", "3.5.1", "3.5.2")
 def judge(facts: EngineFacts) -> list[Finding]:
     """Check whether the settings of an etcd cluster are safe for locks."""
     members = [node for node in facts.nodes if node.says or node.trouble]
-    found = [*unreachable(EngineFacts(facts.engine, members)), *cluster(members)]
-    if "refused" in facts.says:
-        found.append(
-            unsafe(
-                "rights",
-                f"this user may not read holdfast's keys: {facts.says['refused']}",
-                "no lock can be acquired",
-                "etcdctl role grant-permission ROLE readwrite holdfast/ --prefix=true",
-            )
-        )
     known = [node for node in members if "status" not in node.unread]
-    found += of_nodes(known, version, leads, alarms, space, learner)
-    found += of_nodes(members, status, synced)
-    found.append(
-        note(
-            "lease",
-            "etcd does not report its minimum lease TTL",
-            (
-                "the minimum is 1.5 times the server's --election-timeout, and comes to 2 s with the default "
-                "settings. A higher minimum keeps a dead client's locks held for longer"
-            ),
+    found = run(reachable, members) + run(cluster, members) + run(rights, facts)
+    found += of_nodes(known, version, leader, alarm, space, learner) + of_nodes(members, status, fsync)
+    return found + run(lease)
+
+
+def rights(facts: EngineFacts) -> Findings:
+    if "refused" in facts.says:
+        yield unsafe(
+            f"this user may not read holdfast's keys: {facts.says['refused']}",
+            "no lock can be acquired",
+            "etcdctl role grant-permission ROLE readwrite holdfast/ --prefix=true",
         )
+
+
+def lease() -> Findings:
+    yield note(
+        "etcd does not report its minimum lease TTL",
+        (
+            "the minimum is 1.5 times the server's --election-timeout, and comes to 2 s with the default "
+            "settings. A higher minimum keeps a dead client's locks held for longer"
+        ),
     )
-    return found
 
 
-def cluster(members: list[NodeFacts]) -> list[Finding]:
+def cluster(members: list[NodeFacts]) -> Findings:
     """Check how many failures the cluster survives, and whether the URL lists all members."""
-    check = "cluster"
     readable = [node for node in members if not node.trouble]
-    if len({node.says["cluster"] for node in readable if "cluster" in node.says}) > 1:
-        return [
-            unsafe(
-                check,
-                "the URL names members of different clusters",
-                "each cluster has its own locks, so two clients can hold the same lock in different clusters",
-                "change the URL so that it lists the members of one cluster only",
-            )
-        ]
     size = max((int(number(node, "voting_members")) for node in readable), default=0)
-    if not size:
-        return [
-            unknown(
-                check,
-                f"the list of members could not be read: {readable[0].unread.get('members', 'no reason was given')}",
-                "it is not known how many members can fail before locks stop working",
-                "run etcdctl member list",
-            )
-        ]
-    return majority(check, size, len(members), "members")
+    if len({node.says["cluster"] for node in readable if "cluster" in node.says}) > 1:
+        yield unsafe(
+            "the URL names members of different clusters",
+            "each cluster has its own locks, so two clients can hold the same lock in different clusters",
+            "change the URL so that it lists the members of one cluster only",
+        )
+    elif not size:
+        yield unknown(
+            f"the list of members could not be read: {readable[0].unread.get('members', 'no reason was given')}",
+            "it is not known how many members can fail before locks stop working",
+            "run etcdctl member list",
+        )
+    else:
+        yield from majority(size, len(members), "members")
 
 
 def status(node: NodeFacts) -> Finding | None:
     if "status" not in node.unread:
         return None
     return unknown(
-        "status",
         f"the etcd member's status could not be read: {node.unread['status']}",
         "the doctor cannot check this member's version, alarms or leader, or whether it is a non-voting learner",
         "run the doctor as a user with the role root",
@@ -95,7 +88,6 @@ def version(node: NodeFacts) -> Finding:
     release = node.says["version"]
     if release in CORRUPTING:
         return risky(
-            "version",
             f"etcd {release} has a known bug that corrupts data",
             (
                 "a member that is killed under load may restart with data that differs from the rest of the "
@@ -103,25 +95,23 @@ def version(node: NodeFacts) -> Finding:
             ),
             "upgrade to 3.5.3 or newer",
         )
-    return fine("version", f"etcd {release}")
+    return fine(f"etcd {release}")
 
 
-def leads(node: NodeFacts) -> Finding | None:
+def leader(node: NodeFacts) -> Finding | None:
     if node.says["leader"] != "0":
         return None
     return unsafe(
-        "leader",
         "this member knows no leader",
         "the cluster has lost its majority, so no lock can be acquired or renewed",
         "start the missing members",
     )
 
 
-def alarms(node: NodeFacts) -> Finding | None:
+def alarm(node: NodeFacts) -> Finding | None:
     errors = node.says["errors"]
     if "NOSPACE" in errors:
         return unsafe(
-            "alarm",
             "the member has raised the alarm NOSPACE: its storage quota is used up",
             "no new lock can be acquired until the alarm is disarmed; locks that are held can still be renewed and "
             "released",
@@ -130,12 +120,11 @@ def alarms(node: NodeFacts) -> Finding | None:
         )
     if errors:
         return unsafe(
-            "alarm",
             f"the member reports an error: {errors}",
             "the member may fail to serve locks, or may return wrong data",
             "read the member's log, and run etcdctl endpoint status",
         )
-    return fine("alarm", "the member has raised no alarm")
+    return fine("the member has raised no alarm")
 
 
 def space(node: NodeFacts) -> Finding | None:
@@ -143,68 +132,60 @@ def space(node: NodeFacts) -> Finding | None:
     if not quota or used / quota < FULL:
         return None
     return risky(
-        "space",
         f"{used / quota:.0%} of the member's storage quota (--quota-backend-bytes) is in use",
         "once it is used up, no new lock can be acquired until somebody compacts and defragments the member",
         "use --auto-compaction-retention, run etcdctl defrag, or raise the quota",
     )
 
 
-def synced(node: NodeFacts) -> Finding:
-    check, why = "fsync", UNSYNCED_WHY
+def fsync(node: NodeFacts) -> Finding:
     syncs = node.says.get("etcd_disk_wal_fsync_duration_seconds_count")
     if syncs is None:
         return unknown(
-            check,
             (
                 "could not find out whether the etcd member syncs its writes to disk: "
                 f"{node.unread.get('metrics', 'no such metric')}"
             ),
-            why,
+            UNSYNCED_WHY,
             "check that the member's command line does not contain --unsafe-no-fsync, or let the doctor read its "
             "/metrics",
         )
     commits = number(node, "etcd_disk_backend_commit_duration_seconds_count")
     if commits >= MANY_COMMITS and float(syncs) * FEW_SYNCS <= commits:
         return unsafe(
-            check,
             f"the member does not sync its disk: it wrote {commits:.0f} times, but synced its log only {syncs} times",
-            why,
+            UNSYNCED_WHY,
             "remove --unsafe-no-fsync from the member's command line",
         )
     if commits < MANY_COMMITS:
         return unknown(
-            check,
             (
                 "the etcd member has not written enough since it started, so the doctor cannot tell yet whether "
                 "it uses fsync"
             ),
-            why,
+            UNSYNCED_WHY,
             "run the doctor again later, or check that the member's command line does not contain --unsafe-no-fsync",
         )
     slow_s = number(node, "wal_fsync_p99_s")
     if slow_s > TOO_SLOW_SYNC_S:
         return risky(
-            check,
             f"the etcd member's disk is too slow: the 99th percentile of its fsync times is {duration(slow_s)}",
             "acquiring a lock always waits for an fsync, and the cluster may replace its leader again and again",
             "give etcd a disk of its own, preferably an SSD",
         )
     if slow_s > SLOW_SYNC_S:
         return note(
-            check,
             f"the member's disk is slow: 99 % of syncs take up to {duration(slow_s)}",
             "acquiring a lock always waits for an fsync; etcd recommends fsync times below 10 ms",
             "give etcd a disk of its own, preferably an SSD",
         )
-    return fine(check, f"the member syncs every write, 99 % within {duration(slow_s)}")
+    return fine(f"the member syncs every write, 99 % within {duration(slow_s)}")
 
 
 def learner(node: NodeFacts) -> Finding | None:
     if node.says["learner"] != "yes":
         return None
     return risky(
-        "learner",
         "this member is a learner",
         "learners serve none of holdfast's requests, so the client has one server less than the URL suggests",
         "promote it, or remove it from the URL",

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from .._util.numbers import duration, percentile
-from .findings import Finding, fine, note, risky, unknown
+from .findings import Finding, Findings, called, fine, note, risky, run, unknown
 
 SLEEP_S = 0.001
 LONG_PAUSE_S, VERY_LONG_PAUSE_S = 0.1, 1.0
@@ -170,43 +170,36 @@ def _text(path: str) -> str | None:
 
 
 def judge(machine: Machine) -> list[Finding]:
-    return [
-        *_pauses(machine.pauses),
-        *_suspend(machine),
-        *_clock(machine.clock_source),
-        *_ntp(machine.ntp),
-        *_throttled(machine),
-    ]
+    return [found for check in (pauses, suspend, clock_source, ntp, cpu_limit) for found in run(check, machine)]
 
 
-def _pauses(pauses: Pauses) -> list[Finding]:
-    check = "pauses"
-    what = f"this process stalled for up to {duration(pauses.worst_s)} during a measurement of {pauses.watched_s:.1f} s"
+def pauses(machine: Machine) -> Findings:
+    found = machine.pauses
+    what = f"this process stalled for up to {duration(found.worst_s)} during a measurement of {found.watched_s:.1f} s"
     why = (
         "such stalls delay the renewal of leases, and a lease that is renewed too late is lost. Your "
         "program's own pauses, such as long garbage collections, add to the delay"
     )
-    if pauses.worst_s > VERY_LONG_PAUSE_S:
+    if found.worst_s > VERY_LONG_PAUSE_S:
         fix = "give the machine or container more CPU, use a longer ttl_s, or let a separate process renew the leases: "
-        return [risky(check, what, why, f"{fix}connect(…, renewer='process')")]
-    if pauses.worst_s > LONG_PAUSE_S:
+        yield risky(what, why, f"{fix}connect(…, renewer='process')")
+    elif found.worst_s > LONG_PAUSE_S:
         fix = (
             "give the machine or container more CPU, or use the ttl_s that this report suggests, which "
             "survives ten times the measured stall"
         )
-        return [note(check, what, why, fix)]
-    return [fine(check, what)]
+        yield note(what, why, fix)
+    else:
+        yield fine(what)
 
 
-def _suspend(machine: Machine) -> list[Finding]:
-    check = "suspend"
+def suspend(machine: Machine) -> Findings:
     if machine.suspended_s is None:
-        return []
+        return
     if machine.suspended_s < 1:
-        return [fine(check, "this machine has not been suspended since it started")]
-    return [
-        note(
-            check,
+        yield fine("this machine has not been suspended since it started")
+    else:
+        yield note(
             f"this machine has been suspended for {machine.suspended_s:.0f} s since it started",
             (
                 "a lease can expire while its holder's machine is suspended. After waking up, the holder may "
@@ -215,42 +208,41 @@ def _suspend(machine: Machine) -> list[Finding]:
             ),
             "do not suspend machines that hold locks",
         )
-    ]
 
 
-def _clock(source: str | None) -> list[Finding]:
-    if source in SLOW_CLOCKS:
+@called("clock source")
+def clock_source(machine: Machine) -> Findings:
+    if (source := machine.clock_source) in SLOW_CLOCKS:
         what = f"the kernel uses the slow clock source {source}"
         why = "reading the time takes a microsecond or more, and with some slow clock sources the time can jump"
         fix = (
             "boot the kernel with clocksource=tsc; if this is a virtual machine, you can also use the "
             "hypervisor's clock source, such as kvm-clock"
         )
-        return [note("clock source", what, why, fix)]
-    return [] if source is None else [fine("clock source", f"the kernel uses the clock source {source}")]
+        yield note(what, why, fix)
+    elif source is not None:
+        yield fine(f"the kernel uses the clock source {source}")
 
 
-def _ntp(ntp: NtpState | None) -> list[Finding]:
-    check = "ntp"
+def ntp(machine: Machine) -> Findings:
     why = (
         "clocks that are not synchronised drift apart, and servers use their own clocks to compute fencing "
         "tokens and lease expiry times"
     )
-    if ntp is None:
+    if machine.ntp is None:
         what = "could not find out whether this machine's clock is synchronised"
-        return [unknown(check, what, why, "check it yourself with chronyc tracking or timedatectl")]
-    if not ntp.synchronised:
+        yield unknown(what, why, "check it yourself with chronyc tracking or timedatectl")
+    elif not machine.ntp.synchronised:
         fix = "run chrony or systemd-timesyncd (for a container: on its host)"
-        return [note(check, "this machine's clock is not synchronised", why, fix)]
-    return [fine(check, f"this machine's clock is synchronised, within {duration(ntp.max_error_s)}")]
+        yield note("this machine's clock is not synchronised", why, fix)
+    else:
+        yield fine(f"this machine's clock is synchronised, within {duration(machine.ntp.max_error_s)}")
 
 
-def _throttled(machine: Machine) -> list[Finding]:
-    if not machine.throttled_s or not machine.throttled_share or machine.throttled_share < 0.001:
-        return []
-    return [
-        note(
-            "cpu limit",
+@called("cpu limit")
+def cpu_limit(machine: Machine) -> Findings:
+    if machine.throttled_s and machine.throttled_share and machine.throttled_share >= 0.001:
+        yield note(
             (
                 f"this container reached its CPU limit in {machine.throttled_share:.1%} of its CPU quota periods, "
                 f"and was throttled for {machine.throttled_s:.1f} s in all"
@@ -258,4 +250,3 @@ def _throttled(machine: Machine) -> list[Finding]:
             "no lease is renewed while the container is throttled, which lasts up to a tenth of a second each time",
             "raise or remove the container's CPU limit",
         )
-    ]

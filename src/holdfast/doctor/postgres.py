@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from .._util.numbers import duration
 from ..engines.common.facts import EngineFacts, NodeFacts
-from .findings import Finding, clocks, fine, note, number, of_nodes, risky, unknown, unsafe
+from .findings import Finding, fine, note, number, of_nodes, risky, run, unknown, unsafe
+from .shared import clock
 
 OLDEST = 12
 CLOCK_WHY = (
@@ -27,36 +28,31 @@ MAX_CONNECTIONS = 2
 
 def judge(facts: EngineFacts) -> list[Finding]:
     """Check whether the settings of a PostgreSQL server are safe for locks."""
-    found = of_nodes(
-        facts.nodes, version, writes, crash, pages, commits, standbys, pooler, rights, connections, timeouts, idle,
-        forgotten, vacuum,
-    )  # fmt: skip
-    return found + clocks(facts.nodes, CLOCK_WHY)
+    found = of_nodes(facts.nodes, version, primary, fsync, full_page_writes, synchronous_commit, standbys)
+    found += of_nodes(facts.nodes, pooler, rights, connections, timeouts, idle, idle_in_transaction, autovacuum)
+    return found + run(clock, facts.nodes, CLOCK_WHY)
 
 
 def version(node: NodeFacts) -> Finding:
     release = node.says["server_version"].split(" ")[0]
     if int(release.split(".")[0]) < OLDEST:
         return unsafe(
-            "version",
             f"PostgreSQL {release} is too old for holdfast",
             f"locks need PostgreSQL {OLDEST} or newer",
             f"upgrade to PostgreSQL {OLDEST} or newer",
         )
-    return fine("version", f"PostgreSQL {release}")
+    return fine(f"PostgreSQL {release}")
 
 
-def writes(node: NodeFacts) -> Finding | None:
+def primary(node: NodeFacts) -> Finding | None:
     if node.says["in_recovery"] == "t":
         return unsafe(
-            "primary",
             "this server is a standby",
             "a standby accepts no writes, so no lock can be acquired on it",
             "use the URL of the primary; or name all hosts in the URL, so that holdfast finds the primary",
         )
     if node.says["transaction_read_only"] == "on":
         return unsafe(
-            "primary",
             "default_transaction_read_only is on",
             "transactions cannot write, so no lock can be acquired",
             f'ALTER ROLE "{node.says["user"]}" SET default_transaction_read_only = off',
@@ -64,35 +60,32 @@ def writes(node: NodeFacts) -> Finding | None:
     return None
 
 
-def crash(node: NodeFacts) -> Finding:
+def fsync(node: NodeFacts) -> Finding:
     if node.says["fsync"] != "on":
         return unsafe(
-            "fsync",
             "fsync is off",
             ("if the machine crashes, the database may be damaged, and held locks and cells may be lost or wrong"),
             "set fsync = on",
         )
-    return fine("fsync", "fsync is on")
+    return fine("fsync is on")
 
 
-def pages(node: NodeFacts) -> Finding | None:
+def full_page_writes(node: NodeFacts) -> Finding | None:
     if node.says["full_page_writes"] == "on":
         return None
     return unsafe(
-        "full_page_writes",
         "full_page_writes is off",
         "if the power fails while a page is being written, the page is damaged, and with it the locks or cells on it",
         "set full_page_writes = on, unless the file system always writes whole pages",
     )
 
 
-def commits(node: NodeFacts) -> Finding:
-    setting, check = node.says["synchronous_commit"], "synchronous_commit"
+def synchronous_commit(node: NodeFacts) -> Finding:
+    setting = node.says["synchronous_commit"]
     standby_names = node.says["synchronous_standby_names"]
     if setting == "off":
         window_s = 3 * number(node, "wal_writer_delay", 200) / 1000
         return risky(
-            check,
             "synchronous_commit is off",
             (
                 f"if the server crashes, locks acquired and values stored in the last {duration(window_s)} are "
@@ -103,29 +96,26 @@ def commits(node: NodeFacts) -> Finding:
         )
     if setting == "local" and standby_names:
         return risky(
-            check,
             "synchronous_commit is local, so commits do not wait for the synchronous standbys",
             "after a failover, the newest locks may be missing, and another client can acquire a lock that is still "
             "held",
             "set synchronous_commit = on",
         )
-    return fine(check, f"synchronous_commit is {setting}")
+    return fine(f"synchronous_commit is {setting}")
 
 
 def standbys(node: NodeFacts) -> Finding:
-    says, check = node.says, "standbys"
+    says = node.says
     count, synchronous, hidden = (int(number(node, name)) for name in ("standbys", "sync_standbys", "hidden_standbys"))
     standby_names = says["synchronous_standby_names"]
     if standby_names and not count:
         return risky(
-            check,
             f"synchronous_standby_names is '{standby_names}', but no standby is connected",
             "every commit waits for a standby, so no lock can be acquired",
             "start the standby, or set synchronous_standby_names = ''",
         )
     if not count:
         return note(
-            check,
             "this is a single server without standbys",
             (
                 "while the server is down, no lock can be acquired or renewed, so held locks may expire. On the "
@@ -134,14 +124,12 @@ def standbys(node: NodeFacts) -> Finding:
         )
     if hidden and not synchronous and standby_names:
         return unknown(
-            check,
             f"{hidden} standbys are connected, but this user may not read whether they are synchronous",
             "a failover to an asynchronous standby can lose the newest locks",
             f'GRANT pg_monitor TO "{says["user"]}"',
         )
     if not standby_names or (not synchronous and not hidden):
         return risky(
-            check,
             "the standbys are asynchronous",
             (
                 "after a failover, the newest locks may be missing on the new primary. Another client can then "
@@ -152,14 +140,13 @@ def standbys(node: NodeFacts) -> Finding:
                 "your storage reject writes with an outdated fencing token (lease.token)"
             ),
         )
-    return fine(check, f"{synchronous or hidden} of {count} standbys are synchronous")
+    return fine(f"{synchronous or hidden} of {count} standbys are synchronous")
 
 
 def pooler(node: NodeFacts) -> Finding:
-    kind, check = node.says["pooler"], "pooler"
+    kind = node.says["pooler"]
     if kind == "statement":
         return unsafe(
-            check,
             "the URL leads to a connection pooler in statement mode",
             "this mode allows no transactions, which locks need, so holdfast refuses to connect",
             "set pool_mode=transaction or session, or connect to the server itself",
@@ -167,7 +154,6 @@ def pooler(node: NodeFacts) -> Finding:
     if kind != "none" and node.says["listens_elsewhere"] == "no":
         if node.says["ends_with_connection"] == "yes":
             return unsafe(
-                check,
                 "the option ends_with_connection is used through a connection pooler",
                 (
                     "this option should release a client's locks when the client disconnects. But the server "
@@ -179,7 +165,6 @@ def pooler(node: NodeFacts) -> Finding:
                 ),
             )
         return note(
-            check,
             f"the URL leads to a connection pooler ({kind} mode)",
             (
                 "the server's notifications do not get through the pooler. So waiting clients have to check "
@@ -188,31 +173,29 @@ def pooler(node: NodeFacts) -> Finding:
             "add ?listen_url= to the URL, with an address of the same database that bypasses the pooler",
         )
     if kind == "none":
-        return fine(check, "there is no connection pooler")
-    return fine(check, "there is a connection pooler, but listen_url bypasses it, so notifications still arrive")
+        return fine("there is no connection pooler")
+    return fine("there is a connection pooler, but listen_url bypasses it, so notifications still arrive")
 
 
 def rights(node: NodeFacts) -> Finding:
-    says, check = node.says, "rights"
+    says = node.says
     if says["schema"] == "missing":
         if says["may_create_schema"] == "no":
             from ..engines.postgres.errors import create_schema  # imports psycopg, which other engines do not need
 
             return unsafe(
-                check,
                 f"the schema for locks does not exist, and the user {says['user']} may not create it",
                 "holdfast creates the schema on first use, and fails without it",
                 f"as an administrator: {create_schema('holdfast', says['user'])}",
             )
-        return fine(check, f"the schema for locks does not exist yet, and the user {says['user']} may create it")
+        return fine(f"the schema for locks does not exist yet, and the user {says['user']} may create it")
     if says["lacks"]:
         return unsafe(
-            check,
             f"the user {says['user']} lacks the right {says['lacks']}",
             "calls that need this right fail, so locks do not work reliably",
             "as the owner of the schema, GRANT the missing rights (docs/least-privilege.md lists them)",
         )
-    return fine(check, f"the user {says['user']} has all the rights that holdfast needs")
+    return fine(f"the user {says['user']} has all the rights that holdfast needs")
 
 
 def connections(node: NodeFacts) -> Finding:
@@ -220,13 +203,12 @@ def connections(node: NodeFacts) -> Finding:
     used = int(number(node, "connections"))
     if used >= FULL * available:
         return risky(
-            "connections",
             f"{used} of the server's {available} connections are in use",
             "a process that gets no connection can neither acquire a lock nor renew a lease. Each process with "
             f"holdfast uses {MAX_CONNECTIONS} connections by default",
             "raise max_connections, or use a connection pooler",
         )
-    return fine("connections", f"{used} of the server's {available} connections are in use")
+    return fine(f"{used} of the server's {available} connections are in use")
 
 
 def timeouts(node: NodeFacts) -> Finding | None:
@@ -237,7 +219,6 @@ def timeouts(node: NodeFacts) -> Finding | None:
     ]
     if short:
         return risky(
-            "timeouts",
             ", ".join(short),
             ("such a short timeout cancels healthy queries that are waiting for the disk or for a busy lock. "
              "It can also cancel renewals, and then leases are lost"),
@@ -252,15 +233,14 @@ def idle(node: NodeFacts) -> Finding | None:
     if not 0 < after_s < SHORT_IDLE_S:
         return None
     return note(
-        "idle",
         f"the server closes connections that are idle for {after_s:g} s (idle_session_timeout)",
         "holdfast then has to connect again; that takes time, but no lease is lost",
         f'ALTER ROLE "{node.says["user"]}" SET idle_session_timeout = 0',
     )
 
 
-def forgotten(node: NodeFacts) -> Finding:
-    check, oldest_s = "idle_in_transaction", number(node, "idle_in_transaction_s")
+def idle_in_transaction(node: NodeFacts) -> Finding:
+    oldest_s = number(node, "idle_in_transaction_s")
     fix = "set idle_in_transaction_session_timeout = '5min'"
     why = (
         "while a transaction is open, the server cannot remove old versions of rows. The rows of locks change often, "
@@ -268,21 +248,19 @@ def forgotten(node: NodeFacts) -> Finding:
     )
     if oldest_s > FORGOTTEN_S:
         return risky(
-            check,
             f"a transaction has been open and idle for {oldest_s / 60:.0f} min",
             why,
             f"end it with pg_terminate_backend, and {fix}",
         )
     if not number(node, "idle_in_transaction_session_timeout"):
-        return note(check, "the server never ends transactions that are open and idle", why, fix)
-    return fine(check, "the server ends transactions that are open and idle")
+        return note("the server never ends transactions that are open and idle", why, fix)
+    return fine("the server ends transactions that are open and idle")
 
 
-def vacuum(node: NodeFacts) -> Finding | None:
+def autovacuum(node: NodeFacts) -> Finding | None:
     if node.says["autovacuum"] == "on":
         return None
     return risky(
-        "autovacuum",
         "autovacuum is off",
         "the rows of locks change often, so their tables grow and locks become slower until somebody vacuums the "
         "tables",

@@ -6,8 +6,9 @@ from collections import Counter
 from dataclasses import replace
 
 from ..engines.common.facts import EngineFacts, NodeFacts
-from .findings import Finding, clocks, even, fine, note, of_nodes, risky, unreachable, unsafe
+from .findings import Finding, Findings, called, fine, note, of_nodes, risky, run, unsafe
 from .redis import eviction, forks, memory, rights, role, version, writes
+from .shared import clock, even, reachable
 
 CLOCK_WHY = (
     "each node ends leases by its own clock. If the clock is set forward or back, leases on this node end too early "
@@ -18,20 +19,19 @@ CLOCK_WHY = (
 def judge(facts: EngineFacts) -> list[Finding]:
     """Check whether several independent Redis servers are safe for locks."""
     majority = len(facts.nodes) // 2 + 1
-    found = [*unreachable(facts, enough=majority), *duplicates(facts), *independence(facts)]
+    found = run(reachable, facts.nodes, enough=majority) + run(duplicates, facts) + run(independence, facts)
     found += of_nodes(facts.nodes, version, role, mode, writes, eviction, memory, persistence, counts, rights, forks)
-    return found + clocks(facts.nodes, CLOCK_WHY)
+    return found + run(clock, facts.nodes, CLOCK_WHY)
 
 
-def duplicates(facts: EngineFacts) -> list[Finding]:
-    """Return a finding for each server that is in the URL twice, even under different addresses."""
+@called("nodes")
+def duplicates(facts: EngineFacts) -> Findings:
+    """Report each server that is in the URL twice, even under different addresses."""
     runs = Counter(node.says["run_id"] for node in facts.nodes if "run_id" in node.says)
-    found: list[Finding] = []
-    for run, times in runs.items():
+    for run_id, times in runs.items():
         if times > 1:
-            where = tuple(node.where for node in facts.nodes if node.says.get("run_id") == run)
+            where = tuple(node.where for node in facts.nodes if node.says.get("run_id") == run_id)
             finding = unsafe(
-                "nodes",
                 "these addresses lead to the same server",
                 (
                     "one server would count several times towards the majority that a lock needs, so a single "
@@ -39,34 +39,32 @@ def duplicates(facts: EngineFacts) -> list[Finding]:
                 ),
                 "list each Redis server only once in the URL",
             )
-            found.append(replace(finding, where=where))
-    return found
+            yield replace(finding, where=where)
 
 
-def independence(facts: EngineFacts) -> list[Finding]:
+@called("nodes")
+def independence(facts: EngineFacts) -> Findings:
     """Report how many servers of a quorum may fail, and whether too many of them share a host."""
     hosts = Counter(node.where.rpartition(":")[0] for node in facts.nodes)
     count = len(facts.nodes)
-    found = even("nodes", count, "nodes")
+    if count % 2 == 0:
+        yield even(count, "nodes")
     together = max(hosts.values())
     if together > (count - 1) // 2:
-        found.append(
-            risky(
-                "nodes",
-                f"{together} of {count} nodes run on one host",
-                "if that host fails, the majority is lost and no lock can be acquired. If it restarts, the majority "
-                "may forget which locks are held",
-                "run each node on its own machine",
-            )
+        yield risky(
+            f"{together} of {count} nodes run on one host",
+            "if that host fails, the majority is lost and no lock can be acquired. If it restarts, the majority "
+            "may forget which locks are held",
+            "run each node on its own machine",
         )
-    return found or [fine("nodes", f"{count} nodes on different hosts: {(count - 1) // 2} may fail")]
+    elif count % 2:
+        yield fine(f"{count} nodes on different hosts: {(count - 1) // 2} may fail")
 
 
 def mode(node: NodeFacts) -> Finding | None:
     if node.says.get("redis_mode", "standalone") == "standalone":
         return None
     return unsafe(
-        "mode",
         f"this server runs in {node.says['redis_mode']} mode",
         "each node of a quorum has to be an independent server, so holdfast refuses this one",
         "use a plain server, without Sentinel or cluster mode",
@@ -77,12 +75,10 @@ def persistence(node: NodeFacts) -> Finding:
     synced = {"appendonly": "yes", "appendfsync": "always", "no-appendfsync-on-rewrite": "no"}
     if all(node.says.get(name) == value for name, value in synced.items()):
         return fine(
-            "persistence",
             "every write is on disk before the node confirms it, so values can be stored with Client.cell()",
         )
     unread = "appendonly" not in node.says or any(name in node.unread for name in synced)
     return note(
-        "persistence",
         "the settings for persistence could not be read"
         if unread
         else "the node does not sync every write to its disk",
@@ -102,7 +98,6 @@ def counts(node: NodeFacts) -> Finding | None:
     if node.says.get("counts") != "not yet":
         return None
     return note(
-        "counts",
         "the node was restarted and does not vote on claims yet",
         (
             "the node may have forgotten locks that are still held, so it does not count towards a majority "

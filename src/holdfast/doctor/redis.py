@@ -6,9 +6,10 @@ from functools import partial
 
 from .._util.numbers import duration
 from ..engines.common.facts import EngineFacts, NodeFacts
-from .findings import Finding, clocks, fine, note, number, of_nodes, risky, unknown, unreachable, unsafe
+from .findings import Finding, called, fine, note, number, of_nodes, risky, run, unknown, unsafe
 from .redis_failover import failover_s as failover_s
 from .redis_failover import is_replica, replicas, sentinels, unread_replicas
+from .shared import clock, reachable
 
 CLOCK_WHY = (
     "fencing tokens come from the server's clock. If a replica with another clock takes over, or data is "
@@ -22,35 +23,33 @@ LONG_FORK_S = 0.1
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    found = unreachable(facts)
+    found = run(reachable, facts.nodes)
     if facts.says["deployment"] == "sentinel":
-        found += sentinels(facts)
+        found += run(sentinels, facts)
     primaries = [node for node in facts.nodes if "follows" not in node.says]
     readable = [node for node in facts.nodes if "settings" not in node.unread]
-    found += of_nodes(primaries, version, role, serves, writes, memory, partial(replicas, facts), forks, idle)
+    replication = called("replicas")(partial(replicas, facts))
+    found += of_nodes(primaries, version, role, cluster, writes, memory, replication, forks, idle)
     found += of_nodes(readable, persistence, eviction, rights)
     found += of_nodes(facts.nodes, unread_replicas)
-    return found + clocks(facts.nodes, CLOCK_WHY)
+    return found + run(clock, facts.nodes, CLOCK_WHY)
 
 
 def version(node: NodeFacts) -> Finding | None:
     release = node.says.get("redis_version")
     if release is None:
         return unknown(
-            "version",
             f"INFO could not be read: {node.unread.get('INFO', 'no reason was given')}",
             "without it, the version, the role and the memory of the server are not known",
             "allow the command for this user: +info",
         )
     if int(release.split(".")[0]) < 5:
         return unsafe(
-            "version",
             f"Redis {release} is too old for holdfast",
             "holdfast's scripts need Redis 5, so no lock can be acquired",
             "upgrade to Redis 7 or newer",
         )
     return fine(
-        "version",
         f"Redis {release}" if "valkey_version" not in node.says else f"Valkey {node.says['valkey_version']}",
     )
 
@@ -58,7 +57,6 @@ def version(node: NodeFacts) -> Finding | None:
 def role(node: NodeFacts) -> Finding | None:
     if is_replica(node):
         return unsafe(
-            "role",
             "this server is a replica",
             "a replica accepts no writes, so no lock can be acquired on it",
             "use the URL of the primary, or of the sentinels: redis+sentinel://host,host,host/service",
@@ -66,10 +64,9 @@ def role(node: NodeFacts) -> Finding | None:
     return None
 
 
-def serves(node: NodeFacts) -> Finding | None:
+def cluster(node: NodeFacts) -> Finding | None:
     if node.says.get("cluster_state", "ok") != "ok":
         return unsafe(
-            "cluster",
             f"the cluster is down (its state is {node.says['cluster_state']})",
             f"only {node.says.get('cluster_slots_ok', '?')} of its 16384 hash slots are served; locks in the others "
             "can be neither acquired nor renewed",
@@ -83,7 +80,6 @@ def writes(node: NodeFacts) -> Finding | None:
     needed, present = number(node, "min-replicas-to-write"), number(node, "min_slaves_good_slaves")
     if "min_slaves_good_slaves" in node.says and present < needed:
         return unsafe(
-            "writes",
             (
                 f"the server refuses all writes: min-replicas-to-write is {needed:g}, but only {present:g} "
                 "replicas keep up with it"
@@ -94,7 +90,6 @@ def writes(node: NodeFacts) -> Finding | None:
     failed = node.says.get("rdb_last_bgsave_status", "ok") != "ok"
     if failed and node.says.get("save") and node.says.get("stop-writes-on-bgsave-error") == "yes":
         return unsafe(
-            "writes",
             "the server refuses all writes: its last snapshot failed, and stop-writes-on-bgsave-error is yes",
             "until a snapshot succeeds, no lock can be acquired, and no lease can be renewed",
             "read the server's log, and make room on its disk and in its memory; or, if it has an append-only file, "
@@ -104,7 +99,7 @@ def writes(node: NodeFacts) -> Finding | None:
 
 
 def persistence(node: NodeFacts) -> Finding:
-    says, check = node.says, "persistence"
+    says = node.says
     restart = (
         "after a restart, another client can acquire a lock that is still held; its holder learns of it at the next "
         "renewal"
@@ -114,7 +109,6 @@ def persistence(node: NodeFacts) -> Finding:
     if missing := [name for name in needed if name not in says]:
         reason = node.unread.get(missing[0], "the server does not report it")
         return unknown(
-            check,
             f"{', '.join(missing)} could not be read: {reason}",
             "these settings decide which locks are forgotten after a restart or a crash",
             f"allow +config|get for this user; or check the settings yourself, and {fix}",
@@ -122,13 +116,11 @@ def persistence(node: NodeFacts) -> Finding:
     if says["appendonly"] != "yes":
         if says.get("save") == "":
             return unsafe(
-                check,
                 "the server stores nothing on disk (appendonly no, save '')",
                 f"{restart}. A restart also loses all values stored through holdfast",
                 fix,
             )
         return unsafe(
-            check,
             (
                 "the server has no append-only file, only snapshots (its 'save' setting: "
                 f"'{says.get('save', 'could not be read')}')"
@@ -138,7 +130,6 @@ def persistence(node: NodeFacts) -> Finding:
         )
     if says.get("aof_last_write_status", "ok") != "ok":
         return unsafe(
-            check,
             "the server cannot write its append-only file",
             (
                 "the server may refuse writes, so that no lock can be acquired. Any writes that it does accept "
@@ -148,7 +139,6 @@ def persistence(node: NodeFacts) -> Finding:
         )
     if says["appendfsync"] == "everysec":
         return risky(
-            check,
             "the server syncs its append-only file once a second (appendfsync everysec)",
             (
                 "if the machine crashes, the last two seconds of changes to locks and cells may be lost. "
@@ -159,7 +149,6 @@ def persistence(node: NodeFacts) -> Finding:
         )
     if says["appendfsync"] != "always":
         return risky(
-            check,
             f"the server does not sync its append-only file (appendfsync {says['appendfsync']})",
             (
                 "if the machine crashes, about the last 30 seconds of changes to locks and cells are "
@@ -169,35 +158,31 @@ def persistence(node: NodeFacts) -> Finding:
         )
     if says["no-appendfsync-on-rewrite"] != "no":
         return risky(
-            check,
             "the server does not sync writes while it rewrites its append-only file (no-appendfsync-on-rewrite yes)",
             "if the machine crashes during a rewrite, locks acquired since the rewrite began are forgotten",
             "set no-appendfsync-on-rewrite no",
         )
-    return fine(check, "every write is on disk before the server confirms it")
+    return fine("every write is on disk before the server confirms it")
 
 
 def eviction(node: NodeFacts) -> Finding:
-    policy, check = node.says.get("maxmemory-policy"), "eviction"
+    policy = node.says.get("maxmemory-policy")
     if policy is None:
         reason = node.unread.get("maxmemory-policy", "the server does not report it")
         return unknown(
-            check,
             f"maxmemory-policy could not be read: {reason}",
             "with any other policy than noeviction, a server whose memory is full may delete locks that are held",
             "allow +info or +config|get for this user, or check yourself that the policy is noeviction",
         )
     if policy == "noeviction":
-        return fine(check, "the server never evicts keys")
+        return fine("the server never evicts keys")
     if not number(node, "maxmemory"):
         return note(
-            check,
             f"maxmemory-policy is {policy}, but the memory has no limit (maxmemory 0)",
             "nothing is evicted now, but once somebody sets a limit, locks that are held can be deleted",
             "set maxmemory-policy noeviction",
         )
     return unsafe(
-        check,
         f"the server evicts keys when its memory is full (maxmemory-policy {policy}, maxmemory "
         f"{node.says['maxmemory']})",
         "a lock is a key, too. If it is evicted while it is held, a second client can acquire it, and nobody is "
@@ -211,7 +196,6 @@ def memory(node: NodeFacts) -> Finding | None:
     if not limit or not used or used / limit < FULL:
         return None
     return risky(
-        "memory",
         f"{used / limit:.0%} of the server's maxmemory is in use",
         "once the memory is full, no new lock can be acquired; locks that are held can still be renewed and released",
         "raise maxmemory, or move other data to another server",
@@ -221,14 +205,12 @@ def memory(node: NodeFacts) -> Finding | None:
 def rights(node: NodeFacts) -> Finding:
     if "acl" in node.unread:
         return unknown(
-            "rights",
             f"the rights of this user could not be read: {node.unread['acl']}",
             "a missing right would only show when a lock fails",
             "allow +acl|whoami and +acl|dryrun for this user (Redis 7 or newer)",
         )
     if denied := node.says.get("acl_denied"):
         return unsafe(
-            "rights",
             f"the user {node.says['user']} may not run {', '.join(denied.split())} on holdfast's keys",
             "calls that need these commands fail, so locks do not work reliably",
             (
@@ -238,7 +220,7 @@ def rights(node: NodeFacts) -> Finding:
                 "docs/least-privilege.md)"
             ),
         )
-    return fine("rights", f"the user {node.says.get('user', 'default')} has all the rights that holdfast needs")
+    return fine(f"the user {node.says.get('user', 'default')} has all the rights that holdfast needs")
 
 
 def forks(node: NodeFacts) -> Finding | None:
@@ -246,7 +228,6 @@ def forks(node: NodeFacts) -> Finding | None:
     if took_s < LONG_FORK_S:
         return None
     return note(
-        "forks",
         (
             f"the server was blocked for {duration(took_s)} when it last forked to save a snapshot or rewrite its "
             "append-only file"
@@ -261,7 +242,6 @@ def idle(node: NodeFacts) -> Finding | None:
     if not 0 < after_s < 60:
         return None
     return note(
-        "idle",
         f"the server closes connections that are idle for {after_s:g} s (Redis's 'timeout' setting)",
         "holdfast then has to connect again, which takes time, but no lease is lost",
         "set timeout 0",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ..engines.common.facts import EngineFacts, NodeFacts
-from .findings import Finding, fine, note, number, risky, unknown, unsafe
+from .findings import Finding, Findings, called, fine, note, number, risky, unknown, unsafe
 
 
 def is_replica(node: NodeFacts) -> bool:
@@ -12,7 +12,6 @@ def is_replica(node: NodeFacts) -> bool:
 
 
 def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
-    check = "replicas"
     connected = node.says.get("replicas", node.says.get("connected_slaves"))
     if connected is None or is_replica(node):
         return None
@@ -20,7 +19,6 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
     alone = facts.says["deployment"] == "standalone"
     if waits > count:
         return unsafe(
-            check,
             f"the URL says wait_replicas={waits}, but only {count} replicas are connected",
             "no lock can be acquired, since too few replicas can confirm it",
             "start replicas, or use a lower wait_replicas, so that fewer have to confirm",
@@ -28,21 +26,18 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
     if count == 0:
         if alone:
             return note(
-                check,
                 "this is a single server without replicas",
                 "while it is down, no lock can be acquired, and leases that cannot be renewed end. On the other "
                 "hand, there is no failover that could lose a lock",
                 "use redis+sentinel:// or redis+quorum:// if locks have to survive the loss of a machine",
             )
         return risky(
-            check,
             "the server has no replica",
             "no other server can take over if this one fails, and its locks are unavailable until it is back",
             "add a replica",
         )
     if not waits:
         return risky(
-            check,
             "writes are confirmed before they have reached a replica",
             "after a failover, the newest locks may be missing on the new primary. Another client can then acquire "
             "a lock that is still held; its holder learns of it at the next renewal",
@@ -54,27 +49,25 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
         )
     if "min-replicas-to-write" in node.unread:
         return unknown(
-            check,
             f"min-replicas-to-write could not be read: {node.unread['min-replicas-to-write']}",
             "if it is 0, a primary that was paused and replaced may still confirm locks for some seconds",
             "allow +config|get for this user, or check yourself that it is 1 or more",
         )
     if not number(node, "min-replicas-to-write") and not alone:
         return note(
-            check,
             "min-replicas-to-write is 0",
             "a primary that was paused and replaced may still reply to clients for some seconds",
             "set min-replicas-to-write 1 and min-replicas-max-lag 10",
         )
-    return fine(check, f"{waits} of {count} replicas confirm each lock")
+    return fine(f"{waits} of {count} replicas confirm each lock")
 
 
+@called("replicas")
 def unread_replicas(node: NodeFacts) -> Finding | None:
     """Return a finding if the replica's settings could not be read."""
     if "settings" not in node.unread:
         return None
     return unknown(
-        "replicas",
         f"the settings of this replica could not be read: {node.unread['settings']}",
         (
             "this replica may become the primary. The safety of locks then depends on its clock, and on its "
@@ -84,35 +77,27 @@ def unread_replicas(node: NodeFacts) -> Finding | None:
     )
 
 
-def sentinels(facts: EngineFacts) -> list[Finding]:
+def sentinels(facts: EngineFacts) -> Findings:
     """Check whether enough sentinels run for a failover."""
-    says, check = facts.says, "sentinels"
+    says = facts.says
     named, answering = int(says["sentinels"]), int(says["sentinels_answering"])
     known = int(says.get("num-other-sentinels", 0)) + 1
-    found: list[Finding] = []
     if answering < named:
-        found.append(
-            risky(
-                check,
-                f"{named - answering} of the {named} sentinels in the URL do not answer",
-                "if fewer than a majority of the sentinels run, no replica takes over when the primary fails, and "
-                "no lock can be acquired",
-                "start them, or correct the URL",
-            )
+        yield risky(
+            f"{named - answering} of the {named} sentinels in the URL do not answer",
+            "if fewer than a majority of the sentinels run, no replica takes over when the primary fails, and "
+            "no lock can be acquired",
+            "start them, or correct the URL",
         )
     if known < 3:
-        found.append(
-            risky(
-                check,
-                f"only {known} sentinel{'s' * (known > 1)} watch{'es' * (known == 1)} the service",
-                "a majority of the sentinels has to agree on a failover. With fewer than three, the loss of one "
-                "sentinel prevents it",
-                "run three sentinels or more, each on its own machine",
-            )
+        yield risky(
+            f"only {known} sentinel{'s' * (known > 1)} watch{'es' * (known == 1)} the service",
+            "a majority of the sentinels has to agree on a failover. With fewer than three, the loss of one "
+            "sentinel prevents it",
+            "run three sentinels or more, each on its own machine",
         )
-    if not found:
-        found.append(fine(check, f"{known} sentinels watch the service"))
-    return found
+    elif answering >= named:
+        yield fine(f"{known} sentinels watch the service")
 
 
 def failover_s(facts: EngineFacts) -> float | None:

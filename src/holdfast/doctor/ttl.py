@@ -12,7 +12,7 @@ from typing import NamedTuple
 from .._util.numbers import duration
 from ..core.claim_state import DRIFT_FLOOR_S, DRIFT_SHARE
 from ..core.renewal.registry import JITTER, RENEW_SHARE
-from .findings import Finding, fine, note, risky
+from .findings import Finding, Findings, fine, note, risky, run
 
 TRIPS = 4
 """How many round trips a renewal may need: to connect, to log in, to renew, and one to spare."""
@@ -73,43 +73,39 @@ def suggest(
 
 
 def judge(ttl_s: float, suggestion: TtlSuggestion, least_ttl_s: float, most_ttl_s: float | None) -> list[Finding]:
+    return run(ttl, ttl_s, suggestion, least_ttl_s, most_ttl_s) + run(failover, ttl_s, suggestion)
+
+
+def ttl(ttl_s: float, suggestion: TtlSuggestion, least_ttl_s: float, most_ttl_s: float | None) -> Findings:
     """Check that ``ttl_s`` leaves time for renewals, and is within the engine's limits."""
-    check, found = "ttl", list[Finding]()
     if ttl_s < least_ttl_s or (most_ttl_s is not None and ttl_s > most_ttl_s):
         limit = f"{least_ttl_s:g} or more" if ttl_s < least_ttl_s else f"{most_ttl_s:g} or less"
         what, why = f"the engine does not grant leases of {ttl_s:g} s", "holdfast refuses this ttl_s"
-        found.append(risky(check, what, why, f"use ttl_s={limit}"))
+        yield risky(what, why, f"use ttl_s={limit}")
     elif ttl_s < suggestion.least_s:
-        found.append(
-            risky(
-                check,
-                (
-                    f"ttl_s={ttl_s:g} is too short: the measured pauses and round trips require at least "
-                    f"{duration(suggestion.least_s)}"
-                ),
-                f"a single pause or broken connection can cost the lease. The minimum is {suggestion.in_words()}",
-                f"use ttl_s={suggestion.ttl_s:g}",
-            )
+        yield risky(
+            (
+                f"ttl_s={ttl_s:g} is too short: the measured pauses and round trips require at least "
+                f"{duration(suggestion.least_s)}"
+            ),
+            f"a single pause or broken connection can cost the lease. The minimum is {suggestion.in_words()}",
+            f"use ttl_s={suggestion.ttl_s:g}",
         )
     elif ttl_s > LONG_S:
         why = "when a holder dies, others have to wait that long until its lock is free"
-        found.append(note(check, f"ttl_s={ttl_s:g} is long", why, f"ttl_s={suggestion.ttl_s:g} would be enough"))
+        yield note(f"ttl_s={ttl_s:g} is long", why, f"ttl_s={suggestion.ttl_s:g} would be enough")
     else:
-        found.append(fine(check, f"ttl_s={ttl_s:g} is long enough; the suggested value is {suggestion.ttl_s:g}"))
+        yield fine(f"ttl_s={ttl_s:g} is long enough; the suggested value is {suggestion.ttl_s:g}")
+
+
+def failover(ttl_s: float, suggestion: TtlSuggestion) -> Findings:
     if suggestion.outlasts_s is not None and ttl_s < suggestion.outlasts_s:
-        found.append(
-            note(
-                "failover",
-                (
-                    f"a failover of the servers takes about {duration(suggestion.failover_s or 0)}, so leases of "
-                    f"{ttl_s:g} s may expire during one"
-                ),
-                (
-                    "leases are then lost in a failover. That is safe: a holder is told before anybody else gets "
-                    "its lock"
-                ),
-                f"to keep leases through a failover, use ttl_s={suggestion.outlasts_s:.0f}, or let the servers "
-                "detect a failed primary sooner",
-            )
+        yield note(
+            (
+                f"a failover of the servers takes about {duration(suggestion.failover_s or 0)}, so leases of "
+                f"{ttl_s:g} s may expire during one"
+            ),
+            ("leases are then lost in a failover. That is safe: a holder is told before anybody else gets its lock"),
+            f"to keep leases through a failover, use ttl_s={suggestion.outlasts_s:.0f}, or let the servers "
+            "detect a failed primary sooner",
         )
-    return found

@@ -5,34 +5,34 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from ...doctor.findings import Finding, fine, note, risky, unsafe
+from ...doctor.findings import Finding, called, fine, note, risky, run, unsafe
 from ..maintenance.status import NodeStatus, StoreStatus
-
-EVICTION, NODES, PERSISTENCE, PURGING = "store eviction", "store nodes", "store persistence", "store purging"
 
 
 def judge(status: StoreStatus) -> list[Finding]:
     """Return the findings about the nodes' settings and states."""
-    found = [*_eviction(status), *_nodes(status), *_persistence(status), *_purging(status)]
+    found = run(_eviction, status) + run(_nodes, status) + run(_persistence, status) + run(_purging, status)
     return [replace(finding, what=f"{finding.what} (store {status.map.name})") for finding in found]
 
 
+@called("store eviction")
 def _eviction(status: StoreStatus) -> list[Finding]:
     wrong = [node for node in status.nodes if node.evicts and node.trouble]
     if not wrong:
-        return [fine(EVICTION, "no node evicts data that the store needs")]
+        return [fine("no node evicts data that the store needs")]
     policies = ", ".join(sorted({node.evicts for node in wrong}))
     if status.map.strict:
         what = f"nodes delete values when their memory is full (maxmemory-policy {policies})"
         why = "evicted values are lost without any error, although their writes were acknowledged"
-        return [_of(wrong, unsafe(EVICTION, what, why, "set maxmemory-policy noeviction"))]
+        return [_of(wrong, unsafe(what, why, "set maxmemory-policy noeviction"))]
     what = f"nodes may evict the store's own metadata when their memory is full (maxmemory-policy {policies})"
     why = (
         "a node that loses the key with its status counts as empty, and its data has to be copied back from other nodes"
     )
-    return [_of(wrong, risky(EVICTION, what, why, "set maxmemory-policy allkeys-lru or allkeys-lfu"))]
+    return [_of(wrong, risky(what, why, "set maxmemory-policy allkeys-lru or allkeys-lfu"))]
 
 
+@called("store nodes")
 def _nodes(status: StoreStatus) -> list[Finding]:
     found: list[Finding] = []
     lost = [node for node in status.nodes if node.name in status.lost]
@@ -45,28 +45,26 @@ def _nodes(status: StoreStatus) -> list[Finding]:
             "start the other nodes, or accept that acknowledged writes may be lost: "
             f"{status.map.command('repair', '--accept-loss')}"
         )
-        found.append(_of(lost, unsafe(NODES, what, "their keys are unavailable", fix)))
+        found.append(_of(lost, unsafe(what, "their keys are unavailable", fix)))
     bad = [node for node in status.nodes if node not in lost and (node.state != "serving" or _refuses(node))]
     if bad:
         states = "; ".join(sorted({node.trouble or node.state for node in bad}))
         why = "the store has less redundancy, so another node failure could make some keys unavailable"
         fix = f"see {status.map.command('status')}"
-        found.append(
-            _of(bad, risky(NODES, f"{len(bad)} of {len(status.nodes)} nodes do not serve: {states}", why, fix))
-        )
-    return found or [fine(NODES, f"all {len(status.nodes)} nodes serve")]
+        found.append(_of(bad, risky(f"{len(bad)} of {len(status.nodes)} nodes do not serve: {states}", why, fix)))
+    return found or [fine(f"all {len(status.nodes)} nodes serve")]
 
 
 def _refuses(node: NodeStatus) -> bool:
     return node.trouble.startswith("takes no writes")
 
 
+@called("store persistence")
 def _persistence(status: StoreStatus) -> list[Finding]:
     forgetful = [node for node in status.nodes if node.synced is False]
     if not forgetful or not status.map.strict:
-        return [fine(PERSISTENCE, "restarting a node does not endanger the store's guarantees")]
+        return [fine("restarting a node does not endanger the store's guarantees")]
     finding = note(
-        PERSISTENCE,
         "nodes do not sync each write to disk",
         (
             f"a restarted node has to copy its data back from other nodes. If {status.map.write} nodes "
@@ -81,11 +79,12 @@ def _persistence(status: StoreStatus) -> list[Finding]:
     return [_of(forgetful, finding)]
 
 
+@called("store purging")
 def _purging(status: StoreStatus) -> list[Finding]:
     if not status.purging:
         return []
     what = f"purging waits for {', '.join(status.holding_up) or 'a change of nodes'}"
-    finding = risky(PURGING, what, "deleted and expired keys can fill the memory of the nodes", status.purging)
+    finding = risky(what, "deleted and expired keys can fill the memory of the nodes", status.purging)
     return [replace(finding, where=status.holding_up)]
 
 
