@@ -33,7 +33,7 @@ from holdfast.lab.servers.redis_deployments import RedisCluster, SentinelDeploym
 from holdfast.lab.servers.zookeeper import ZooKeeperEnsemble
 from tools import choosing_page
 
-from . import parts, shipped
+from . import parts, shipped, takeover
 from .placement_timing import table
 
 UNSYNCED = ("--unsafe-no-fsync", "-Dzookeeper.forceSync=no")
@@ -115,7 +115,7 @@ def serving(key: str) -> Iterator[str]:
                 yield server.url
 
 
-BEST = {"round_trip_s": min, "pair_s": min, "kept_pair_s": min, "handovers_per_s": max, "batched_per_s": max}
+BEST = {"pair_s": min, "kept_pair_s": min, "handovers_per_s": max, "batched_per_s": max}
 """For each speed figure, the function that picks its best value from several benchmark rounds.
 
 A busy machine can only make these figures worse, so the best value is the most accurate. Figures that are not
@@ -123,30 +123,28 @@ listed here use the median.
 """
 
 
-def best(rounds: list[LockFigures]) -> dict[str, float]:
-    """Combine the results of several benchmark rounds into one value for each field of `LockFigures`.
+def best(rounds: list[dict[str, float]]) -> dict[str, float]:
+    """Combine the results of several benchmark rounds into one value for each figure.
 
-    Round-trip and acquire-and-release times use the minimum, and throughputs use the maximum. The other
+    Acquire-and-release times use the minimum, and throughputs use the maximum. The other
     measurements use the median.
     """
-    figures: dict[str, float] = {}
-    for field in dataclasses.fields(LockFigures):
-        value = BEST.get(field.name, statistics.median)([getattr(one, field.name) for one in rounds])
-        figures[field.name] = float(f"{value:.4g}")
-    return {**figures, "processes": rounds[0].processes}
+    values = {name: BEST.get(name, statistics.median)([one[name] for one in rounds]) for name in rounds[0]}
+    return {name: float(f"{value:.4g}") for name, value in values.items()}
 
 
-def _rounds(key: str, options: argparse.Namespace) -> list[LockFigures]:
+def _rounds(key: str, options: argparse.Namespace) -> list[dict[str, float]]:
     rounds, seconds, kills = (1, 0.5, 1) if options.quick else (options.rounds, 1.0, 2)
     found = []
     for _ in range(rounds):
         with serving(key) as url:
-            found.append(measure(url, processes=8, seconds=seconds, pairs=500, kills=kills))
+            figures = measure(url, lambda step: None, processes=8, seconds=seconds, pairs=500)
+            found.append(dataclasses.asdict(figures) | takeover.measure(url, kills))
     return found
 
 
 def report(results: parts.Results) -> str:
-    fields = [field.name for field in dataclasses.fields(LockFigures)]
+    fields = [*(field.name for field in dataclasses.fields(LockFigures)), "ttl_s", "takeover_s"]
     return table(["", *fields], [[key, *map(best(found).get, fields)] for key, found in results.items()])
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import multiprocessing
+import os
+import statistics
 import threading
 import time
 from collections.abc import Callable
@@ -11,13 +13,37 @@ from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from typing import Any
 
-from ...errors import HoldfastError
-from ...lab.bench.worker import interrupts_held_back
-from ...sync import connect
+from holdfast.errors import HoldfastError
+from holdfast.lab.bench.worker import interrupts_held_back
+from holdfast.sync import connect
 
+TTL_S = 2.0
+"""The TTL for measuring a takeover: the shortest that every engine supports."""
+SESSION_TTL_S = 1.75
+"""The same on ZooKeeper, where it follows from the shortest session timeout that a default server allows."""
 ASLEEP_S = 0.15
 """How long after the waiter's start the holder is killed. By then the waiter is in the queue."""
 PATIENCE_S = 120.0
+
+
+def measure(url: str, kills: int) -> dict[str, float]:
+    """Return the shortest TTL of the engine at ``url``, and the median time of ``kills`` takeovers with it."""
+    namespace = f"holdfast-choose-{os.getpid()}"
+    with connect(url, namespace=namespace, scope="machine") as client:
+        has_session_ttl = client.capabilities.ttl_s is not None
+    url, ttl_s = (with_session_ttl(url), None) if has_session_ttl else (url, TTL_S)
+    taken = [takeover_s(url, ttl_s=ttl_s, namespace=namespace, name=f"taken over {one}") for one in range(kills)]
+    return {"ttl_s": ttl_s or SESSION_TTL_S, "takeover_s": statistics.median(taken)}
+
+
+def with_session_ttl(url: str) -> str:
+    """Return a ZooKeeper URL with a short ``ttl_s``, which sets all its leases and so shortens the takeover."""
+    bare = "&".join(
+        part
+        for part in url.partition("?")[2].split("&")
+        if part and not part.startswith(("ttl_s=", "session_timeout_s="))
+    )
+    return f"{url.partition('?')[0]}?{bare}{'&' * bool(bare)}ttl_s={SESSION_TTL_S:g}"
 
 
 def takeover_s(url: str, *, ttl_s: float | None = None, namespace: str = "", name: str = "taken over") -> float:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 import pytest
 
-from holdfast._commands.choose.choice import Criterion, Rule, choose
+from holdfast._commands.choose.choice import Criterion, choose
 from holdfast._commands.choose.question import Question, with_defaults
 from holdfast.errors import Misuse
 
@@ -22,7 +23,7 @@ SPEED = Criterion[Thing]("speed", lambda one: one.speed, lambda speed: f"{speed:
 
 
 def names(things: list[Thing], *criteria: Criterion[Thing]) -> list[str]:
-    return [placed.candidate.name for placed in choose(things, [], criteria).ranked]
+    return [placed.candidate.name for placed in choose(things, lambda one: (), criteria).ranked]
 
 
 def test_the_first_criterion_counts_more_than_all_others() -> None:
@@ -36,7 +37,7 @@ def test_what_is_within_the_tolerance_is_equal_and_the_next_criterion_decides() 
 
 def test_what_is_equal_in_all_stays_in_the_order_of_the_list() -> None:
     things = [Thing("second", 1, 10), Thing("first", 1, 14)]
-    choice = choose(things, [], [COST, SPEED])
+    choice = choose(things, lambda one: (), [COST, SPEED])
     assert [placed.candidate.name for placed in choice.ranked] == ["second", "first"]
     assert choice.runner_up is not None
     assert choice.runner_up.behind == "equal in all criteria to the winner, which won only by being listed first"
@@ -54,15 +55,17 @@ def test_the_rest_is_ranked_among_itself_by_all_criteria() -> None:
 
 
 def test_each_but_the_best_says_which_criterion_put_it_behind() -> None:
-    choice = choose([Thing("a", 1, 10), Thing("b", 1, 2), Thing("c", 5, 99)], [], [COST, SPEED])
+    choice = choose([Thing("a", 1, 10), Thing("b", 1, 2), Thing("c", 5, 99)], lambda one: (), [COST, SPEED])
     assert [placed.behind for placed in choice.ranked] == ["", "speed: 2/s against 10/s", "cost: 5 € against 1 €"]
 
 
 def test_a_rule_rules_out_with_every_reason_and_the_nearest_comes_first() -> None:
-    rules = [
-        Rule[Thing]("cost", lambda one: "too dear" if one.cost and one.cost > 1 else None),
-        Rule[Thing]("speed", lambda one: "too slow" if one.speed and one.speed < 5 else None),
-    ]
+    def rules(one: Thing) -> Iterator[str]:
+        if one.cost and one.cost > 1:
+            yield "too dear"
+        if one.speed and one.speed < 5:
+            yield "too slow"
+
     choice = choose([Thing("neither", 2, 1), Thing("dear", 2, 9), Thing("good", 1, 9)], rules, [COST])
     assert [placed.candidate.name for placed in choice.ranked] == ["good"]
     assert [(one.candidate.name, one.reasons) for one in choice.refused] == [

@@ -22,8 +22,8 @@ from tests.support.seeds import scaled
 
 RELEASE = shipped_lock_figures()
 ONE = LockFigures(
-    round_trip_s=1e-4, pair_s=2e-4, kept_pair_s=3e-6, processes=4, handovers_per_s=1000, longest_wait_s=0.01,
-    batched_per_s=100_000, batched_longest_wait_s=0.05, ttl_s=2.0, takeover_s=1.8,
+    pair_s=2e-4, kept_pair_s=3e-6, handovers_per_s=1000, longest_wait_s=0.01, batched_per_s=100_000,
+    batched_longest_wait_s=0.05,
 )  # fmt: skip
 """As good on every deployment: only what they promise tells them apart."""
 EQUAL = MeasuredLocks(dict.fromkeys(BY_KEY, ONE), FigureSource("a test", "no machine"), {})

@@ -150,7 +150,7 @@ def test_the_code_that_is_advised_makes_what_was_measured(one: Any) -> None:
     names = ["a", "b", "c"]
     made = eval(one.code_for(3), {**vars(placement), "placement": placement, "nodes": names})
     assert isinstance(made, placement.Placement)
-    assert made.fingerprint() == maker(one.key, dict.fromkeys(names, Node()))().fingerprint()
+    assert made.fingerprint() == maker(one, dict.fromkeys(names, Node()))().fingerprint()
 
 
 def test_measured_on_nodes_and_keys_of_ones_own() -> None:

@@ -77,7 +77,9 @@ def test_figures_of_every_deployment_make_sense() -> None:
     for key, one in measured.figures.items():
         assert 0 < one.kept_pair_s < one.pair_s
         assert one.batched_per_s > one.handovers_per_s > 0
-        assert one.takeover_s <= BY_KEY[key].claim_lasts_s(one.ttl_s) + 2, "what the page promises, and a busy machine"
+        record = shipped.load("deployments")["deployments"][key]
+        promised_s = BY_KEY[key].claim_lasts_s(record["ttl_s"])
+        assert record["takeover_s"] <= promised_s + 2, "what the page promises, and a busy machine"
         assert one.turns_per_s(0) == pytest.approx(one.handovers_per_s)
         assert one.turns_per_s(10) < 0.1
 
@@ -92,15 +94,51 @@ def test_ways_that_are_not_advised_are_those_that_hand_over_less_or_ask_more() -
         assert one.longest_wait_s > queue.longest_wait_s
 
 
+TESTED_BY = {
+    "sqlite": {
+        "restart": "test_what_killed_writers_had_committed_is_recovered_from_the_log",
+        "power": "test_after_a_reboot_nobody_of_before_holds_anything_and_tokens_go_on",
+    },
+    "redis": {"restart": "test_a_restart_without_persistence_ends_leases_and_queues_waiters_anew"},
+    "redis-synced": {"restart": "test_leases_go_on_through_a_restart_with_persistence"},
+    "postgres": {"restart": "test_a_crash_forgets_no_holder_and_no_queue"},
+    "etcd": {
+        "restart": "test_leases_outlive_a_restart_and_waiters_get_their_turn",
+        "node": "test_leases_and_waiters_outlive_the_leader",
+    },
+    "zookeeper": {
+        "restart": "test_a_restart_of_the_server_keeps_leases_and_waiters",
+        "node": "test_leases_and_waiters_outlive_the_leader",
+    },
+    "quorum": {
+        "restart": "test_a_lease_goes_on_over_a_restart_of_nodes_that_sync",
+        "node": "test_a_minority_of_dead_nodes_stops_nobody",
+    },
+    "postgres-standby": {
+        "restart": "test_a_crash_forgets_no_holder_and_no_queue",
+        "node": "test_a_promoted_standby_goes_on_where_the_primary_was",
+    },
+    "sentinel": {
+        "restart": "test_a_claim_that_did_not_reach_the_next_primary_is_told_lost_and_its_cell_refuses_it",
+        "node": "test_a_claim_that_did_not_reach_the_next_primary_is_told_lost_and_its_cell_refuses_it",
+    },
+    "cluster": {
+        "restart": "test_a_primary_that_dies_in_the_middle_of_a_wait_is_replaced_and_the_queue_goes_on",
+        "node": "test_a_primary_that_dies_in_the_middle_of_a_wait_is_replaced_and_the_queue_goes_on",
+    },
+}
+
+
 @pytest.mark.parametrize("one", DEPLOYMENTS, ids=lambda one: one.key)
 def test_what_is_said_of_a_fault_is_kept_by_a_test_that_the_guarantees_of_that_engine_name(one: Any) -> None:
     assert set(one.faults) == set(FAULTS)
     engine = one.key.partition("-")[0]
     (section,) = (part for part in GUARANTEES.split("\n## ") if part.startswith(engine))
     for fault, outcome in one.faults.items():
+        tested_by = TESTED_BY[one.key].get(fault)
         assert outcome.explanation
-        assert outcome.tested_by or outcome.kind == STOPS or fault == "power"
-        assert not outcome.tested_by or f'"{outcome.tested_by}"' in section
+        assert tested_by or outcome.kind == STOPS or fault == "power"
+        assert not tested_by or f'"{tested_by}"' in section
     assert one.kind_after("restart") == KEPT or one.kind_after("power") != KEPT, (
         "no disk keeps through a cut what it does not else"
     )

@@ -213,7 +213,7 @@ def test_measured_on_the_embedded_engine_in_a_folder_that_goes_again(on: Command
     assert here["key"] == "sqlite"
     assert here["pair_s"] > 0
     assert found["sources"]["here"].startswith("measured now: Python 3.")
-    assert "holdfast: measuring sqlite: how soon a waiting client gets a lock after its holder is killed" in done.err
+    assert "holdfast: measuring sqlite: throughput when 4 processes compete for one lock" in done.err
     assert sorted(on.folder.iterdir()) == before
 
 

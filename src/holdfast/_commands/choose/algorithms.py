@@ -16,11 +16,6 @@ def table_size(nodes: int) -> int:
     return next(size for size in range(max(65_537, 100 * nodes), 1 << 32) if is_prime(size))
 
 
-def capacity(nodes: int) -> int:
-    """Return a capacity for Anchor that leaves room for twice the nodes."""
-    return 2 * nodes
-
-
 @dataclass(frozen=True, slots=True)
 class Algorithm:
     """An algorithm that can be recommended. ``algorithm`` is its name in `placement.ALGORITHMS`.
@@ -31,8 +26,8 @@ class Algorithm:
     key: str
     title: str
     algorithm: str
-    code: str
-    """Sample code, which may have the placeholders {table_size} and {capacity}."""
+    maker: str
+    """The class or function that makes it, as sample code writes it."""
     good_for: str
     ranges: bool = False
     places_as: str = ""
@@ -40,9 +35,15 @@ class Algorithm:
     moves_more_with_zones: bool = False
     note: str = ""
 
+    def options(self, nodes: int) -> dict[str, int]:
+        """Return the recommended options for this many nodes. A capacity leaves room for twice as many."""
+        if self.capacity:
+            return {"capacity": 2 * nodes}
+        return {"table_size": table_size(nodes)} if self.key == "maglev" else {}
+
     def code_for(self, nodes: int) -> str:
-        """Return the sample code with the options for this many nodes."""
-        return self.code.format(table_size=table_size(nodes), capacity=capacity(nodes))
+        options = "".join(f", {name}={value}" for name, value in self.options(nodes).items())
+        return f"{self.maker}(nodes{options})"
 
     @property
     def to_agree_on(self) -> int:
@@ -61,7 +62,7 @@ CANDIDATES = (
         "ring",
         "HashRing",
         "ring",
-        "HashRing(nodes)",
+        "HashRing",
         "general use; it can list the ranges of hashes that move when nodes change",
         ranges=True,
     ),
@@ -69,7 +70,7 @@ CANDIDATES = (
         "rendezvous",
         "Rendezvous",
         "rendezvous",
-        "Rendezvous(nodes)",
+        "Rendezvous",
         "few nodes, exact weights",
         note="each lookup computes a score for every node, so it is slow with many nodes",
     ),
@@ -77,7 +78,7 @@ CANDIDATES = (
         "multiprobe",
         "MultiProbe",
         "multiprobe",
-        "MultiProbe(nodes)",
+        "MultiProbe",
         "very many nodes, when each client knows only the nodes' names",
         note=(
             "MultiProbe keeps any node from being overloaded, but some may get too few keys: with two or three "
@@ -88,16 +89,16 @@ CANDIDATES = (
         "maglev",
         "Maglev",
         "maglev",
-        "Maglev(nodes, table_size={table_size})",
+        "Maglev",
         "load balancers that need fast lookups and even loads",
         note="Maglev rebuilds its whole lookup table on every change of the nodes",
     ),
-    Algorithm("jump", "Jump", "jump", "Jump(nodes)", "numbered shards"),
+    Algorithm("jump", "Jump", "jump", "Jump", "numbered shards"),
     Algorithm(
         "choose",
         "Choose",
         "choose",
-        "Choose(nodes)",
+        "Choose",
         "unweighted nodes that are often added and removed",
         note=(
             "lookups become much slower once most nodes have been removed; if that happens, start afresh with "
@@ -108,7 +109,7 @@ CANDIDATES = (
         "anchor",
         "Anchor",
         "anchor",
-        "Anchor(nodes, capacity={capacity})",
+        "Anchor",
         "fast lookups with a fixed capacity",
         capacity=True,
         moves_more_with_zones=True,
@@ -118,7 +119,7 @@ CANDIDATES = (
         "ketama-libmemcached",
         "ketama, as libmemcached",
         "ketama",
-        "placement.ketama_libmemcached(nodes)",
+        "placement.ketama_libmemcached",
         "data that memcached clients have stored",
         places_as="libmemcached",
     ),
@@ -126,7 +127,7 @@ CANDIDATES = (
         "ketama-twemproxy",
         "ketama, as twemproxy",
         "ketama",
-        "placement.ketama_twemproxy(nodes)",
+        "placement.ketama_twemproxy",
         "data that was stored through twemproxy",
         places_as="twemproxy",
     ),
@@ -134,7 +135,7 @@ CANDIDATES = (
         "envoy-ring",
         "Envoy's ring",
         "envoy-ring",
-        "placement.envoy_ring_hash(nodes)",
+        "placement.envoy_ring_hash",
         "requests that Envoy routes with RING_HASH",
         places_as="envoy-ring",
     ),
@@ -142,7 +143,7 @@ CANDIDATES = (
         "envoy-maglev",
         "Envoy's Maglev",
         "maglev",
-        "placement.envoy_maglev(nodes)",
+        "placement.envoy_maglev",
         "requests that Envoy routes with MAGLEV",
         places_as="envoy-maglev",
     ),

@@ -1,4 +1,4 @@
-"""Ranks candidates: rules exclude some, and criteria rank the rest. No weighted score is computed.
+"""Ranks candidates: objections exclude some, and criteria rank the rest. No weighted score is computed.
 
 The first criterion splits the candidates into those about as good as the best, and the others. The next one breaks the
 tie in the first group, and so on. The second group follows, ranked in the same way. So a single criterion explains why
@@ -8,7 +8,7 @@ each candidate is behind the winner.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
@@ -16,14 +16,6 @@ C = TypeVar("C")
 
 SAME = 1.5
 """Figures that differ by less than this factor count as equal, since they were measured on a shared machine."""
-
-
-@dataclass(frozen=True)
-class Rule(Generic[C]):
-    """A requirement. ``broken`` returns why a candidate does not meet it, or None."""
-
-    title: str
-    broken: Callable[[C], str | None]
 
 
 @dataclass(frozen=True)
@@ -52,9 +44,7 @@ class Criterion(Generic[C]):
         figure, best_figure = self.figure(candidate), self.figure(best)
         if figure is None or best_figure is None:
             return figure is best_figure
-        better, worse = (figure, best_figure) if self.more else (best_figure, figure)
-        larger, smaller = max(abs(figure), abs(best_figure)), min(abs(figure), abs(best_figure))
-        return worse <= better or larger <= self.tolerance * smaller
+        return max(figure, best_figure) <= self.tolerance * min(figure, best_figure)
 
     def format_figure(self, candidate: C) -> str:
         """Return the candidate's figure as text, or "not measured"."""
@@ -97,40 +87,28 @@ class RankedChoice(Generic[C]):
         return self.ranked[1] if len(self.ranked) > 1 else None
 
 
-def choose(candidates: Sequence[C], rules: Sequence[Rule[C]], criteria: Sequence[Criterion[C]]) -> RankedChoice[C]:
-    """Rank the candidates that break no rule. ``criteria`` has the most important first. Ties keep their order."""
-    left: list[C] = []
-    refused: list[RefusedCandidate[C]] = []
-    for candidate in candidates:
-        broken = tuple(reason for rule in rules if (reason := rule.broken(candidate)) is not None)
-        if broken:
-            refused.append(RefusedCandidate(candidate, broken))
-        else:
-            left.append(candidate)
-    refused.sort(key=lambda one: len(one.reasons))
-    return RankedChoice(
-        tuple(_ranked(left, criteria, criteria, "")), tuple(refused), tuple(criterion.title for criterion in criteria)
-    )
+def choose(
+    candidates: Sequence[C], objections: Callable[[C], Iterable[str]], criteria: Sequence[Criterion[C]]
+) -> RankedChoice[C]:
+    """Rank the candidates without ``objections``. ``criteria`` has the most important first. Ties keep their order."""
+    judged = [RefusedCandidate(one, tuple(objections(one))) for one in candidates]
+    ranked = _ranked([one.candidate for one in judged if not one.reasons], criteria, criteria, "")
+    refused = sorted((one for one in judged if one.reasons), key=lambda one: len(one.reasons))
+    return RankedChoice(tuple(ranked), tuple(refused), tuple(criterion.title for criterion in criteria))
 
 
 def _ranked(
     pool: Sequence[C], criteria: Sequence[Criterion[C]], rest: Sequence[Criterion[C]], behind: str
 ) -> list[RankedCandidate[C]]:
-    if not pool:
-        return []
-    if not rest:
-        first = RankedCandidate(pool[0], behind)
-        why = behind or "equal in all criteria to the winner, which won only by being listed first"
-        return [first, *(RankedCandidate(one, why) for one in pool[1:])]
+    if not pool or not rest:
+        tie = behind or "equal in all criteria to the winner, which won only by being listed first"
+        return [RankedCandidate(one, tie if place else behind) for place, one in enumerate(pool)]
     criterion, *others = rest
     best = min(pool, key=criterion.sort_key)
     kept = [one for one in pool if criterion.keeps(one, best)]
     others_left = [one for one in pool if not criterion.keeps(one, best)]
     placed = _ranked(kept, criteria, others, behind)
     for one in _ranked(others_left, criteria, criteria, ""):
-        why = (
-            behind
-            or f"{criterion.title}: {criterion.format_figure(one.candidate)} against {criterion.format_figure(best)}"
-        )
-        placed.append(RankedCandidate(one.candidate, why))
+        why = f"{criterion.title}: {criterion.format_figure(one.candidate)} against {criterion.format_figure(best)}"
+        placed.append(RankedCandidate(one.candidate, behind or why))
     return placed

@@ -1,7 +1,7 @@
 """The deployments that `holdfast choose lock` can recommend, and what faults do to them.
 
-They agree with `docs/project/guarantees.md`, and ``tested_by`` names the test of each fault. Power failures are not
-tested: their outcome is deduced from what was written to disk.
+They agree with `docs/project/guarantees.md`, and `tests/commands/choose/test_shipped.py` names the test of each fault.
+Power failures are not tested: their outcome is deduced from what was written to disk.
 """
 
 from __future__ import annotations
@@ -30,7 +30,6 @@ class FaultOutcome(NamedTuple):
 
     kind: str
     explanation: str
-    tested_by: str = ""
 
 
 SHORTEST_TTL_S = 1.0
@@ -99,19 +98,18 @@ class Deployment:
         return sum(outcome.kind == KEPT for outcome in self.faults.values())
 
 
-_RESTARTED_SYNCED = "test_leases_go_on_through_a_restart_with_persistence"
-_FORGOT = "test_a_restart_without_persistence_ends_leases_and_queues_waiters_anew"
-_UNREPLICATED = "test_a_claim_that_did_not_reach_the_next_primary_is_told_lost_and_its_cell_refuses_it"
-_CRASHED = "test_a_crash_forgets_no_holder_and_no_queue"
+_INTACT = FaultOutcome(KEPT, "nothing is lost")
+_OTHERS_GO_ON = FaultOutcome(KEPT, "the other servers go on, and nothing is lost")
+_SNAPSHOT = FaultOutcome(
+    FORGETS,
+    "changes since the last snapshot are lost; two clients may hold a lock until the first tries to renew its lease",
+)
+_FAILOVER = FaultOutcome(
+    FORGETS,
+    "a replica takes over, but it may lack the newest locks; two clients may hold the same lock until the "
+    "first tries to renew its lease",
+)
 _ON_DISK = FaultOutcome(KEPT, "nothing is lost: every write is on disk before it is confirmed")
-
-
-def _failover(tested_by: str) -> dict[str, FaultOutcome]:
-    explanation = (
-        "a replica takes over, but it may lack the newest locks; two clients may hold the same lock until the "
-        "first tries to renew its lease"
-    )
-    return {fault: FaultOutcome(FORGETS, explanation, "" if fault == "power" else tested_by) for fault in FAULTS}
 
 
 def _alone(what: str) -> FaultOutcome:
@@ -126,9 +124,7 @@ DEPLOYMENTS = (
         0,
         {
             "restart": FaultOutcome(
-                KEPT,
-                "this engine needs no server; if a client restarts, everything that was committed is kept",
-                "test_what_killed_writers_had_committed_is_recovered_from_the_log",
+                KEPT, "this engine needs no server; if a client restarts, everything that was committed is kept"
             ),
             "power": FaultOutcome(
                 FORGETS,
@@ -136,7 +132,6 @@ DEPLOYMENTS = (
                     "a power failure also kills every holder, so all locks are free afterwards; cells "
                     "may have lost their last writes"
                 ),
-                "test_after_a_reboot_nobody_of_before_holds_anything_and_tokens_go_on",
             ),
             "node": _alone("the machine"),
         },
@@ -152,21 +147,8 @@ DEPLOYMENTS = (
         "redis://host",
         1,
         {
-            "restart": FaultOutcome(
-                FORGETS,
-                (
-                    "changes since the last snapshot are lost; two clients may hold a lock until the first tries "
-                    "to renew its lease"
-                ),
-                _FORGOT,
-            ),
-            "power": FaultOutcome(
-                FORGETS,
-                (
-                    "changes since the last snapshot are lost; two clients may hold a lock until the first tries "
-                    "to renew its lease"
-                ),
-            ),
+            "restart": _SNAPSHOT,
+            "power": _SNAPSHOT,
             "node": _alone("the server"),
         },
         engine="Redis",
@@ -178,7 +160,7 @@ DEPLOYMENTS = (
         "redis://host",
         1,
         {
-            "restart": FaultOutcome(KEPT, "nothing is lost", _RESTARTED_SYNCED),
+            "restart": _INTACT,
             "power": _ON_DISK,
             "node": _alone("the server"),
         },
@@ -192,7 +174,7 @@ DEPLOYMENTS = (
         "postgresql://user@host/database",
         1,
         {
-            "restart": FaultOutcome(KEPT, "nothing is lost", _CRASHED),
+            "restart": _INTACT,
             "power": _ON_DISK,
             "node": _alone("the server"),
         },
@@ -210,13 +192,9 @@ DEPLOYMENTS = (
         "etcd://h1,h2,h3",
         3,
         {
-            "restart": FaultOutcome(
-                KEPT, "nothing is lost", "test_leases_outlive_a_restart_and_waiters_get_their_turn"
-            ),
+            "restart": _INTACT,
             "power": _ON_DISK,
-            "node": FaultOutcome(
-                KEPT, "the other servers go on, and nothing is lost", "test_leases_and_waiters_outlive_the_leader"
-            ),
+            "node": _OTHERS_GO_ON,
         },
         engine="etcd",
         claim_lasts_s=lambda ttl_s: max(1.0, math.ceil(1.25 * ttl_s)),
@@ -231,11 +209,9 @@ DEPLOYMENTS = (
         "zookeeper://h1,h2,h3",
         3,
         {
-            "restart": FaultOutcome(KEPT, "nothing is lost", "test_a_restart_of_the_server_keeps_leases_and_waiters"),
+            "restart": _INTACT,
             "power": _ON_DISK,
-            "node": FaultOutcome(
-                KEPT, "the other servers go on, and nothing is lost", "test_leases_and_waiters_outlive_the_leader"
-            ),
+            "node": _OTHERS_GO_ON,
         },
         engine="ZooKeeper",
         claim_lasts_s=lambda ttl_s: 1.5 * ttl_s + 1.5,
@@ -253,11 +229,9 @@ DEPLOYMENTS = (
         "redis+quorum://h1,h2,h3,h4,h5",
         5,
         {
-            "restart": FaultOutcome(KEPT, "nothing is lost", "test_a_lease_goes_on_over_a_restart_of_nodes_that_sync"),
+            "restart": _INTACT,
             "power": _ON_DISK,
-            "node": FaultOutcome(
-                KEPT, "the other servers go on, and nothing is lost", "test_a_minority_of_dead_nodes_stops_nobody"
-            ),
+            "node": _OTHERS_GO_ON,
         },
         engine="Five Redis",
         fair=False,
@@ -270,13 +244,9 @@ DEPLOYMENTS = (
         "postgresql://user@h1,h2/database",
         2,
         {
-            "restart": FaultOutcome(KEPT, "nothing is lost", _CRASHED),
+            "restart": _INTACT,
             "power": _ON_DISK,
-            "node": FaultOutcome(
-                KEPT,
-                "nothing is lost, and locks work again once the standby is promoted",
-                "test_a_promoted_standby_goes_on_where_the_primary_was",
-            ),
+            "node": FaultOutcome(KEPT, "nothing is lost, and locks work again once the standby is promoted"),
         },
         engine="PostgreSQL",
         death_noticed_s=0.5,
@@ -288,7 +258,7 @@ DEPLOYMENTS = (
         "Redis with Sentinel",
         "redis+sentinel://h1,h2,h3/service",
         5,
-        _failover(_UNREPLICATED),
+        dict.fromkeys(FAULTS, _FAILOVER),
         engine="Redis",
         note=(
             "needs a primary, a replica and three sentinels; with ?wait_replicas=1 in the URL, a failover loses "
@@ -300,7 +270,7 @@ DEPLOYMENTS = (
         "Redis Cluster",
         "redis+cluster://h1,h2,h3",
         6,
-        _failover("test_a_primary_that_dies_in_the_middle_of_a_wait_is_replaced_and_the_queue_goes_on"),
+        dict.fromkeys(FAULTS, _FAILOVER),
         engine="Redis",
         note="three primaries, each with a replica; ?wait_replicas=1 makes lost locks rarer, but not impossible",
     ),

@@ -3,31 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 
 from . import shipped
 
 
 @dataclass(frozen=True, slots=True)
 class LockFigures:
-    """The latency, throughput and takeover time of one deployment."""
+    """The latency and throughput of one deployment."""
 
-    round_trip_s: float
-    """The time from a request to the server until its reply."""
     pair_s: float
     """The time to acquire and release the lock while nobody else wants it."""
     kept_pair_s: float
     """The time to acquire and release a sticky lock that is kept."""
-    processes: int
-    """How many processes competed for the lock."""
     handovers_per_s: float
     longest_wait_s: float
     batched_per_s: float
     """Acquisitions per second with ``sticky=True, batch_s=0.005``."""
     batched_longest_wait_s: float
-    ttl_s: float
-    takeover_s: float
-    """The time from killing the holder until the next process has the lock, with a lease of ``ttl_s``."""
 
     def turns_per_s(self, hold_s: float) -> float:
         """Return how often per second the lock can change hands, if each holds it for ``hold_s``."""
@@ -49,5 +42,8 @@ class MeasuredLocks:
 
 
 def shipped_lock_figures() -> MeasuredLocks:
-    figures = shipped.load("deployments")["deployments"]
-    return MeasuredLocks({key: LockFigures(**one) for key, one in figures.items()}, shipped.source("deployments"), {})
+    figures = {
+        key: LockFigures(*(record[field.name] for field in fields(LockFigures)))
+        for key, record in shipped.load("deployments")["deployments"].items()
+    }
+    return MeasuredLocks(figures, shipped.source("deployments"), {})

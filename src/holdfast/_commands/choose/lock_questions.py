@@ -5,16 +5,18 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from .deployments import DEPLOYMENTS, FAULTS
-from .question import Question
+from .question import ask, questions_of
 
-QUESTIONS = (
-    Question(
-        "machines",
+
+@dataclass(frozen=True, slots=True)
+class LockAnswers:
+    """The answers to `holdfast choose lock`."""
+
+    machines: str = ask(
         "Where do the programs run that use the lock?",
         {"one": "all on one machine, or in containers that share one of its folders", "many": "on several machines"},
-    ),
-    Question(
-        "double",
+    )
+    double: str = ask(
         (
             "After a lease has expired, two programs may hold the lock for a moment. What would that do to your "
             "application?"
@@ -25,16 +27,14 @@ QUESTIONS = (
             "token": "it corrupts data, but my storage can check fencing tokens to refuse a former holder's writes",
             "unguarded": "it corrupts data, and my storage cannot check fencing tokens",
         },
-    ),
-    Question(
-        "survive",
+    )
+    survive: frozenset[str] = ask(
         "After which faults must locks work again without human help?",
         FAULTS,
         frozenset[str](),
         multiple=True,
-    ),
-    Question(
-        "sites",
+    )
+    sites: str = ask(
         "In how many data centres can the engine's servers run?",
         {
             "1": "in one",
@@ -42,22 +42,19 @@ QUESTIONS = (
             "3": "in three or more, of which one needs only a small server",
         },
         "1",
-    ),
-    Question(
-        "site_loss",
+    )
+    site_loss: str = ask(
         "If a whole data centre is lost, what must happen?",
         {"stop": "locking may be unavailable until an operator steps in", "continue": "locks must go on by themselves"},
         "stop",
-    ),
-    Question(
-        "running",
+    )
+    running: frozenset[str] = ask(
         "Which of these do you run already? (Others would have to be set up.)",
         {one.key: one.title for one in DEPLOYMENTS if one.servers},
         frozenset[str](),
         multiple=True,
-    ),
-    Question(
-        "recipe",
+    )
+    recipe: str = ask(
         "What do you need?",
         {
             "lock": "one holder at a time",
@@ -67,49 +64,42 @@ QUESTIONS = (
         },
         "lock",
         interactive=False,
-    ),
-    Question(
-        "contenders",
+    )
+    contenders: int = ask(
         "How many programs want the same lock at the same moment, at a busy time?",
         default=2,
         whole=True,
         least=1,
         most=1e6,
-    ),
-    Question("hold_ms", "For how many milliseconds is the lock usually held?", default=100.0, most=1e8),
-    Question(
-        "fair",
+    )
+    hold_ms: float = ask("For how many milliseconds is the lock usually held?", default=100.0, most=1e8)
+    fair: str = ask(
         "Must programs get the lock in the order in which they requested it?",
         {"yes": "first come, first served", "no": "any order is fine"},
         "no",
-    ),
-    Question(
-        "again",
+    )
+    again: str = ask(
         "Which process usually takes the lock next?",
         {"same": "the process that had it last", "any": "any of them"},
         "any",
         interactive=False,
-    ),
-    Question(
-        "takeover_s",
+    )
+    takeover_s: float = ask(
         "If the holder dies, after how many seconds at most must another program get the lock?",
         default=30.0,
         most=1e6,
-    ),
-    Question(
-        "latency_ms",
+    )
+    latency_ms: float = ask(
         "What is your limit, in milliseconds, for acquiring and releasing a free lock? (0: no limit)",
         default=0.0,
-    ),
-    Question(
-        "round_trip_ms",
+    )
+    round_trip_ms: float = ask(
         "How many milliseconds does a network round trip between your machines take?",
         default=0.5,
         most=1e5,
         interactive=False,
-    ),
-    Question(
-        "prefer",
+    )
+    prefer: str = ask(
         "If several engines are suitable, which do you prefer?",
         {
             "simple": "the one that needs the least additional setup",
@@ -120,29 +110,7 @@ QUESTIONS = (
         },
         "simple",
         interactive=False,
-    ),
-)
-
-
-@dataclass(frozen=True, slots=True)
-class LockAnswers:
-    """The answers to `holdfast choose lock`."""
-
-    machines: str
-    double: str
-    survive: frozenset[str]
-    sites: str
-    site_loss: str
-    running: frozenset[str]
-    recipe: str
-    contenders: int
-    hold_ms: float
-    fair: str
-    again: str
-    takeover_s: float
-    latency_ms: float
-    round_trip_ms: float
-    prefer: str
+    )
 
     @property
     def must_be_right(self) -> bool:
@@ -153,3 +121,6 @@ class LockAnswers:
     def contended(self) -> bool:
         """Whether several programs compete for the lock."""
         return self.contenders > 1
+
+
+QUESTIONS = questions_of(LockAnswers)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from enum import Enum
+from functools import partial
 from typing import NamedTuple
 
 from ..._util.numbers import duration, number
 from . import shipped
-from .choice import SAME, Criterion, RankedChoice, Rule, choose
+from .choice import SAME, Criterion, RankedChoice, choose
 from .lock_figures import LockFigures
 from .lock_questions import LockAnswers
 
@@ -67,52 +68,38 @@ def choose_mode(
                 figures.batched_longest_wait_s,
             ),
         ]
-    return choose(found, rules(answers), criteria(answers))
+    return choose(found, partial(objections, answers), criteria(answers))
 
 
-def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
-    """Return the rules that the answers imply. A wish for fairness, say, excludes modes that jump the queue."""
-
-    def recipe(one: ModeOnDeployment) -> str | None:
-        return "only lock() can be sticky" if one.mode is not LockingMode.QUEUE and answers.recipe != "lock" else None
-
-    def token(one: ModeOnDeployment) -> str | None:
-        if one.mode is not LockingMode.QUEUE and answers.double == "token":
-            return (
+def objections(answers: LockAnswers, one: ModeOnDeployment) -> Iterator[str]:
+    """Yield each reason for which the answers exclude a mode, such as a wish for fairness if it jumps the queue."""
+    if one.mode is not LockingMode.QUEUE:
+        if answers.recipe != "lock":
+            yield "only lock() can be sticky"
+        if answers.double == "token":
+            yield (
                 "a lock that is kept between uses (sticky) keeps the same token, so your storage could not "
                 "refuse late writes from an earlier use"
             )
-        return None
-
-    def order(one: ModeOnDeployment) -> str | None:
-        return (
-            "a process may take the lock again while others wait"
-            if one.mode is LockingMode.BATCH and answers.fair == "yes"
-            else None
-        )
-
-    def turns(one: ModeOnDeployment) -> str | None:
-        if one.mode is LockingMode.STICKY and answers.again == "any" and answers.contended:
-            return "another process usually takes the lock next, so keeping it between uses gains nothing"
-        if one.mode is LockingMode.BATCH and not answers.contended:
-            return "nobody else wants the lock, so keeping it while others wait (batch_s=) gains nothing"
-        if one.mode is LockingMode.BATCH and answers.hold_ms >= BATCH_MS:
-            return (
+    if one.mode is LockingMode.STICKY and answers.again == "any" and answers.contended:
+        yield "another process usually takes the lock next, so keeping it between uses gains nothing"
+    if one.mode is LockingMode.BATCH:
+        if answers.fair == "yes":
+            yield "a process may take the lock again while others wait"
+        if not answers.contended:
+            yield "nobody else wants the lock, so keeping it while others wait (batch_s=) gains nothing"
+        elif answers.hold_ms >= BATCH_MS:
+            yield (
                 f"you hold the lock for {answers.hold_ms:g} ms at a time, so keeping it for up to "
                 f"{BATCH_MS:g} ms (batch_s=) leaves no time to reuse it"
             )
-        return None
+    yield from slowness(answers, one.pair_s)
 
-    def latency(one: ModeOnDeployment) -> str | None:
-        if answers.latency_ms and one.pair_s is not None and one.pair_s * 1e3 > answers.latency_ms:
-            return (
-                f"acquiring and releasing a free lock takes {duration(one.pair_s)}, but your limit is "
-                f"{answers.latency_ms:g} ms"
-            )
-        return None
 
-    return [Rule("recipe", recipe), Rule("token", token), Rule("order", order), Rule("turns", turns),
-            Rule("latency", latency)]  # fmt: skip
+def slowness(answers: LockAnswers, pair_s: float | None) -> Iterator[str]:
+    """Yield an objection if ``pair_s``, the time to acquire and release a free lock, exceeds the user's limit."""
+    if pair_s is not None and 0 < (limit_ms := answers.latency_ms) < pair_s * 1e3:
+        yield f"acquiring and releasing a free lock takes {duration(pair_s)}, but your limit is {limit_ms:g} ms"
 
 
 def criteria(answers: LockAnswers) -> list[Criterion[ModeOnDeployment]]:

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from ..._util.numbers import duration, number
-from .choice import SAME, Criterion, RankedChoice, Rule, choose
+from .choice import SAME, Criterion, RankedChoice, choose
 from .deployments import DEPLOYMENTS, FAULTS, KEPT, STOPS, Deployment
 from .lock_figures import MeasuredLocks
 from .lock_questions import LockAnswers
-from .locking_modes import LockingMode, ModeOnDeployment, choose_mode, may_be_sticky
+from .locking_modes import LockingMode, ModeOnDeployment, choose_mode, may_be_sticky, slowness
 
 
 class LockCandidate(NamedTuple):
@@ -38,7 +39,7 @@ class LockAdvice:
     mode: RankedChoice[ModeOnDeployment] | None
     """The ranking of modes on the recommended deployment, if there is one."""
     ttl_s: float | None
-    warnings: tuple[str, ...] = field(default=())
+    warnings: tuple[str, ...]
 
 
 def candidates(answers: LockAnswers, measured: MeasuredLocks) -> list[LockCandidate]:
@@ -62,71 +63,40 @@ def _setup_steps(one: Deployment, answers: LockAnswers) -> int:
     return 1 if one.setting_of in answers.running else 1 + one.servers
 
 
-def rules(answers: LockAnswers) -> list[Rule[LockCandidate]]:
-    """Return the rules that the answers imply."""
-
-    def of(title: str, broken: Callable[[Deployment], str | None]) -> Rule[LockCandidate]:
-        return Rule(title, lambda candidate: broken(candidate.deployment))
-
-    def reach(one: Deployment) -> str | None:
-        return "works on one machine only" if answers.machines == "many" and one.reach == "one" else None
-
-    def recipe(one: Deployment) -> str | None:
-        needs_more = answers.recipe != "lock"
-        return f"has only exclusive locks, no {answers.recipe}" if needs_more and one.exclusive_only else None
-
-    def fair(one: Deployment) -> str | None:
-        return (
-            "does not always hand out the lock in the order of the requests"
-            if answers.fair == "yes" and not one.fair
-            else None
-        )
-
-    def survives(fault: str) -> Callable[[Deployment], str | None]:
-        def broken(one: Deployment) -> str | None:
-            outcome = one.faults[fault]
-            if outcome.kind == STOPS or (outcome.kind != KEPT and answers.must_be_right):
-                return f"{fault}: {outcome.explanation}"
-            return None
-
-        return broken
-
-    def site(one: Deployment) -> str | None:
-        if answers.site_loss == "stop":
-            return None
+def objections(answers: LockAnswers, candidate: LockCandidate) -> Iterator[str]:
+    """Yield each reason for which the answers exclude a deployment."""
+    one = candidate.deployment
+    if answers.machines == "many" and one.reach == "one":
+        yield "works on one machine only"
+    if answers.recipe != "lock" and one.exclusive_only:
+        yield f"has only exclusive locks, no {answers.recipe}"
+    if answers.fair == "yes" and not one.fair:
+        yield "does not always hand out the lock in the order of the requests"
+    for fault in FAULTS:
+        if fault in answers.survive:
+            yield from _harm(answers, one, fault)
+    if answers.site_loss == "continue":
         if answers.sites == "1" or not one.servers:
-            return "runs in a single data centre, so it cannot survive the loss of that data centre"
-        if answers.sites == "2":
-            return "cannot fail over safely with only two data centres: neither can tell whether the other is down"
-        return survives("node")(one)
+            yield "runs in a single data centre, so it cannot survive the loss of that data centre"
+        elif answers.sites == "2":
+            yield "cannot fail over safely with only two data centres: neither can tell whether the other is down"
+        else:
+            yield from _harm(answers, one, "node")
+    if one.fastest_takeover_s > answers.takeover_s:
+        required = f"{answers.takeover_s:g} s are required"
+        yield f"a dead holder's lock is free after {one.fastest_takeover_s:g} s at the earliest, but {required}"
+    if answers.contenders >= MANY and not one.thousands_wait:
+        yield (
+            "each new waiter fetches the list of all other waiters from the server, which is too slow with "
+            f"{answers.contenders:,} of them"
+        )
+    yield from slowness(answers, candidate.quickest_s)
 
-    def takeover(one: Deployment) -> str | None:
-        if one.fastest_takeover_s > answers.takeover_s:
-            required = f"{answers.takeover_s:g} s are required"
-            return f"a dead holder's lock is free after {one.fastest_takeover_s:g} s at the earliest, but {required}"
-        return None
 
-    def thousands(one: Deployment) -> str | None:
-        if answers.contenders >= MANY and not one.thousands_wait:
-            return (
-                "each new waiter fetches the list of all other waiters from the server, which is too slow with "
-                f"{answers.contenders:,} of them"
-            )
-        return None
-
-    def latency(one: LockCandidate) -> str | None:
-        if answers.latency_ms and one.quickest_s is not None and one.quickest_s * 1e3 > answers.latency_ms:
-            return (
-                f"acquiring and releasing a free lock takes {duration(one.quickest_s)}, but your limit is "
-                f"{answers.latency_ms:g} ms"
-            )
-        return None
-
-    return [
-        of("reach", reach), of("recipe", recipe), of("order", fair),
-        *(of(fault, survives(fault)) for fault in FAULTS if fault in answers.survive),
-        of("data centre", site), of("take-over", takeover), of("waiters", thousands), Rule("latency", latency),
-    ]  # fmt: skip
+def _harm(answers: LockAnswers, one: Deployment, fault: str) -> Iterator[str]:
+    outcome = one.faults[fault]
+    if outcome.kind == STOPS or (outcome.kind != KEPT and answers.must_be_right):
+        yield f"{fault}: {outcome.explanation}"
 
 
 MANY = 1000
@@ -167,7 +137,7 @@ def describe_setup(setup_steps: float) -> str:
 
 def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
     """Recommend a deployment, a mode and a TTL."""
-    choice = choose(candidates(answers, measured), rules(answers), criteria(answers))
+    choice = choose(candidates(answers, measured), partial(objections, answers), criteria(answers))
     best = choice.best
     if best is None:
         return LockAdvice(answers, measured, choice, None, None, tuple(_site_warnings(answers, None)))
@@ -177,62 +147,58 @@ def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
     return LockAdvice(answers, measured, choice, mode, ttl_s, warnings)
 
 
-def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
-    """Return advice on surviving the loss of a data centre. ``best`` is None if no deployment suits."""
-    found: list[str] = []
+def _site_warnings(answers: LockAnswers, best: Deployment | None) -> Iterator[str]:
+    """Yield advice on surviving the loss of a data centre. ``best`` is None if no deployment suits."""
     if answers.site_loss == "continue" and answers.sites != "3":
-        found.append(
+        yield (
             "to survive the loss of a data centre automatically, locks need servers at three sites; one "
             "small server at another provider is enough for the third (--sites 3)"
         )
-        found.append(
+        yield (
             "if you have only two data centres, you have two options. One is manual failover to a "
             "synchronous standby; for advice on that, run again with --sites 2 --site-loss stop --survive "
             "node. The other is a separate engine in each data centre, guarding only the data there"
         )
     if best is None or not best.servers:
-        return found
+        return
     if answers.site_loss == "continue":
-        found.append(
+        yield (
             "spread the servers so that no data centre has a majority of them. Put a primary, its replica "
             "and the failover manager in different data centres"
         )
     elif answers.sites == "2":
-        found.append(
+        yield (
             "locks stop working if you lose your main data centre, the one with the primary or with most of "
             "the servers. Before you fail over to the other data centre, make sure that the old servers are "
             "really down. The failover may lose locks and cells, unless you switch to a synchronous "
             "standby"
         )
-    return found
 
 
-def _warnings(answers: LockAnswers, best: Deployment, mode: ModeOnDeployment | None) -> list[str]:
-    found: list[str] = []
+def _warnings(answers: LockAnswers, best: Deployment, mode: ModeOnDeployment | None) -> Iterator[str]:
     if answers.double == "cell":
-        found.append(
+        yield (
             "keep the data in a cell, holdfast's lock-protected storage, and get write access with "
             "cell.open(lease); the cell then refuses writes from former holders of the lock"
         )
     if answers.double == "token":
-        found.append(
+        yield (
             "send lease.token with each write, and let the storage refuse tokens lower than the highest that it has "
             "seen"
         )
     if answers.double == "unguarded":
-        found.append(
+        yield (
             "no lock makes unchecked writes safe: a holder that was paused for longer than its lease still "
             "writes afterwards. Make your storage check the fencing token (lease.token), or let a single "
             "process do all writes"
         )
     if best.servers and best.needs_death_detection(answers.takeover_s):
-        found.append(
+        yield (
             "to free a crashed holder's lock as fast as you asked for, add ?ends_with_connection=true to the "
             "URL; a client then also loses its locks when its connection breaks"
         )
     if mode is not None and mode.mode is LockingMode.BATCH:
-        found.append(
+        yield (
             "with batch_s=0.005, a process may reuse the lock for 5 ms; so if N processes want the lock, "
             "each waits for up to N × (5 ms + the time for which the lock is held)"
         )
-    return found

@@ -13,20 +13,12 @@ from functools import partial
 from itertools import cycle, islice
 from time import thread_time_ns
 
+from ... import placement as placements
 from ...errors import Unsupported
-from ...placement import (
-    HashRing,
-    Node,
-    Placement,
-    envoy_maglev,
-    envoy_ring_hash,
-    ketama_libmemcached,
-    ketama_twemproxy,
-    make,
-)
+from ...placement import HashRing, Node, Placement
 from ...placement.balance import Balance, balance, counted
 from ...placement.hashing import Key
-from .algorithms import CANDIDATES, RingFigures, capacity, table_size
+from .algorithms import CANDIDATES, Algorithm, RingFigures
 
 ENOUGH = 10_000
 """Fewer keys than this are repeated to time a bulk lookup."""
@@ -36,33 +28,14 @@ SCORES = 20_000_000
 CHANGES = 4
 """How many removals of a node are tried, each on a fresh copy."""
 
-PRESETS: Mapping[str, Callable[[Mapping[str, Node]], Placement]] = {
-    "ketama-libmemcached": ketama_libmemcached,
-    "ketama-twemproxy": ketama_twemproxy,
-    "envoy-ring": envoy_ring_hash,
-    "envoy-maglev": envoy_maglev,
-}
+
+def maker(algorithm: Algorithm, nodes: Mapping[str, Node]) -> Callable[[], Placement]:
+    """Return a function that builds ``algorithm`` for ``nodes``, as its sample code does."""
+    build = getattr(placements, algorithm.maker.removeprefix("placement."))
+    return partial(build, nodes, **algorithm.options(len(nodes)))
 
 
-def maker(key: str, nodes: Mapping[str, Node]) -> Callable[[], Placement]:
-    """Return a function that builds the algorithm ``key`` for ``nodes``, with its recommended options."""
-    if key in PRESETS:
-        return lambda: PRESETS[key](nodes)
-    if key == "maglev":
-        size = table_size(len(nodes))
-        return lambda: make(key, nodes, table_size=size)
-    if key == "anchor":
-        return lambda: make(key, nodes, capacity=capacity(len(nodes)))
-    return lambda: make(key, nodes)
-
-
-def measure(
-    nodes: Mapping[str, Node],
-    keys: Sequence[Key] = (),
-    *,
-    places_as: str = "",
-    say: Callable[[str], object] = lambda what: None,
-) -> dict[str, RingFigures]:
+def measure(nodes: Mapping[str, Node], keys: Sequence[Key] = (), *, places_as: str = "") -> dict[str, RingFigures]:
     """Return the figures of each algorithm that supports the nodes' weights. The default ``keys`` are integers.
 
     With ``places_as``, such as "twemproxy", only the algorithms that agree with that program are measured.
@@ -70,14 +43,13 @@ def measure(
     found: dict[str, RingFigures] = {}
     for one in CANDIDATES:
         if one.places_as == places_as:
-            say(one.title)
             with contextlib.suppress(Unsupported):
-                found[one.key] = _figures(one.key, nodes, keys)
+                found[one.key] = _figures(one, nodes, keys)
     return found
 
 
-def _figures(key: str, nodes: Mapping[str, Node], given: Sequence[Key]) -> RingFigures:
-    build = maker(key, nodes)
+def _figures(algorithm: Algorithm, nodes: Mapping[str, Node], given: Sequence[Key]) -> RingFigures:
+    build = maker(algorithm, nodes)
     build_ms = min(_ms(build) for _ in range(3))
     gc.collect()
     tracemalloc.start()
@@ -85,7 +57,7 @@ def _figures(key: str, nodes: Mapping[str, Node], given: Sequence[Key]) -> RingF
     gc.collect()
     memory, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    most = SCORES // len(nodes) if key == "rendezvous" else 10**9
+    most = SCORES // len(nodes) if algorithm.key == "rendezvous" else 10**9
     keys: Sequence[Key] = given or range(max(ENOUGH, 100 * len(nodes)))
     keys = keys[: max(most, 1)]
     some = list(islice(cycle(keys), max(1, min(1000, most))))

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
 from ...errors import Misuse
@@ -64,9 +64,19 @@ class Question:
 NOTHING = "nothing"
 
 
-def as_flags(questions: Iterable[Question], answers: Any) -> dict[str, str]:
-    """Return the answers as options, such as ``{"--hold-ms": "5"}``."""
-    return {question.flag: question.format(getattr(answers, question.name)) for question in questions}
+def ask(*args: Any, **options: Any) -> Any:
+    """Return a field of a dataclass of answers. The arguments are those of `Question` that follow its name."""
+    return field(metadata={"question": Question("", *args, **options)})
+
+
+def questions_of(answers: Any) -> tuple[Question, ...]:
+    """Return the questions that the fields of a dataclass `ask`."""
+    return tuple(replace(one.metadata["question"], name=one.name) for one in fields(answers))
+
+
+def as_flags(answers: Any) -> dict[str, str]:
+    """Return the answers as options without their dashes, such as ``{"hold-ms": "5"}``."""
+    return {one.flag[2:]: one.format(getattr(answers, one.name)) for one in questions_of(answers)}
 
 
 def with_defaults(questions: Sequence[Question], given: Mapping[str, Any]) -> dict[str, Any]:

@@ -2,45 +2,51 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from ...placement import ALGORITHMS
 from .algorithms import CANDIDATES, Algorithm, RingFigures
-from .choice import Criterion, RankedChoice, Rule, choose
-from .question import Question
+from .choice import Criterion, RankedChoice, choose
+from .question import ask, questions_of
 from .shipped import FigureSource
 
-QUESTIONS = (
-    Question("nodes", "How many nodes will there be at most?", whole=True, least=1, most=1_000_000),
-    Question(
-        "weights",
+SAME = 1.1
+"""Lookup times and memory that differ by less than this factor count as equal."""
+SAME_SHARES = 1.02
+"""Balances within this factor of each other count as equal."""
+
+
+@dataclass(frozen=True, slots=True)
+class RingAnswers:
+    """The answers to `holdfast choose ring`."""
+
+    nodes: int = ask("How many nodes will there be at most?", whole=True, least=1, most=1_000_000)
+    weights: str = ask(
         "Should some nodes get more keys than others?",
         {"yes": "yes, according to their weights", "no": "no, all nodes are equal"},
         "no",
-    ),
-    Question(
-        "zones",
+    )
+    zones: str = ask(
         "Are there zones, such as racks or regions, whose nodes can fail together?",
         {
             "yes": "I want the copies of a key to be in different zones",
             "no": "I do not need the copies of a key in different zones, or I keep only one copy",
         },
         "no",
-    ),
-    Question("replicas", "How many copies of each key are stored?", default=1, whole=True, least=1, most=1000),
-    Question(
-        "churn",
+    )
+    replicas: int = ask("How many copies of each key are stored?", default=1, whole=True, least=1, most=1000)
+    churn: str = ask(
         "Which nodes may be added or removed?",
         {
             "end": "nodes are numbered like shards, and only the highest-numbered one is ever added or removed",
             "any": "any node may come or go, for example when it fails or is replaced",
         },
         "any",
-    ),
-    Question(
-        "holds",
+    )
+    holds: str = ask(
         "What do the nodes store?",
         {
             "data": "the nodes store data that must be copied when a key moves to another node",
@@ -49,9 +55,8 @@ QUESTIONS = (
             ),
         },
         "data",
-    ),
-    Question(
-        "agree",
+    )
+    agree: str = ask(
         "Which programs must all map a key to the same node?",
         {
             "names": "programs that know the names of the nodes, but not the order in which they were added",
@@ -65,9 +70,8 @@ QUESTIONS = (
             "envoy-maglev": "Envoy with MAGLEV",
         },
         "names",
-    ),
-    Question(
-        "ranges",
+    )
+    ranges: str = ask(
         "When nodes change, do you need to know which ranges of key hashes move?",
         {
             "yes": "yes, I need the ranges of hashes that move, for example to copy data in bulk",
@@ -75,27 +79,23 @@ QUESTIONS = (
         },
         "no",
         interactive=False,
-    ),
-    Question("lookups", "How are keys looked up?", {"one": "one at a time", "batch": "many in one call"}, "one"),
-    Question(
-        "lookup_ns",
+    )
+    lookups: str = ask("How are keys looked up?", {"one": "one at a time", "batch": "many in one call"}, "one")
+    lookup_ns: float = ask(
         "What is your limit, in nanoseconds, for looking up a key's node? (0: no limit)",
         default=0.0,
         interactive=False,
-    ),
-    Question(
-        "memory_mb",
+    )
+    memory_mb: float = ask(
         "What is your limit, in MB, for the memory of the hash ring or lookup table? (0: no limit)",
         default=0.0,
-    ),
-    Question(
-        "excess",
+    )
+    excess: float = ask(
         "What is your limit for the busiest node's load, as a multiple of the average load? (0: no limit)",
         default=0.0,
         interactive=False,
-    ),
-    Question(
-        "prefer",
+    )
+    prefer: str = ask(
         "If several algorithms are suitable, which do you prefer?",
         {
             "simple": "the algorithm that is easiest to keep in sync between clients, and has the most features",
@@ -105,32 +105,10 @@ QUESTIONS = (
         },
         "simple",
         interactive=False,
-    ),
-)
-
-SAME = 1.1
-"""Lookup times and memory that differ by less than this factor count as equal."""
-SAME_SHARES = 1.02
-"""Balances within this factor of each other count as equal."""
+    )
 
 
-@dataclass(frozen=True, slots=True)
-class RingAnswers:
-    """The answers to `holdfast choose ring`."""
-
-    nodes: int
-    weights: str
-    zones: str
-    replicas: int
-    churn: str
-    holds: str
-    agree: str
-    ranges: str
-    lookups: str
-    lookup_ns: float
-    memory_mb: float
-    excess: float
-    prefer: str
+QUESTIONS = questions_of(RingAnswers)
 
 
 class RingCandidate(NamedTuple):
@@ -169,7 +147,7 @@ def advise(answers: RingAnswers, measured: RingMeasured) -> RingAdvice:
     for one in compatible:
         figures = measured.figures.get(one.key)
         found.append(RingCandidate(one, figures, figures and _lookup_ns(figures, answers)))
-    choice = choose(found, rules(answers), criteria(answers))
+    choice = choose(found, partial(objections, answers), criteria(answers))
     best = choice.best
     warnings = [best.algorithm.note] if best and best.algorithm.note else []
     return RingAdvice(answers, choice, measured.nodes, measured.source, tuple(warnings))
@@ -179,72 +157,35 @@ def _lookup_ns(figures: RingFigures, answers: RingAnswers) -> float:
     return figures.batch_ns if answers.lookups == "batch" else figures.one_ns
 
 
-def rules(answers: RingAnswers) -> list[Rule[RingCandidate]]:
-    """Return the rules that the answers imply."""
-
-    def compatible(one: RingCandidate) -> str | None:
-        if answers.agree in OTHERS and one.algorithm.places_as != answers.agree:
-            return f"does not place keys as {OTHERS[answers.agree]} does"
-        return None
-
-    def order(one: RingCandidate) -> str | None:
-        if answers.agree == "names" and ALGORITHMS[one.algorithm.algorithm].ordered:
-            return "its lookups depend on the order in which nodes were added and removed, not only on their names"
-        return None
-
-    def weights(one: RingCandidate) -> str | None:
-        weighted = ALGORITHMS[one.algorithm.algorithm].weighted
-        return "does not support weights" if answers.weights == "yes" and not weighted else None
-
-    def churn(one: RingCandidate) -> str | None:
-        removes = ALGORITHMS[one.algorithm.algorithm].removes_any
-        return "can only remove the last node" if answers.churn == "any" and not removes else None
-
-    def moves(one: RingCandidate) -> str | None:
-        if answers.holds == "cache" or answers.agree in OTHERS:
-            return None
-        if not ALGORITHMS[one.algorithm.algorithm].minimal:
-            share = one.figures.strays if one.figures else 0.0
-            return f"moves keys between nodes that stay{f': {share:.0%} of what moved' if share >= 0.01 else ''}"
-        if one.algorithm.moves_more_with_zones and answers.zones == "yes" and answers.replicas > 1:
-            return "with replicas in different zones, a change of nodes may move two copies of a key instead of one"
-        return None
-
-    def ranges(one: RingCandidate) -> str | None:
-        return (
-            "cannot tell which ranges of hashes a node has"
-            if answers.ranges == "yes" and not one.algorithm.ranges
-            else None
-        )
-
-    def lookup(one: RingCandidate) -> str | None:
-        if answers.lookup_ns and one.lookup_ns is not None and one.lookup_ns > answers.lookup_ns:
-            return f"a lookup takes {one.lookup_ns:,.3g} ns, but your limit is {answers.lookup_ns:g} ns"
-        return None
-
-    def memory(one: RingCandidate) -> str | None:
-        megabytes = one.figures.bytes_per_node * answers.nodes / 1e6 if one.figures else 0.0
-        if answers.memory_mb and megabytes > answers.memory_mb:
-            return f"takes {megabytes:,.3g} MB of memory, but at most {answers.memory_mb:g} MB are allowed"
-        return None
-
-    def even(one: RingCandidate) -> str | None:
-        if not answers.excess or one.figures is None:
-            return None
-        if one.figures.excess is None:
-            return "how evenly it spreads keys was not measured for so many nodes"
-        if one.figures.excess > answers.excess:
-            return (
-                f"its busiest node has {one.figures.excess:.3g} times the average load, but your limit is "
-                f"{answers.excess:g}"
-            )
-        return None
-
-    return [
-        Rule("compatible", compatible), Rule("order", order), Rule("weights", weights), Rule("churn", churn),
-        Rule("moves", moves), Rule("ranges", ranges), Rule("lookup", lookup), Rule("memory", memory),
-        Rule("even", even),
-    ]  # fmt: skip
+def objections(answers: RingAnswers, one: RingCandidate) -> Iterator[str]:
+    """Yield each reason for which the answers exclude an algorithm."""
+    algorithm, kind, figures = one.algorithm, ALGORITHMS[one.algorithm.algorithm], one.figures
+    if answers.agree in OTHERS and algorithm.places_as != answers.agree:
+        yield f"does not place keys as {OTHERS[answers.agree]} does"
+    if answers.agree == "names" and kind.ordered:
+        yield "its lookups depend on the order in which nodes were added and removed, not only on their names"
+    if answers.weights == "yes" and not kind.weighted:
+        yield "does not support weights"
+    if answers.churn == "any" and not kind.removes_any:
+        yield "can only remove the last node"
+    if answers.holds == "data" and answers.agree not in OTHERS:
+        if not kind.minimal:
+            share = figures.strays if figures else 0.0
+            yield f"moves keys between nodes that stay{f': {share:.0%} of what moved' if share >= 0.01 else ''}"
+        elif algorithm.moves_more_with_zones and answers.zones == "yes" and answers.replicas > 1:
+            yield "with replicas in different zones, a change of nodes may move two copies of a key instead of one"
+    if answers.ranges == "yes" and not algorithm.ranges:
+        yield "cannot tell which ranges of hashes a node has"
+    if figures is None:
+        return
+    if 0 < answers.lookup_ns < (lookup_ns := _lookup_ns(figures, answers)):
+        yield f"a lookup takes {lookup_ns:,.3g} ns, but your limit is {answers.lookup_ns:g} ns"
+    if 0 < answers.memory_mb < (megabytes := figures.bytes_per_node * answers.nodes / 1e6):
+        yield f"takes {megabytes:,.3g} MB of memory, but at most {answers.memory_mb:g} MB are allowed"
+    if answers.excess and figures.excess is None:
+        yield "how evenly it spreads keys was not measured for so many nodes"
+    if 0 < answers.excess < (figures.excess or 0):
+        yield f"its busiest node has {figures.excess:.3g} times the average load, but your limit is {answers.excess:g}"
 
 
 OTHERS = {

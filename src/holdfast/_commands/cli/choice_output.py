@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from ..choose.choice import Criterion, RankedChoice, RefusedCandidate
+from ..choose.choice import Criterion, RankedChoice
+from ..choose.question import as_flags
 from .output import printable, show_text
 
 C = TypeVar("C")
@@ -46,9 +47,10 @@ def show_nothing_left(choice: RankedChoice[C], title: Callable[[C], str]) -> Non
     show_text("Relax a requirement, and try again.")
 
 
-def show_answers(flags: dict[str, str]) -> None:
+def show_answers(answers: Any) -> None:
     """Print the answers as flags that give the same recommendation."""
-    show_text("\n" + printable("Answers: " + " ".join(f"{flag} {value}" for flag, value in flags.items())))
+    flags = " ".join(f"--{flag} {value}" for flag, value in as_flags(answers).items())
+    show_text("\n" + printable(f"Answers: {flags}"))
 
 
 def choice_as_dict(
@@ -56,14 +58,12 @@ def choice_as_dict(
 ) -> dict[str, Any]:
     """Return a ranking for JSON. ``key`` gives a candidate's name, and ``about`` its other fields."""
 
-    def refused(one: RefusedCandidate[C]) -> dict[str, Any]:
-        return {"key": key(one.candidate), "reasons": list(one.reasons), **about(one.candidate)}
-
     placed = [{"key": key(one.candidate), "behind": one.behind, **about(one.candidate)} for one in choice.ranked]
+    refused = [{"key": key(one.candidate), "reasons": one.reasons, **about(one.candidate)} for one in choice.refused]
     return {
         "best": placed[0]["key"] if placed else None,
         "runner_up": placed[1]["key"] if len(placed) > 1 else None,
         "criteria": list(choice.criteria),
         "candidates": placed,
-        "ruled_out": [refused(one) for one in choice.refused],
+        "ruled_out": refused,
     }

@@ -122,7 +122,7 @@ def _measured_locks(
 
     with engine_to_measure(engine) as (url, what):
         keys = deployments_of(url)
-        found = measure(url, say=lambda step: say(f"measuring {what}: {step}"))
+        found = measure(url, lambda step: say(f"measuring {what}: {step}"))
     here = dict.fromkeys(keys, found)
     running = answers.running | ({keys[0]} if engine is not None else set[str]()) - {"sqlite"}
     source = FigureSource("measured now", machine())

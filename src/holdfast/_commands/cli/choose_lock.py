@@ -12,7 +12,6 @@ from ..._util.numbers import duration, number
 from ..choose import locking_modes, shipped
 from ..choose.choice import RankedChoice
 from ..choose.deployments import FAULTS, Deployment
-from ..choose.lock_questions import QUESTIONS
 from ..choose.locking_modes import LockingMode, ModeOnDeployment
 from ..choose.locks import LockAdvice, LockCandidate, criteria, describe_setup
 from ..choose.question import as_flags
@@ -45,7 +44,7 @@ def show(advice: LockAdvice) -> None:
     show_refused(choice, title)
     show_modes(advice.mode)
     show_others(best)
-    show_answers(as_flags(QUESTIONS, advice.answers))
+    show_answers(advice.answers)
     show_sources(advice)
 
 
@@ -162,7 +161,7 @@ def print_json(advice: LockAdvice) -> None:
     if advice.measured.here_source is not None:
         sources["here"] = str(advice.measured.here_source)
     document = {
-        "asked": {flag.removeprefix("--"): value for flag, value in as_flags(QUESTIONS, advice.answers).items()},
+        "asked": as_flags(advice.answers),
         **choice_as_dict(advice.choice, lambda one: one.deployment.key, about),
         "way": None if mode is None else choice_as_dict(mode, lambda one: one.mode.name.lower(), about_mode),
         "ttl_s": advice.ttl_s,

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from ..choose.question import as_flags
-from ..choose.rings import QUESTIONS, RingAdvice, RingCandidate, criteria
+from ..choose.rings import RingAdvice, RingCandidate, criteria
 from .choice_output import choice_as_dict, show_answers, show_nothing_left, show_reasons, show_refused
 from .output import show_table, show_text
 
@@ -31,7 +31,7 @@ def show(advice: RingAdvice) -> None:
     click.echo()
     show_table(side_by_side(advice))
     show_refused(advice.choice, title)
-    show_answers(as_flags(QUESTIONS, advice.answers))
+    show_answers(advice.answers)
     show_text(f"Figures of {advice.measured_nodes:,} nodes: {advice.source}")
 
 
@@ -64,7 +64,7 @@ def print_json(advice: RingAdvice) -> None:
         }
 
     document = {
-        "asked": {flag.removeprefix("--"): value for flag, value in as_flags(QUESTIONS, advice.answers).items()},
+        "asked": as_flags(advice.answers),
         **choice_as_dict(advice.choice, lambda one: one.algorithm.key, about),
         "mind": list(advice.warnings),
         "nodes": advice.measured_nodes,
