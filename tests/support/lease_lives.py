@@ -14,13 +14,13 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from prometheus_client import CollectorRegistry
 
 from holdfast import hooks
-from holdfast.hooks import ENDS, KINDS, Event
+from holdfast.hooks import ENDS, KINDS, NOT_HELD, Event
 from tests.support.apis import Api
 
-LIFE = re.compile(
-    r"((waiting|unsure) )*"
-    r"((gave_up|refused) |held ((renewed|unsure|wanted) )*((released|handed_over|lost|detached) )?)?"
-)
+_DOCUMENTED = (Event.__doc__ or "").partition("regular expression:")[2].split("``")[1]
+_UNFINISHED = _DOCUMENTED.replace("END", f"({'|'.join(ENDS)})?") + "?"
+LIFE = re.compile(re.sub(r"\w+", r"(\g<0>[ ])", _UNFINISHED), re.VERBOSE)
+"""The expression of `Event`'s docstring, for a life that need not have ended."""
 
 
 def lives(events: Iterable[Event]) -> list[str]:
@@ -40,7 +40,7 @@ def ended(events: Iterable[Event]) -> list[str]:
     """The same, where each has an end."""
     found = lives(events)
     for life in found:
-        assert life.split()[-1] in ("gave_up", "refused", "released", "handed_over", "lost", "detached"), life
+        assert life.split()[-1] in (*NOT_HELD, *ENDS), life
     return found
 
 

@@ -6,7 +6,8 @@ import contextlib
 import copy
 import threading
 import weakref
-from typing import NamedTuple
+from functools import partial
+from typing import Any, NamedTuple, TypeVar
 
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histogram
 
@@ -15,6 +16,8 @@ from ..errors import Misuse
 from .event import ENDS, KINDS, Event
 from .route_event import AVOIDS, ROUTE_KINDS, RouteEvent
 from .series import BUCKETS_S, HeldSince, Key, Label, SeriesKeys
+
+M = TypeVar("M", Counter, Gauge, Histogram)
 
 
 class OldestLease(HeldSince):
@@ -59,56 +62,34 @@ class Prometheus:
         self._has_names = label is not None
         self._series: dict[Key, PrometheusSeries] = {}
         self._routers: set[str] = set()
+        self._metrics: list[Counter | Gauge | Histogram] = []
         labels = ("engine", "kind") if label is None else ("engine", "kind", "name")
+
+        def add(kind: type[M], name: str, text: str, labels: tuple[str, ...] = labels, **options: Any) -> M:
+            self._metrics.append(metric := kind(name, text, labels, registry=registry, **options))
+            return metric
+
+        # In prometheus_client's multiprocess mode, report the sum over all processes that are still alive.
+        gauge = partial(add, Gauge, multiprocess_mode="livesum")
+        histogram = partial(add, Histogram, buckets=BUCKETS_S)
         try:
-            self._events = Counter(
-                "holdfast_lease_events", "Events in the lives of leases.", (*labels, "event"), registry=registry
+            self._events = add(Counter, "holdfast_lease_events", "Events in the lives of leases.", (*labels, "event"))
+            self._waiting = gauge("holdfast_leases_waiting", "Claims that wait in a queue.")
+            self._held = gauge("holdfast_leases_held", "Leases that are held.")
+            self._wait_s = histogram(
+                "holdfast_lease_wait_seconds", "Time from the attempt to acquire a lease until it is held or given up."
             )
-            self._waiting = Gauge(
-                "holdfast_leases_waiting",
-                "Claims that wait in a queue.",
-                labels,
-                # In prometheus_client's multiprocess mode, report the sum over all processes that are still alive.
-                multiprocess_mode="livesum",
-                registry=registry,
+            self._held_s = histogram(
+                "holdfast_lease_held_seconds", "Time from acquiring a lease until it ends in any way."
             )
-            self._held = Gauge(
-                "holdfast_leases_held",
-                "Leases that are held.",
-                labels,
-                multiprocess_mode="livesum",
-                registry=registry,
-            )
-            self._wait_s = Histogram(
-                "holdfast_lease_wait_seconds",
-                "Time from the attempt to acquire a lease until it is held or given up.",
-                labels,
-                buckets=BUCKETS_S,
-                registry=registry,
-            )
-            self._held_s = Histogram(
-                "holdfast_lease_held_seconds",
-                "Time from acquiring a lease until it ends in any way.",
-                labels,
-                buckets=BUCKETS_S,
-                registry=registry,
-            )
-            self._oldest = Gauge(
+            self._oldest = gauge(
                 "holdfast_oldest_lease_timestamp_seconds",
                 "When the oldest lease that this process holds was acquired; 0 if it holds none.",
-                labels,
                 multiprocess_mode="liveall",  # the minimum would be the 0 of an idle process
-                registry=registry,
             )
-            self._routes = Counter(
-                "holdfast_route_events", "Events of routers and rings.", ("name", "event"), registry=registry
-            )
-            self._avoided = Gauge(
-                "holdfast_nodes_avoided",
-                "Nodes that a router avoids.",
-                ("name",),
-                multiprocess_mode="livemax",
-                registry=registry,
+            self._routes = add(Counter, "holdfast_route_events", "Events of routers and rings.", ("name", "event"))
+            self._avoided = gauge(
+                "holdfast_nodes_avoided", "Nodes that a router avoids.", ("name",), multiprocess_mode="livemax"
             )
         except ValueError as duplicate:
             raise Misuse(
@@ -118,22 +99,12 @@ class Prometheus:
 
     def again(self, registry: CollectorRegistry, label: Label | None) -> Prometheus:
         """Return another hook for ``registry``. It shares this one's metrics, or replaces them if the labels differ."""
-        metrics = (
-            self._events,
-            self._waiting,
-            self._held,
-            self._wait_s,
-            self._held_s,
-            self._oldest,
-            self._routes,
-            self._avoided,
-        )
-        for metric in metrics:
+        for metric in self._metrics:
             with contextlib.suppress(KeyError):  # tests and notebooks empty the registry
                 registry.unregister(metric)
         if self._has_names != (label is not None):
             return Prometheus(registry, label)
-        for metric in metrics:
+        for metric in self._metrics:
             registry.register(metric)
         other = copy.copy(self)
         other._keys = SeriesKeys(label)

@@ -146,10 +146,8 @@ class OpenTelemetry:
                 if kind == "lost":
                     _fail(ended, event)
                 ended.end()
-        elif kind in ("renewed", "unsure", "wanted"):
-            holding = self._holds.get(event.life)
-            if holding is not None:
-                holding.add_event(kind, {"holdfast.why": event.why} if event.why else None)
+        elif (holding := self._holds.get(event.life)) is not None:
+            holding.add_event(kind, {"holdfast.why": event.why} if event.why else None)
 
     def _watch_exit(self) -> None:
         # The provider exists by now. Its own `atexit` function shuts it down after ours, but before the last release.
