@@ -5,7 +5,9 @@
 from __future__ import annotations
 
 from datetime import datetime
+from functools import partial
 from threading import get_ident
+from types import SimpleNamespace
 from typing import Any
 
 from ..._util.clock import monotonic
@@ -13,7 +15,7 @@ from ...errors import HoldfastError, Unsupported, install_command
 from ...sync import Client
 from .candidate import RETRY_S, SchedulerCandidate, SchedulerParts, log
 from .due_jobs import JobStores
-from .late_runs import TolerantExecutor
+from .late_runs import with_grace
 from .modules import base, events, is_private, jobstores
 from .triggers import is_same_trigger
 
@@ -120,20 +122,17 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         executor = super()._lookup_executor(alias)
         if not self._is_processing():
             return executor
-        return TolerantExecutor(executor, self._allowed_delay_s, self._on_submit)
+        return SimpleNamespace(submit_job=partial(self._submit, executor))
 
-    def _on_submit(self, job: Any, run_times: list[datetime]) -> bool:
-        run = (job._jobstore_alias, job.id, run_times[-1])
-        if self._candidate is not None and self._is_private(job):
-            self._candidate.note_run(job, run_times[-1])
-        self._last_run = run
-        return run != self._not_stored
-
-    def _allowed_delay_s(self, job: Any, run_time: datetime) -> float:
-        return 0.0 if self._candidate is None else self._candidate.allowed_delay_s(run_time, self._is_private(job))
-
-    def _is_private(self, job: Any) -> bool:
-        return is_private(self._jobstores.get(job._jobstore_alias))
+    def _submit(self, executor: Any, job: Any, run_times: list[datetime]) -> None:
+        """Start a due job, unless this run has started before. It may be as late as the election has made it."""
+        candidate, private = self._candidate, is_private(self._jobstores.get(job._jobstore_alias))
+        if candidate is not None and private:
+            candidate.note_run(job, run_times[-1])
+        self._last_run = (job._jobstore_alias, job.id, run_times[-1])
+        if self._last_run != self._not_stored:
+            delay_s = 0.0 if candidate is None else candidate.allowed_delay_s(run_times[0], private)
+            executor.submit_job(with_grace(job, delay_s), run_times)
 
     def _real_add_job(self, job: Any, jobstore_alias: str, replace_existing: bool) -> None:
         if replace_existing and self.state == base.STATE_STOPPED and not hasattr(job, "next_run_time"):
