@@ -12,8 +12,8 @@ import click
 from markdown_it import MarkdownIt
 
 from holdfast._commands.cli.main import holdfast
-from holdfast._commands.cli.parameters import UrlType
-from holdfast._commands.cli.store_options import NodeUrlType
+from holdfast._commands.cli.parameters import URL
+from holdfast._commands.cli.store_options import NODE_URL
 from tests.support import ROOT
 
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
@@ -103,6 +103,6 @@ def check_command(words: list[str]) -> None:
     except click.exceptions.Exit:  # --help, --version
         pass
     except click.BadParameter as wrong:
-        files = click.File | click.Path | UrlType | NodeUrlType
-        if not isinstance(getattr(wrong.param, "type", None), files):  # the reader has this file
+        kind = getattr(wrong.param, "type", None)
+        if not isinstance(kind, click.File | click.Path) and kind not in (URL, NODE_URL):  # the reader has this file
             raise

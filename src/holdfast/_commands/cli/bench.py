@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import json
 import math
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
@@ -16,7 +15,7 @@ from ...errors import Misuse
 from ...lab.bench.waiting import STRATEGIES, WaitingRow, measure
 from .measuring import engine_to_measure, machine
 from .output import show_table, show_text
-from .parameters import URL, DurationType, NameList, ParamType, list_option
+from .parameters import URL, DurationType, Parsed, list_option, names_of, number_option, time_option
 from .pictures import save_svg
 from .progress import progress_bar
 from .verbs import VerbGroup
@@ -62,19 +61,15 @@ The benchmark keeps this machine and the engine busy, by default for two to thre
 def command() -> None: ...
 
 
-class NumberList(ParamType[list[int]]):
-    """A list of numbers of processes, such as ``1,4,16``."""
-
-    name = "numbers"
-
-    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> list[int]:
-        try:
-            numbers = sorted({int(number) for number in value.split(",")})
-        except ValueError:
-            self.fail(f"{value!r} is not a comma-separated list of whole numbers, such as 1,4,16", param, ctx)
-        if not 1 <= numbers[0] <= numbers[-1] <= MOST_WAITERS:
-            self.fail(f"each number of processes must be from 1 to {MOST_WAITERS}, not {value!r}", param, ctx)
-        return numbers
+def numbers_of(text: str) -> list[int]:
+    """Parse a list of numbers of processes, such as ``1,4,16``."""
+    try:
+        numbers = sorted({int(number) for number in text.split(",")})
+    except ValueError:
+        raise Misuse(f"{text!r} is not a comma-separated list of whole numbers, such as 1,4,16") from None
+    if not 1 <= numbers[0] <= numbers[-1] <= MOST_WAITERS:
+        raise Misuse(f"each number of processes must be from 1 to {MOST_WAITERS}, not {text!r}")
+    return numbers
 
 
 @command.command("waiting", help=WAITING, short_help="Measure the cost of each way of waiting for a lock.")
@@ -85,7 +80,7 @@ class NumberList(ParamType[list[int]]):
 )
 @list_option(
     "--waiters",
-    type=NumberList(),
+    type=Parsed(numbers_of),
     default=",".join(map(str, WAITERS)),
     show_default=True,
     help=(
@@ -94,29 +89,22 @@ class NumberList(ParamType[list[int]]):
 )
 @list_option(
     "--strategies",
-    type=NameList(STRATEGIES),
+    type=names_of(STRATEGIES),
     default=",".join(STRATEGIES),
     show_default=True,
     help="Measure these ways of waiting for a lock.",
 )
-@click.option(
+@time_option(
     "--seconds",
     type=DurationType(0.1, 600),
     default="2s",
-    show_default=True,
-    metavar="TIME",
     help=(
         "How long each benchmark runs, such as 2s or 1m. One benchmark is run for each combination of "
         "--strategies and --waiters."
     ),
 )
-@click.option(
-    "--rounds",
-    type=click.IntRange(1, 99),
-    default=1,
-    show_default=True,
-    metavar="N",
-    help="Repeat all measurements N times, and print the median.",
+@number_option(
+    "--rounds", type=click.IntRange(1, 99), default=1, help="Repeat all measurements N times, and print the median."
 )
 @click.option(
     "--inside-ms",
@@ -147,7 +135,13 @@ def waiting(
     if chart:
         open(chart, "ab").close()  # fail now, before a long measurement is wasted
     steps = len(waiters) * len(strategies) * rounds
-    with engine_to_measure(engine) as (url, what), progress(steps) as step:
+    with engine_to_measure(engine) as (url, what), progress_bar("starting processes", steps) as bar:
+
+        def step(row: WaitingRow) -> None:
+            if bar is not None:
+                text = f"{row.strategy}, {row.waiters} waiting: {row.handovers_per_s:,.0f} hand-overs a second"
+                bar.update(bar.task_ids[0], advance=1, description=text)
+
         rows = measure(url, strategies, waiters, seconds, inside_ms / 1000, rounds, step)
     times = f"{seconds:g} s each" if rounds == 1 else f"the median of {rounds} rounds of {seconds:g} s"
     caption = f"{what}: one lock, {inside_ms:g} ms inside, {times}; {machine()}"
@@ -155,25 +149,13 @@ def waiting(
         settings = {"engine": what, "machine": machine(), "seconds": seconds, "rounds": rounds, "inside_ms": inside_ms}
         click.echo(json.dumps({**settings, "rows": [dataclasses.asdict(row) for row in rows]}, indent=2))
     else:
-        print_table(rows)
+        show_table(results_table(rows))
+        show_text(LEGEND)
         show_text(caption)
     if chart:
         from ...lab.bench.chart import chart as draw
 
         save_svg(chart, draw(rows, caption))
-
-
-@contextlib.contextmanager
-def progress(total: int) -> Generator[Callable[[WaitingRow], None]]:
-    """Show a progress bar if stderr is a terminal, and yield the function that advances it."""
-    with progress_bar("starting processes", total) as bar:
-
-        def step(row: WaitingRow) -> None:
-            if bar is not None:
-                text = f"{row.strategy}, {row.waiters} waiting: {row.handovers_per_s:,.0f} hand-overs a second"
-                bar.update(bar.task_ids[0], advance=1, description=text)
-
-        yield step
 
 
 COLUMNS: tuple[tuple[str, Callable[[WaitingRow], str]], ...] = (
@@ -197,12 +179,6 @@ LEGEND = (
 def milliseconds(seconds: float) -> str:
     """Return a time in milliseconds as text, with two decimals below 10 ms."""
     return f"{seconds * 1e3:,.2f}" if seconds < 0.01 else f"{seconds * 1e3:,.0f}"
-
-
-def print_table(rows: Sequence[WaitingRow]) -> None:
-    """Print the results of the benchmark as a table, and explain its columns."""
-    show_table(results_table(rows))
-    show_text(LEGEND)
 
 
 def results_table(rows: Sequence[WaitingRow]) -> Any:

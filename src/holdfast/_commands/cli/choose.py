@@ -96,7 +96,7 @@ def command() -> None: ...
     ),
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the recommendation as JSON.")
-def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_json: bool) -> None:
+def lock(measure: bool, engine: SecretUrl | None, as_json: bool, **given: Any) -> None:
     if engine is not None and not measure:
         raise Misuse("--engine names the server that --measure benchmarks: add --measure, or leave out --engine")
     answers = LockAnswers(**all_answers(lock_questions.QUESTIONS, given))
@@ -163,11 +163,15 @@ def deployments_of(url: str) -> tuple[str, ...]:
     ),
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the recommendation as JSON.")
-def ring(given: Mapping[str, Any], nodes: str | None, measure: bool, as_json: bool) -> None:
+def ring(nodes: str | None, measure: bool, as_json: bool, **given: Any) -> None:
     named: Mapping[str, Node] = {}
     if nodes is not None:
         named = nodes_of(nodes)
-        given = {**answers_from(named), **given, "nodes": len(named)}
+        given["nodes"] = len(named)
+        if len({node.weight for node in named.values()}) > 1:
+            given["weights"] = given["weights"] or "yes"
+        if any(node.zone is not None for node in named.values()):
+            given["zones"] = given["zones"] or "yes"
     answers = rings.RingAnswers(**all_answers(rings.QUESTIONS, given))
     if answers.replicas > answers.nodes:
         raise Misuse(
@@ -194,12 +198,6 @@ def nodes_of(text: str) -> Mapping[str, Node]:
     except Misuse as wrong:
         raise Misuse(f"--nodes: {wrong}") from None
     return {f"node-{number}": Node() for number in range(count)}
-
-
-def answers_from(nodes: Mapping[str, Node]) -> dict[str, str]:
-    """Return the answers that the nodes imply: "weights" if theirs differ, and "zones" if any has one."""
-    weights, zones = {node.weight for node in nodes.values()}, {node.zone for node in nodes.values()}
-    return {**({"weights": "yes"} if len(weights) > 1 else {}), **({"zones": "yes"} if zones - {None} else {})}
 
 
 def _measured_rings(answers: rings.RingAnswers, named: Mapping[str, Node], measure: bool) -> rings.RingMeasured:

@@ -19,7 +19,7 @@ from ...errors import Misuse
 from .doctor_output import as_document, print_report
 from .engine_options import look_only, name_engine
 from .output import UNSAFE
-from .parameters import URL, DurationType, as_duration, list_option
+from .parameters import URL, DurationType, as_duration, list_option, time_option
 from .verbs import Verb
 
 HELP = """\
@@ -46,32 +46,27 @@ changes nothing. docs/doctor.md explains all findings.
     metavar="NAME",
     help="The namespace that your programs use for their locks.",
 )
-@click.option(
+@time_option(
     "--ttl",
     "ttl_s",
     type=DurationType(most=365 * 86400, above_zero=True),
-    metavar="TIME",
     help=(
         "The lease length (TTL) that your programs use. It is checked against the measured network delays "
         "and process stalls."
     ),
 )
-@click.option(
+@time_option(
     "--for",
     "watch_s",
     type=DurationType(0.01, 3600),
     default=as_duration(WATCH_S),
-    show_default=True,
-    metavar="TIME",
     help="Spend TIME watching for scheduling stalls: moments in which this machine does not let a process run.",
 )
-@click.option(
+@time_option(
     "--timeout",
     "timeout_s",
     type=DurationType(0.1, 600),
     default=as_duration(TIMEOUT_S),
-    show_default=True,
-    metavar="TIME",
     help="Wait at most TIME for each reply of the engine.",
 )
 @click.option(

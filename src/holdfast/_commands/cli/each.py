@@ -41,7 +41,7 @@ from .each_output import (
 )
 from .engine_options import Options, engine_options, ttl_option
 from .output import say
-from .parameters import CMD, DURATION, DurationType
+from .parameters import CMD, DurationType, number_option, time_option
 from .streams import has_input, is_terminal
 from .verbs import Verb
 
@@ -110,24 +110,15 @@ def only_looks(options: Options) -> bool:
 @click.command("each", cls=EachVerb, help=HELP)
 @click.argument("job")
 @click.argument("cmd", nargs=-1, type=CMD)
-@click.option(
+@number_option(
     "--workers",
     "-w",
     "-j",
     "-P",
     type=click.IntRange(1, 1024),
-    metavar="N",
     help="Run N commands at once in this process.  [default: the number of CPUs that it may use]",
 )
-@click.option(
-    "--batch",
-    "-n",
-    type=click.IntRange(1),
-    default=1,
-    show_default=True,
-    metavar="N",
-    help="Pass up to N items to each run of CMD.",
-)
+@number_option("--batch", "-n", type=click.IntRange(1), default=1, help="Pass up to N items to each run of CMD.")
 @click.option(
     "--replace",
     "-I",
@@ -136,28 +127,19 @@ def only_looks(options: Options) -> bool:
     metavar="STR",
     help="Replace STR in CMD by the item, and leave {} as it is.",
 )
-@click.option(
+@number_option(
     "--partitions",
     type=click.IntRange(1, MAX_PARTITIONS),
-    metavar="N",
     help=(
         "Divide the items of a new job into N partitions. Choose N so that each process gets several.  [default: "
         f"{PARTITIONS}]"
     ),
 )
 @ttl_option
-@click.option(
-    "--retry",
-    type=click.IntRange(0),
-    default=2,
-    show_default=True,
-    metavar="N",
-    help="If an item fails, try it up to N more times.",
-)
-@click.option(
+@number_option("--retry", type=click.IntRange(0), default=2, help="If an item fails, try it up to N more times.")
+@time_option(
     "--timeout",
     type=DurationType(above_zero=True),
-    metavar="TIME",
     help="Stop CMD if it runs longer than TIME (90, 90s, 5m), and count it as failed.",
 )
 @click.option(
@@ -181,10 +163,8 @@ def only_looks(options: Options) -> bool:
     is_flag=True,
     help="Input items are separated by NUL bytes instead of newlines, as in the output of find -print0.",
 )
-@click.option(
+@time_option(
     "--wait",
-    type=DURATION,
-    metavar="TIME",
     help=(
         "If the job has no items yet or has finished, wait up to TIME for another process to add items. By "
         "default, do not wait if the job has finished. The default for an empty job depends on stdin: "

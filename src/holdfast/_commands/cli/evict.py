@@ -11,7 +11,7 @@ from ...sync import Client
 from ...sync.eviction import TIMEOUT_S, evict, find_claims
 from .engine_options import looking_options
 from .output import printable, say
-from .parameters import DURATION
+from .parameters import time_option
 from .verbs import Verb
 
 HELP = """\
@@ -57,12 +57,9 @@ KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partitio
         "running will queue again."
     ),
 )
-@click.option(
+@time_option(
     "--timeout",
-    type=DURATION,
     default=f"{TIMEOUT_S:g}s",
-    show_default=True,
-    metavar="TIME",
     help="Wait at most TIME for the holder to stop its commands. With 0, evict it at once.",
 )
 @looking_options

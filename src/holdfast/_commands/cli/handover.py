@@ -8,7 +8,7 @@ from ...errors import Unavailable
 from ...sync import Client
 from .engine_options import lacks_file, looking_options
 from .output import NOT_ACQUIRED, printable
-from .parameters import DURATION
+from .parameters import time_option
 from .verbs import Verb
 
 HELP = f"""\
@@ -37,22 +37,10 @@ request is withdrawn then, but a leader that is stopping its command still hands
         "The machine that should become the next leader. Give its host name, or host:pid as `holdfast status` shows it."
     ),
 )
-@click.option(
-    "--for",
-    "stay_out",
-    type=DURATION,
-    default="0s",
-    metavar="TIME",
-    help="Keep the current leader from being elected again until TIME has passed.",
+@time_option(
+    "--for", "stay_out", default="0s", help="Keep the current leader from being elected again until TIME has passed."
 )
-@click.option(
-    "--timeout",
-    type=DURATION,
-    default="1m",
-    show_default=True,
-    metavar="TIME",
-    help="Wait at most TIME for the new leader to take over.",
-)
+@time_option("--timeout", default="1m", help="Wait at most TIME for the new leader to take over.")
 @looking_options
 def command(client: Client, name: str, to: str | None, stay_out: float, timeout: float) -> None:
     if lacks_file(client.session.engine):

@@ -12,6 +12,7 @@ import click
 from ..._util.text_input import checked_blocks, input_blocks
 from ...errors import Misuse
 from .output import printable, say
+from .parameters import number_option
 from .streams import has_input, is_terminal
 
 
@@ -29,10 +30,8 @@ def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:
             metavar="NAME",
             help="Hash keys with this function: xxh64, xxh3_64, md5, sha1, sha256, …  [default: xxh64]",
         ),
-        click.option(
+        number_option(
             "--points",
-            type=int,
-            metavar="N",
             help="Give a node of weight 1 this many points (virtual nodes) on the hash ring.  [default: 160]",
         ),
         click.option(

@@ -12,7 +12,7 @@ from ..leadership.policy import RestartPolicy
 from ..leadership.runner import LeaderRunner
 from .engine_options import engine_options, ttl_option
 from .output import say
-from .parameters import CMD, DURATION, FILE, grace_option
+from .parameters import CMD, FILE, grace_option, number_option, time_option
 from .verbs import Verb
 
 HELP = """\
@@ -59,64 +59,49 @@ with --once the one of CMD.
         "ends_with_connection, stop]"
     ),
 )
-@click.option(
+@time_option(
     "--ready-timeout",
     "ready_timeout_s",
-    type=DURATION,
-    metavar="TIME",
     help=(
         "Restart CMD if it does not report READY=1 within TIME. CMD reports this as it would to systemd "
         "(sd_notify), or by writing that line to the file descriptor HOLDFAST_READY_FD."
     ),
 )
-@click.option(
+@time_option(
     "--watchdog",
     "watchdog_s",
-    type=DURATION,
-    metavar="TIME",
     help=(
         "Restart CMD if it sends no WATCHDOG=1 heartbeat for TIME, as with systemd's sd_notify. The check starts "
         "once CMD has sent READY=1."
     ),
 )
-@click.option(
+@number_option(
     "--restarts",
-    type=int,
     default=5,
-    show_default=True,
-    metavar="N",
     help=(
         "If CMD ends or fails, start it again, up to N times within --window. After that, give up the "
         "leadership, so that another machine runs CMD."
     ),
 )
-@click.option(
+@time_option(
     "--window",
     "window_s",
-    type=DURATION,
     default="5m",
-    show_default=True,
-    metavar="TIME",
     help="Count only restarts of CMD within the last TIME towards the limit set by --restarts.",
 )
-@click.option(
+@time_option(
     "--sit-out",
     "sit_out_s",
-    type=DURATION,
     default="30s",
-    show_default=True,
-    metavar="TIME",
     help=(
         "If CMD fails more often than --restarts allows, this machine gives up the leadership. It then stays out "
         "of the election for TIME."
     ),
 )
-@click.option(
+@time_option(
     "--hold-off",
     "hold_off_s",
-    type=DURATION,
     default="0s",
-    metavar="TIME",
     help=(
         "If the previous leader died without resigning, its CMD may still be running. In that case, wait for "
         "TIME before starting CMD here."

@@ -26,54 +26,52 @@ else:
             return cls
 
 
+T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-class TextType(ParamType[str]):
-    """Text that means the same in every locale. `Verb` gives this type to all parameters that are plain strings."""
+class Parsed(ParamType[T]):
+    """A type whose values are what ``parse`` returns. Its `Misuse` is reported with the name of the option."""
 
-    name = "text"
+    def __init__(self, parse: Callable[[str], T], name: str = "text") -> None:
+        self.parse, self.name = parse, name
 
-    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        return as_name(value)
-
-
-class UrlType(ParamType[SecretUrl]):
-    """A URL, ``file:PATH`` or ``env:NAME``."""
-
-    name = "url"
-
-    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> SecretUrl:
-        from ...engines import read_url  # Importing this late lets subcommands that use no engine start faster.
-
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> T:
         try:
-            return read_url(value)
+            return self.parse(value)
         except Misuse as wrong:
             self.fail(str(wrong), param, ctx)
 
 
-URL = UrlType()
+TEXT = Parsed(as_name)
+"""Text that means the same in every locale. `Verb` gives this type to all parameters that are plain strings."""
 
 
-class NameList(ParamType[list[str]]):
-    """Names separated by commas. If ``known`` is not empty, each must be one of those, in any case."""
+def _url(text: str) -> SecretUrl:
+    from ...engines import read_url  # Importing this late lets subcommands that use no engine start faster.
 
-    name = "names"
+    return read_url(text)
 
-    def __init__(self, known: Iterable[str] = ()) -> None:
-        self.known = {name.lower(): name for name in known}
 
-    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> list[str]:
-        names = dict.fromkeys(name.strip() for name in value.split(","))
-        if not self.known:
-            return [name for name in names if name]
+URL = Parsed(_url, "url")
+"""A URL, ``file:PATH`` or ``env:NAME``."""
+
+
+def names_of(known: Iterable[str] = ()) -> Parsed[list[str]]:
+    """Return the type of names separated by commas. If any are ``known``, each must be one of those, in any case."""
+    spellings = {name.lower(): name for name in known}
+
+    def parse(text: str) -> list[str]:
+        names = [name.strip() for name in text.split(",")]
         for name in names:
-            if name.lower() not in self.known:
-                self.fail(f"{name!r} is not a valid choice; choose from: {', '.join(self.known.values())}", param, ctx)
-        return list(dict.fromkeys(self.known[name.lower()] for name in names))
+            if spellings and name.lower() not in spellings:
+                raise Misuse(f"{name!r} is not a valid choice; choose from: {', '.join(spellings.values())}")
+        return list(dict.fromkeys(spellings.get(name.lower(), name) for name in names if name))
+
+    return Parsed(parse)
 
 
-NAMES = NameList()
+NAMES = names_of()
 
 
 def list_option(
@@ -94,50 +92,52 @@ def list_option(
 UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 
-class DurationType(ParamType[float]):
+class DurationType(Parsed[float]):
     """A duration such as ``90``, ``500ms`` or ``1h30m``, converted to seconds.
 
     Values below ``least`` or above ``most`` are refused; with ``above_zero``, so is 0.
     """
 
-    name = "duration"
-
     def __init__(self, least: float = 0.0, most: float = math.inf, *, above_zero: bool = False) -> None:
+        super().__init__(self._seconds, "duration")
         self.least = least
         self.most = most
         self.above_zero = above_zero
 
-    def convert(self, value: str | float, param: click.Parameter | None, ctx: click.Context | None) -> float:
+    def _seconds(self, value: str) -> float:
         try:
             seconds = float(value)
         except ValueError:
-            seconds = _with_units(str(value))
+            seconds = _with_units(value)
         if not seconds >= 0:  # also true for nan
-            self.fail(
+            raise Misuse(
                 f"{value!r} is not a duration; give a number of seconds, or a number with a unit, such as 500ms, "
-                "90s, 1.5m, 2h or 1d",
-                param,
-                ctx,
+                "90s, 1.5m, 2h or 1d"
             )
         if seconds == 0 and self.above_zero:
-            self.fail("this option needs a duration of more than 0 seconds", param, ctx)
+            raise Misuse("this option needs a duration of more than 0 seconds")
         if seconds < self.least:
-            self.fail(f"{value} is too short; the shortest duration is {as_duration(self.least)}", param, ctx)
+            raise Misuse(f"{value} is too short; the shortest duration is {as_duration(self.least)}")
         if seconds > self.most:
-            self.fail(f"{value} is too long; the longest duration is {as_duration(self.most)}", param, ctx)
+            raise Misuse(f"{value} is too long; the longest duration is {as_duration(self.most)}")
         return seconds
 
 
 DURATION = DurationType()
 
 
-grace_option = click.option(
-    "--grace",
-    type=DURATION,
-    default="10s",
-    show_default=True,
-    metavar="TIME",
-    help="Give CMD this much time to exit after SIGTERM, then send SIGKILL.",
+def time_option(*names: str, type: DurationType = DURATION, **settings: Any) -> Callable[[F], F]:
+    """Return an option that takes a duration. The command gets it in seconds."""
+    return click.option(*names, type=type, metavar="TIME", show_default=True, **settings)
+
+
+def number_option(*names: str, type: Any = int, **settings: Any) -> Callable[[F], F]:
+    """Return an option that takes a whole number."""
+    return click.option(*names, type=type, metavar="N", show_default=True, **settings)
+
+
+grace_option = time_option(
+    "--grace", default="10s", help="Give CMD this much time to exit after SIGTERM, then send SIGKILL."
 )
 
 

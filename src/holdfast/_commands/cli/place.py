@@ -16,7 +16,7 @@ from ...placement.base import Placement
 from ...placement.nodes_file import load
 from .keys import check_separators, for_output, placement_options, stdin_keys
 from .output import printable, say, show_text
-from .parameters import NODES, list_option
+from .parameters import NODES, list_option, number_option
 from .pictures import save_svg, svg_option
 from .share_table import show_shares
 from .streams import has_input
@@ -68,15 +68,7 @@ With --json, each line of the output is {"key": …, "nodes": […]}, and the su
     ),
 )
 @placement_options
-@click.option(
-    "--replicas",
-    "-r",
-    type=click.IntRange(1),
-    default=1,
-    show_default=True,
-    metavar="N",
-    help="Place each key on N nodes.",
-)
+@number_option("--replicas", "-r", type=click.IntRange(1), default=1, help="Place each key on N nodes.")
 @list_option(
     "--exclude", "-x", metavar="a,b", help="Treat these nodes as down, and place their keys on the other nodes."
 )

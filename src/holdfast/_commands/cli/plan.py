@@ -20,7 +20,7 @@ from ...placement.nodes_file import load
 from ...placement.plan import KeyStep, Step
 from .keys import check_separators, for_output, placement_options, stdin_keys
 from .output import printable, say, show_text
-from .parameters import NODES
+from .parameters import NODES, number_option
 from .pictures import save_svg, svg_option
 from .share_table import show_moves
 from .streams import has_input
@@ -66,15 +66,7 @@ Plan.from_dict(…).apply(…).
     help="The nodes after the change: a file that lists them, or comma-separated names.",
 )
 @placement_options
-@click.option(
-    "--replicas",
-    "-r",
-    type=click.IntRange(1),
-    default=1,
-    show_default=True,
-    metavar="N",
-    help="Plan for N copies of each key.",
-)
+@number_option("--replicas", "-r", type=click.IntRange(1), default=1, help="Plan for N copies of each key.")
 @click.option(
     "--summary",
     "-s",

@@ -19,10 +19,10 @@ from . import store_data
 from .engine_options import engine_options, looking_options
 from .formatting import span
 from .output import printable, say, show_table, show_text
-from .parameters import DURATION
+from .parameters import number_option, time_option
 from .progress import progress_lines
 from .share_table import show_moves
-from .store_options import Nodes, NodeUrlType, changes, static_nodes, store_options, unique_nodes
+from .store_options import NODE_URL, Nodes, changes, static_nodes, store_options, unique_nodes
 from .verbs import VerbGroup
 
 HELP = """\
@@ -59,12 +59,9 @@ for _verb in store_data.VERBS:
 @command.command("create", short_help="Create a store.")
 @click.argument("name")
 @store_options
-@click.option(
+@number_option(
     "--partitions",
-    type=int,
     default=PARTITIONS,
-    show_default=True,
-    metavar="N",
     help=(
         "Divide the data into N parts. When nodes are added or removed, data moves between nodes one part at a "
         "time. N cannot be changed later."
@@ -218,7 +215,7 @@ def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: 
 @command.command("wait", short_help="Wait until it is safe to restart one node of a store.")
 @click.argument("name")
 @static_nodes
-@click.option("--timeout", type=DURATION, metavar="TIME", help="Give up after TIME.  [default: no limit]")
+@time_option("--timeout", help="Give up after TIME.  [default: no limit]")
 @engine_options
 def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float | None) -> None:
     """Wait until it is safe to stop one node of the store, no matter which. That is the case when all nodes
@@ -265,7 +262,7 @@ def restored(client: Client | None, name: str, map: StoreMap | None, node: str, 
 
 @command.command("set-url", short_help="Update the URLs of a store's nodes, after a change of address or password.")
 @click.argument("name")
-@click.argument("urls", nargs=-1, required=True, type=NodeUrlType(), metavar="NODE=URL…")
+@click.argument("urls", nargs=-1, required=True, type=NODE_URL, metavar="NODE=URL…")
 @static_nodes
 @engine_options
 def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[tuple[str, str], ...]) -> None:

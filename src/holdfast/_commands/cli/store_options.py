@@ -16,38 +16,29 @@ from ...errors import Misuse
 from ...placement.nodes_file import describe
 from ...store.data.map import Server, StoreMap, address
 from ..processes.environment import as_name
-from .parameters import FILE, ParamType
+from .parameters import FILE, Parsed, number_option
 
 NODE_FORM = "[NAME=]URL[,weight=W][,zone=Z]"
 Nodes = tuple[tuple[str, Server], ...]
 
 
-class NodeType(ParamType[tuple[str, Server]]):
-    """The type of a command line option that takes a node of a store: [NAME=]URL[,weight=2][,zone=eu]."""
-
-    name = "node"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, Server]:
-        url, *options = str(value).split(",")
-        pairs = [option.partition("=") for option in options]
-        settings = {setting: given for setting, _, given in pairs}
-        if not settings.keys() <= {"weight", "zone"}:
-            # An unknown setting may really be the rest of a password that contains a comma, so the error
-            # message must not quote it.
-            self.fail(
-                "a node's URL can be followed only by a weight and a zone, as in "
-                "'redis://host,weight=2,zone=eu'; if its password contains a comma, write the comma as %2C",
-                param,
-                ctx,
-            )
-        try:
-            weight = float(settings.get("weight", 1))
-        except ValueError:
-            self.fail("the 'weight' after a node's URL must be a number, as in 'redis://host,weight=2'", param, ctx)
-        try:
-            return _node(url, weight, settings.get("zone"), as_name)
-        except Misuse as wrong:
-            self.fail(str(wrong), param, ctx)
+def parse_node(text: str) -> tuple[str, Server]:
+    """Parse [NAME=]URL[,weight=2][,zone=eu]."""
+    url, *options = text.split(",")
+    pairs = [option.partition("=") for option in options]
+    settings = {setting: given for setting, _, given in pairs}
+    if not settings.keys() <= {"weight", "zone"}:
+        # An unknown setting may really be the rest of a password that contains a comma, so the error
+        # message must not quote it.
+        raise Misuse(
+            "a node's URL can be followed only by a weight and a zone, as in "
+            "'redis://host,weight=2,zone=eu'; if its password contains a comma, write the comma as %2C"
+        )
+    try:
+        weight = float(settings.get("weight", 1))
+    except ValueError:
+        raise Misuse("the 'weight' after a node's URL must be a number, as in 'redis://host,weight=2'") from None
+    return _node(url, weight, settings.get("zone"), as_name)
 
 
 def nodes_in_file(path: str) -> Nodes:
@@ -80,37 +71,27 @@ def _node(text: str, weight: float, zone: str | None, decode: Callable[[str], st
     return decode(name) if named else place, Server(found, weight, zone and decode(zone))
 
 
-class NodeUrlType(ParamType[tuple[str, str]]):
-    """A click parameter type that parses NODE=URL, which assigns a new URL to a node of a key-value store."""
-
-    name = "url"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, str]:
-        node, equals, url = str(value).partition("=")
-        if not equals or "://" in node:
-            self.fail("expected NODE=URL, where NODE is a node's name as `holdfast store status` shows it", param, ctx)
-        try:
-            found = read_url(url)
-            address(found)
-        except Misuse as wrong:
-            self.fail(str(wrong), param, ctx)
-        return as_name(node), found
+def parse_node_url(text: str) -> tuple[str, str]:
+    """Parse NODE=URL, which gives a node a new URL."""
+    node, equals, url = text.partition("=")
+    if not equals or "://" in node:
+        raise Misuse("expected NODE=URL, where NODE is a node's name as `holdfast store status` shows it")
+    found = read_url(url)
+    address(found)
+    return as_name(node), found
 
 
-class WeightType(ParamType[tuple[str, float]]):
-    """A click parameter type for ``NODE=WEIGHT``, which sets the weight of a server and so its share of the data."""
-
-    name = "weight"
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, float]:
-        node, equals, weight = str(value).rpartition("=")
-        try:
-            return as_name(node), float(weight if equals else "")
-        except ValueError:
-            self.fail(f"expected NODE=WEIGHT, where WEIGHT is a number, not {value!r}", param, ctx)
+def parse_weight(text: str) -> tuple[str, float]:
+    """Parse NODE=WEIGHT."""
+    node, equals, weight = text.rpartition("=")
+    try:
+        return as_name(node), float(weight if equals else "")
+    except ValueError:
+        raise Misuse(f"expected NODE=WEIGHT, where WEIGHT is a number, not {text!r}") from None
 
 
-NODE = NodeType()
+NODE = Parsed(parse_node)
+NODE_URL = Parsed(parse_node_url, "url")
 
 
 def changes(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -141,7 +122,7 @@ def changes(command: Callable[..., Any]) -> Callable[..., Any]:
     )
     @click.option(
         "--weight",
-        type=WeightType(),
+        type=Parsed(parse_weight),
         multiple=True,
         metavar="NODE=W",
         help="Change a node's weight, which determines its share of the data.",
@@ -198,9 +179,9 @@ def store_options(command: Callable[..., Any], texts: tuple[str, str, str, str] 
             "place` accepts."
         ),
     )
-    @click.option("--replicas", type=int, metavar="N", default=3, show_default=True, help=replicas)
-    @click.option("--write", type=int, metavar="N", default=2, show_default=True, help=write)
-    @click.option("--read", type=int, metavar="N", default=2, show_default=True, help=read)
+    @number_option("--replicas", default=3, help=replicas)
+    @number_option("--write", default=2, help=write)
+    @number_option("--read", default=2, help=read)
     @functools.wraps(command)
     def with_nodes(nodes: Nodes, files: tuple[str, ...], **options: Any) -> Any:
         return command(nodes=(*nodes, *chain.from_iterable(map(nodes_in_file, files))), **options)

@@ -31,7 +31,7 @@ from ...lab.storm.targets import SITES, TTL_S, StormTarget, existing_target, sta
 from ...lab.storm.workloads import WORKLOADS
 from ..processes.signals import ENDING, handling
 from .output import say
-from .parameters import URL, DurationType, NameList, list_option
+from .parameters import URL, DurationType, list_option, names_of, number_option, time_option
 from .questions import at_a_terminal
 from .verbs import Verb
 
@@ -105,39 +105,28 @@ def _listed(known: dict[str, str]) -> str:
         "Repeatable.  [default: sqlite, redis]"
     ),
 )
-@click.option(
+@time_option(
     "--for",
     "seconds",
     type=DurationType(most=7 * 86400, above_zero=True),
     default="60s",
-    show_default=True,
-    metavar="TIME",
     help="Run the test for TIME on each engine.",
 )
-@list_option("--workload", "workloads", type=NameList(WORKLOADS), help="Run only these workloads, separated by commas.")
+@list_option("--workload", "workloads", type=names_of(WORKLOADS), help="Run only these workloads, separated by commas.")
 @list_option(
     "--faults",
-    type=NameList(("none", *FAULTS)),
+    type=names_of(("none", *FAULTS)),
     help="Inject only these faults, separated by commas. Give 'none' to inject no faults.",
 )
-@click.option(
-    "--members",
-    type=click.IntRange(1, 100),
-    default=5,
-    show_default=True,
-    metavar="N",
-    help="Start N members: processes that use locks.",
-)
-@click.option(
+@number_option("--members", type=click.IntRange(1, 100), default=5, help="Start N members: processes that use locks.")
+@number_option(
     "--seed",
     type=click.IntRange(0),
-    metavar="N",
     help="Cause the same faults at the same times as an earlier test with the seed N.  [default: random]",
 )
-@click.option(
+@time_option(
     "--ttl",
     type=DurationType(most=7 * 86400, above_zero=True),
-    metavar="TIME",
     help="The length (TTL) of the leases, raised to the engine's minimum.  [default: 2s; on clusters, 15s]",
 )
 @click.option(
@@ -148,13 +137,13 @@ def _listed(known: dict[str, str]) -> str:
 @list_option(
     "--rival",
     "rivals",
-    type=NameList(RIVALS),
+    type=names_of(RIVALS),
     help="Compare holdfast with these other lock libraries, by running the same fault-injection test on each.",
 )
 @list_option(
-    "--cluster", "clusters", type=NameList(CLUSTERS), help="Start these clusters, and put each through events."
+    "--cluster", "clusters", type=names_of(CLUSTERS), help="Start these clusters, and put each through events."
 )
-@list_option("--event", "events", type=NameList(EVENTS), help="Put clusters through only these events.")
+@list_option("--event", "events", type=names_of(EVENTS), help="Put clusters through only these events.")
 @click.option(
     "--yes", is_flag=True, help="Do not ask for confirmation before testing an engine that runs on another machine."
 )

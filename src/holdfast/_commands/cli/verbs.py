@@ -12,7 +12,7 @@ import click
 
 from .help_layout import HelpContext
 from .output import say
-from .parameters import CMD, TextType
+from .parameters import CMD, TEXT
 
 OPTIONS_ALLOWED_AFTER_CMD = {
     "run": "--engine --namespace --ttl --timeout --grace",
@@ -39,7 +39,7 @@ class Verb(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         for param in self.params:
             if param.type is click.STRING:
-                param.type = TextType()
+                param.type = TEXT
         if not ctx.resilient_parsing:
             try:
                 self._check(ctx, args)

@@ -17,7 +17,7 @@ from ..status.follow import StatusEvent, StatusFollower
 from .engine_options import looking_options
 from .formatting import clock, span
 from .output import printable
-from .parameters import DurationType
+from .parameters import DurationType, time_option
 from .streams import can_overwrite
 from .terminal import TerminalControl
 from .verbs import Verb
@@ -41,12 +41,10 @@ EVENTS = 6
 
 @click.command("watch", cls=Verb, help=HELP)
 @click.argument("prefix", default="")
-@click.option(
+@time_option(
     "--interval",
     type=DurationType(0.1, 3600),
     default="1s",
-    show_default=True,
-    metavar="TIME",
     help="How often to refresh the display of locks and elections. Changes may appear sooner.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print each event as a JSON document on one line.")
