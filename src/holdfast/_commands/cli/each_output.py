@@ -18,7 +18,8 @@ from ...errors import Misuse
 from ..jobs.items import identity, quoted
 from ..jobs.job_input import JobInput
 from ..jobs.printing import Aside
-from ..jobs.report import JobProgress, JobSummary
+from ..jobs.report import JobSummary
+from ..jobs.state import JobCounters
 from .output import printable, say
 from .progress import BarKeeper, progress_bar
 
@@ -51,27 +52,27 @@ def warn_of_braces(cmd: tuple[str, ...]) -> None:
 
 
 @contextlib.contextmanager
-def progress() -> Generator[tuple[Callable[[JobProgress], None] | None, Aside | None]]:
+def progress() -> Generator[tuple[Callable[[JobCounters, int], None] | None, Aside | None]]:
     """Show a progress bar, and yield the functions that update it and move it aside; None without a terminal."""
     with progress_bar("joining", redraws=False) as bar:
         if bar is None:
             yield None, None
             return
 
-        def show(seen: JobProgress) -> None:
+        def show(seen: JobCounters, running: int) -> None:
             task, over = bar.tasks[0], seen.done + seen.failed
             if task.total is None:  # Earlier items do not count for the speed. `reset` would also draw.
                 task.completed, task.start_time = over, bar.get_time()
-            bar.update(task.id, total=seen.items, completed=over, description=described(seen, task.speed))
+            bar.update(task.id, total=seen.items, completed=over, description=described(seen, running, task.speed))
 
         with contextlib.closing(BarKeeper(bar)) as keeper:
             yield show, keeper.aside
 
 
-def described(seen: JobProgress, per_s: float | None) -> str:
+def described(seen: JobCounters, running: int, per_s: float | None) -> str:
     rate = "" if per_s is None else f"{per_s:,.0f}/s, " if per_s >= 10 else f"{per_s:.1f}/s, "
     failed = f", {seen.failed} failed" if seen.failed else ""
-    return f"{rate}{seen.running} running here{failed}"
+    return f"{rate}{running} running here{failed}"
 
 
 def print_summary(summary: JobSummary) -> None:
@@ -96,29 +97,24 @@ def print_summary(summary: JobSummary) -> None:
         "refused": summary.refused,
         "failed": summary.failed,
     }
-    click.echo("  " + " · ".join(f"{name} {number}" for name, number in counts.items()), err=True)
+    for line in (" · ".join(f"{name} {number}" for name, number in counts.items()), *details(summary)):
+        click.echo(f"  {line}", err=True)
+
+
+def details(summary: JobSummary) -> Iterator[str]:
+    """Yield the lines on failed items, and on outputs that were cut."""
     for failure in summary.failures:
-        click.echo(f"  failed: {printable(shown(failure))}", err=True)
-    if summary.failed > len(summary.failures):
-        click.echo(
-            f"  … and {summary.failed - len(summary.failures)} more failed items; run with --dead to print "
-            "them all (the dead-letter list)",
-            err=True,
-        )
+        yield f"failed: {printable(shown(failure))}"
+    if (more := summary.failed - len(summary.failures)) > 0:
+        yield f"… and {more} more failed items; run with --dead to print them all (the dead-letter list)"
     if summary.dead and summary.failed:
-        click.echo("  to try the failed items again, run with --retry-dead", err=True)
+        yield "to try the failed items again, run with --retry-dead"
     if summary.dead > summary.failed:
         unlisted = count(summary.dead - summary.failed, "item that failed before is", "items that failed before are")
-        click.echo(
-            f"  {unlisted} not in the input any more; this run does not count such items as failed",
-            err=True,
-        )
+        yield f"{unlisted} not in the input any more; this run does not count such items as failed"
     if summary.cut:
-        click.echo(
-            f"  {count(summary.cut, 'output was', 'outputs were')} cut at 4 KiB; run with --results to see "
-            "which items are affected",
-            err=True,
-        )
+        outputs = count(summary.cut, "output was", "outputs were")
+        yield f"{outputs} cut at 4 KiB; run with --results to see which items are affected"
 
 
 def shown(failure: dict[str, Any]) -> str:

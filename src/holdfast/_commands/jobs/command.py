@@ -47,8 +47,6 @@ class JobCommand:
             raise Misuse("-I needs the text that stands for the item, as in: -I % -- gzip %")
         if not any(mark in argument for argument in self.argv):
             raise Misuse(f"CMD needs the placeholder {mark!r} for the items, as in: holdfast each JOB -- gzip {mark}")
-        if self.batch < 1:
-            raise Misuse(f"a batch must have 1 item or more, not {self.batch}")
         if self.timeout_s is not None and not 0 < self.timeout_s <= threading.TIMEOUT_MAX:
             raise Misuse(f"the timeout must be more than 0 seconds and finite, not {self.timeout_s!r}")
         inside = next((argument for argument in self.argv if mark in argument and argument != mark), None)

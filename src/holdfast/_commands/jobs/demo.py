@@ -219,7 +219,11 @@ class _Demo:
 
     def _until(self, what: str, condition: Callable[[], bool]) -> None:
         until = monotonic() + PATIENCE_S
-        while not self._is_true(condition):
+        while True:
+            # A worker that the demo has paused may be keeping the SQLite file locked.
+            with contextlib.suppress(Unavailable):
+                if condition():
+                    return
             failed = [number for number, one in self.workers.items() if one.poll() not in (None, 0, -signal.SIGKILL)]
             if failed:
                 output = (self.folder / f"err.{failed[0]}").read_text(errors="replace").strip()
@@ -230,13 +234,6 @@ class _Demo:
                     f"{what}; its workers have finished {self._count()} files so far"
                 )
             time.sleep(0.05)
-
-    @staticmethod
-    def _is_true(condition: Callable[[], bool]) -> bool:
-        try:
-            return condition()
-        except Unavailable:  # A worker that the demo has paused may be keeping the SQLite file locked.
-            return False
 
     def _count(self) -> int:
         state = self.records.state()

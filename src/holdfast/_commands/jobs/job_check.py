@@ -1,47 +1,75 @@
-"""Checks whether a job has anything to run, before a process joins it."""
+"""Before a process joins a job: waits for items, its own or those of others, and checks whether any are to be run."""
 
 from __future__ import annotations
 
+import contextlib
+import math
+import queue
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from ..._util.clock import monotonic
 from ..._util.numbers import count
 from ..._util.thread_queue import ThreadQueue
+from ...errors import OutcomeUnknown, Unavailable
 from .command import JobCommand
 from .job_input import JobInput
 from .publishing import is_published
 from .records import JobRecords
 from .report import JobSettings, JobSummary
-from .results import dead_items
+from .results import dead_items, summarize
 from .state import JobCounters, JobState
-from .summary import summarize
-from .waiting import wait_for_others
+
+READ_S = 0.5
+"""How long to wait for the rest of the input after its first item.
+
+Most inputs end by then, and a complete one can be compared with the published items in one step.
+"""
+
+FAST_ITEMS, FAST_S = 10_000, 30.0
+"""While `FAST_ITEMS` arrive in each `READ_S`, the input is probably a file, and is read on for up to `FAST_S`."""
+
+SILENT_S = 5.0
+"""After so long without a first item, the user is told."""
+
+POLL_MIN_S = 0.2
+POLL_MAX_S = 1.0
 
 
+@dataclass(eq=False)
 class JobCheck:
     """One process's check, which fills in ``summary`` if there is nothing to run."""
 
-    def __init__(
-        self,
-        records: JobRecords,
-        command: JobCommand,
-        settings: JobSettings,
-        given: JobInput,
-        summary: JobSummary,
-        wake: ThreadQueue[None],
-        is_interrupted: Callable[[], bool],
-        tell: Callable[[str], None],
-    ) -> None:
-        self.retries_dead = settings.retry_dead
-        self._records = records
-        self._command = command
-        self._settings = settings
-        self._given = given
-        self._summary = summary
-        self._wake = wake
-        self._is_interrupted = is_interrupted
-        self._tell = tell
+    _records: JobRecords
+    _command: JobCommand
+    _settings: JobSettings
+    _given: JobInput
+    _summary: JobSummary
+    _wake: ThreadQueue[None]
+    _is_interrupted: Callable[[], bool]
+    _tell: Callable[[str], None]
+
+    def __post_init__(self) -> None:
+        self.retries_dead = self._settings.retry_dead
         self._seen: JobState | None = None
+
+    def wait_for_input(self) -> None:
+        """Wait for the first item, and then briefly for the rest."""
+        given, is_interrupted = self._given, self._is_interrupted
+        silent_until = monotonic() + SILENT_S
+        while not is_interrupted() and not given.wait_for_items(0.2):
+            if silent_until < monotonic():
+                silent_until = math.inf
+                self._tell(
+                    "still waiting for the first item on stdin; with < /dev/null this process joins without items"
+                )
+        fast_until = monotonic() + FAST_S
+        while True:
+            before, until = len(given), monotonic() + READ_S
+            while not given.wait_until_complete(0.1) and monotonic() < until and not is_interrupted():
+                pass
+            if given.is_complete or is_interrupted() or len(given) < before + FAST_ITEMS or monotonic() > fast_until:
+                return
 
     def has_work(self) -> bool:
         """Return whether there is work, after waiting up to ``settings.wait_s`` for another process to bring some."""
@@ -89,12 +117,24 @@ class JobCheck:
                 f"job {self._records.job!r} has nothing to run: waiting for another process to add items "
                 "(--wait sets how long)"
             )
-        while wait_for_others(self._records, self._seen, until, self._wake, self._is_interrupted):
+        while self._wait_for_change(until):
             if not self._is_idle():
                 return True
             if self._summary.status != "nothing to do":
                 # Items have come, and are already done.
                 break
+        return False
+
+    def _wait_for_change(self, until: float) -> bool:
+        """Poll until the job's state is not the one last seen. Return False at ``until``, or after an interrupt."""
+        delay_s = POLL_MIN_S
+        while not self._is_interrupted() and (left_s := until - monotonic()) > 0:
+            with contextlib.suppress(queue.Empty):
+                self._wake.get(min(left_s, delay_s))
+            delay_s = min(delay_s * 1.5, POLL_MAX_S)
+            with contextlib.suppress(Unavailable, OutcomeUnknown):
+                if self._records.state() != self._seen:
+                    return True
         return False
 
     def report_finished(self, state: JobState, counters: JobCounters) -> None:

@@ -95,9 +95,6 @@ class JobInput:
                 f"the input cannot be written to a temporary file: {error}; set TMPDIR to use another folder"
             ) from error
 
-    def __bool__(self) -> bool:
-        return self._items > 0
-
     def __len__(self) -> int:
         return self._items
 

@@ -23,11 +23,10 @@ from .partitions import OwnedPartitions
 from .printing import OutputPrinter
 from .publisher import OUTAGE_S, InputPublisher
 from .records import JobRecords
-from .report import JobProgress, JobSettings, JobSummary
+from .report import JobSettings, JobSummary
+from .results import summarize
 from .sharing import WorkSharing
 from .state import JobCounters, JobState
-from .summary import summarize
-from .waiting import wait_for_input
 from .worker import ItemRunner
 
 log = get_logger("holdfast.each")
@@ -49,8 +48,8 @@ REVOKE_TIMEOUT_S = 1e8
 class JobMember:
     """One process of a job, which runs ``command`` for its share of the items.
 
-    ``tell`` gets a message about each failure or outage, and ``show`` the progress. Without a ``printer``, the command
-    writes directly to this process's output.
+    ``tell`` gets a message about each failure or outage, and ``show`` the counters and the number of running commands.
+    Without a ``printer``, the command writes directly to this process's output.
     """
 
     def __init__(
@@ -61,7 +60,7 @@ class JobMember:
         given: JobInput,
         *,
         tell: Callable[[str], None] = log.info,
-        show: Callable[[JobProgress], None] | None = None,
+        show: Callable[[JobCounters, int], None] | None = None,
         printer: OutputPrinter | None = None,
     ) -> None:
         owner = records.client.session.owner
@@ -107,7 +106,7 @@ class JobMember:
         """
         started = monotonic()
         self._command.check()
-        wait_for_input(self._given, self._is_interrupted, self._tell)
+        self._check.wait_for_input()
         try:
             if self._check.has_work():
                 self._take_part()
@@ -150,7 +149,7 @@ class JobMember:
             # Without failed items, the publisher need not fetch their list.
             self._publisher.had_dead = any(one.failed for one in before.counters)
             notes = self._records.notes(self._partitions.state)
-            self._runner.earlier.load(notes)
+            self._runner.stopped_before = notes.failed
             if before.done and notes.has_other_command(self._command.digest):
                 self._tell(
                     f"{before.done} items are already done, by an earlier run of this job with a different "
@@ -282,7 +281,7 @@ class JobMember:
             )
         self._known = None if publishing else counters
         if self._show is not None:
-            self._show(JobProgress(counters.items, counters.done, counters.failed, len(self._partitions.commands)))
+            self._show(counters, len(self._partitions.commands))
         return None if is_over else counters
 
     def _has_share(self, state: JobState) -> bool:
@@ -310,11 +309,11 @@ class JobMember:
 
         Only items of the new input are, so this waits until all is published.
         """
-        earlier = self._runner.earlier
+        state = self._partitions.state
         if publishing or not self._publisher.is_done:
-            earlier.wait()
-        elif not earlier.are_decided:
-            earlier.decide(self._records.notes(self._partitions.state), self._partitions.state)
+            self._runner.left_out = None
+        elif self._runner.left_out is None:
+            self._runner.left_out = self._records.notes(state).left_out(state)
 
     def _count(self, known: JobCounters | None) -> JobCounters:
         """Read the counters, and reload the owned partitions that are behind them."""

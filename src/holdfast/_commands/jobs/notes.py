@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from .state import JobState
@@ -22,23 +22,14 @@ class JobNotes(NamedTuple):
     """The exit codes of the items that stopped the job, by id."""
     session: int = 0
     """The run for which ``unlisted`` holds. Other runs ignore it."""
-    unlisted: tuple[str, ...] | None = None
+    unlisted: Sequence[str] | None = None
     """The failed items that are no longer in the input; None until that is known."""
 
     @staticmethod
     def load(data: bytes | None, state: JobState) -> JobNotes:
         """Decode ``data``. The notes are empty if it is missing, or from another generation."""
-        if data:
-            fields = json.loads(data)
-            if fields["generation"] == state.generation:
-                unlisted = fields["unlisted"]
-                return JobNotes(
-                    state.generation,
-                    fields["command"],
-                    fields["failed"],
-                    fields["session"],
-                    None if unlisted is None else tuple(unlisted),
-                )
+        if data and (fields := json.loads(data))["generation"] == state.generation:
+            return JobNotes(*(fields[name] for name in JobNotes._fields))
         return JobNotes(state.generation)
 
     def dump(self) -> bytes:

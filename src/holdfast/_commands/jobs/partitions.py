@@ -92,7 +92,7 @@ class OwnedPartitions:
                 "could not tell the server that this process is leaving partition %d of job %s; the next "
                 "owner may assume a crash: %s",
                 partition,
-                self._job,
+                self._records.job,
                 trouble,
             )
 
@@ -212,7 +212,3 @@ class OwnedPartitions:
         for command, its_partition in list(self.commands.items()):
             if part is None or its_partition is part:
                 command.stop()
-
-    @property
-    def _job(self) -> str:
-        return self._records.job

@@ -51,6 +51,7 @@ class JobRecords:
         check_name(f"each2:done:{1 << 40}:{1 << 16}:{job}", "job name with its prefix")
         self.client = client
         self.job = job
+        self._group_name = f"each:{job}"
         self.ttl_s = ttl_of(client.capabilities, ttl_s)
 
     def state(self) -> JobState | None:
@@ -144,10 +145,6 @@ class JobRecords:
         session = self.client.session
         group = member_turnstile(session.engine.capabilities, self._group_name, state.partitions, self.ttl_s)
         drive(reassign(session, group, self.ttl_s, change, f"{session.owner} passed work on"))
-
-    @property
-    def _group_name(self) -> str:
-        return f"each:{self.job}"
 
     def publishers(self) -> Group:
         """Return the group of processes that still publish items. The job cannot finish until it is empty."""

@@ -1,4 +1,4 @@
-"""A member's settings, progress and final summary."""
+"""A member's settings and final summary."""
 
 from __future__ import annotations
 
@@ -28,25 +28,11 @@ class JobSettings:
     wait_finished: bool = False
 
     def __post_init__(self) -> None:
-        if self.workers < 1:
-            raise Misuse(f"workers (the number of items to run at once) must be 1 or more, not {self.workers}")
-        if self.retry < 0:
-            raise Misuse(f"retry (the number of times to retry a failed item) must be 0 or more, not {self.retry}")
         if self.again and self.retry_dead:
             raise Misuse(
                 "--again runs the whole job again, while --retry-dead runs only its permanently failed items "
                 "(dead letters): give one of them, not both"
             )
-
-
-@dataclass(frozen=True)
-class JobProgress:
-    """The counts of the whole job's items, and how many commands this process is running."""
-
-    items: int
-    done: int
-    failed: int
-    running: int
 
 
 @dataclass

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 
 from ..._util.chance import chance
@@ -13,7 +14,6 @@ from ..._util.numbers import count
 from ...errors import LeaseLost, OutcomeUnknown, StaleToken, Unavailable
 from ..processes.environment import as_word
 from .command import JobCommand
-from .earlier_failures import EarlierFailures, ItemAction
 from .in_order import OrderedPartitions
 from .items import JobItem, quoted
 from .partition import OwnedPartition
@@ -35,6 +35,7 @@ WAIT_S = 0.5
 LEFT_OUT = "left out of this run, since this item failed before and is no longer in the input"
 
 
+@dataclass(eq=False)
 class ItemRunner:
     """What all worker threads of a process share.
 
@@ -42,30 +43,23 @@ class ItemRunner:
     captured.
     """
 
-    def __init__(
-        self,
-        records: JobRecords,
-        command: JobCommand,
-        settings: JobSettings,
-        partitions: OwnedPartitions,
-        summary: JobSummary,
-        tell: Callable[[str], None],
-        wake: Callable[[], None],
-        printer: OutputPrinter | None,
-    ) -> None:
+    _records: JobRecords
+    _command: JobCommand
+    _settings: JobSettings
+    _partitions: OwnedPartitions
+    _summary: JobSummary
+    _tell: Callable[[str], None]
+    _wake: Callable[[], None]
+    _printer: OutputPrinter | None
+
+    def __post_init__(self) -> None:
         self.is_unused = True  # until the command is first run
-        self.earlier = EarlierFailures()
-        # The exit codes of the items that stopped the job, by id, until they are stored.
+        # The exit codes of the items that stopped the job, by id: in earlier runs, and here until they are stored.
+        self.stopped_before: Mapping[str, int] = {}
         self.stopped_by: dict[str, int] = {}
-        self._records = records
-        self._command = command
-        self._settings = settings
-        self._partitions = partitions
-        self._summary = summary
+        # The failed items that are no longer in the input. None until all input is published.
+        self.left_out: frozenset[str] | None = None
         self._summary_lock = threading.Lock()
-        self._tell = tell
-        self._wake = wake
-        self._printer = printer
 
     def work(self) -> None:
         """Run one worker thread until this member stops."""
@@ -138,14 +132,20 @@ class ItemRunner:
             self._report_lost_output(items, outcome)
 
     def _is_wanted(self, part: OwnedPartition, item: JobItem, tries: int) -> bool:
-        """Return whether to run ``item`` now. One that failed in an earlier run may be postponed or listed as dead."""
-        action = ItemAction.RUN if item.position < math.inf else self.earlier.action(item)
-        if action is ItemAction.WAIT:
+        """Return whether to run ``item`` now.
+
+        The user may have removed an item that failed in an earlier run. So it is postponed until all input is read, and
+        listed as dead if it is not there.
+        """
+        if item.position < math.inf or not (item.failed or item.id in self.stopped_before):
+            return True
+        if (left_out := self.left_out) is None:
             self._partitions.retry(part, [item], tries, WAIT_S)
-        elif action is ItemAction.LEAVE_OUT:
+            return False
+        if item.id in left_out:
             self._tell(f"{quoted(item.text)} is {LEFT_OUT}")
-            self._list_as_dead(part, item, 0, CommandOutcome(self.earlier.code(item), note=LEFT_OUT))
-        return action is ItemAction.RUN
+            self._list_as_dead(part, item, 0, CommandOutcome(self.stopped_before.get(item.id, 1), note=LEFT_OUT))
+        return item.id not in left_out
 
     def _outcome(
         self, part: OwnedPartition, items: Sequence[JobItem], tries: int, turn: PrintTurn | None
