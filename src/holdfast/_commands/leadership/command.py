@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from ..._util.clock import monotonic
@@ -28,135 +29,115 @@ class LeaderCommandOutcome(NamedTuple):
     is_cut_off: bool
 
 
+@dataclass(eq=False)
 class LeaderCommand:
-    """The command of `holdfast lead`. Each call of `run` starts it once."""
+    """One run of the command during a term, which the main thread follows."""
 
-    def __init__(
-        self,
-        name: str,
-        words: Sequence[str],
-        policy: RestartPolicy,
-        tell: Callable[[str], None],
-        manager: ServiceManager,
-        signals: SignalHandler,
-    ) -> None:
-        self.policy = policy
-        self.tell = tell
-        self.manager = manager
-        self.signals = signals
-        self.inbox = NotifySocket()
-        self._name = name
-        self._words = words
+    _name: str
+    _words: Sequence[str]
+    _policy: RestartPolicy
+    _tell: Callable[[str], None]
+    _manager: ServiceManager
+    _signals: SignalHandler
+    _inbox: NotifySocket
+    _term: LeadershipTerm
 
-    def run(self, term: LeadershipTerm) -> LeaderCommandOutcome:
+    def __post_init__(self) -> None:
+        self._ending = ""  # why the command has ended or is being stopped
+        self._told_to_end = self._ready = False
+        self._ready_by = self._alive_by = math.inf
+
+    def run(self) -> LeaderCommandOutcome:
         """Run the command, and return when all its processes have ended. Raises `CannotStart`."""
-        self.inbox.clear()
-        files = (*self.inbox.inherits, *inherited_files())
+        self._inbox.clear()
+        files = (*self._inbox.inherits, *inherited_files())
         try:
-            child = SUPERVISOR.start(self._words, self._environment(term), term.limits, files)
+            child = SUPERVISOR.start(self._words, self._environment(), self._term.limits, files)
         except OSError as error:
             raise CannotStart(self._words[0], error) from error
         except LeaseLost:
             return LeaderCommandOutcome("evicted", 1, by_itself=False, is_cut_off=True)
-        running = _LeaderProcess(self, child, term)
-        self.signals.forward = child.send
+        self._signals.forward = child.send
         try:
-            running.begin()
-            running.supervise()
+            self._begin(child)
+            self._supervise(child)
         finally:
-            self.signals.forward = None
+            self._signals.forward = None
             SUPERVISOR.stop(child, 0.0)  # something is left only after an error
             code = SUPERVISOR.wait(child, 0.0)
-            self.manager.tell(serves=False)
-        return LeaderCommandOutcome(running.ending, shell_code(code), not running.told_to_end, child.is_cut_off)
+            self._manager.tell(serves=False)
+        return LeaderCommandOutcome(self._ending, shell_code(code), not self._told_to_end, child.is_cut_off)
 
-    def _environment(self, term: LeadershipTerm) -> Mapping[str, str]:
+    def _environment(self) -> Mapping[str, str]:
         kept = {key: value for key, value in environment_for_command().items() if key not in OURS}
-        watchdog_s = self.policy.watchdog_s
+        watchdog_s = self._policy.watchdog_s
         asked = {} if watchdog_s is None else {"WATCHDOG_USEC": str(int(watchdog_s * 1e6))}
-        ours = {"HOLDFAST_TOKEN": str(term.token), "HOLDFAST_NAME": as_word(self._name)}
-        return {**kept, **asked, **self.inbox.environment, **ours}
+        ours = {"HOLDFAST_TOKEN": str(self._term.token), "HOLDFAST_NAME": as_word(self._name)}
+        return {**kept, **asked, **self._inbox.environment, **ours}
 
-
-class _LeaderProcess:
-    """One run of the command, which the main thread follows."""
-
-    def __init__(self, command: LeaderCommand, child: Child, term: LeadershipTerm) -> None:
-        policy = command.policy
-        self.ending = ""  # why the command has ended or is being stopped
-        self.told_to_end = False
-        self._command = command
-        self._child = child
-        self._term = term
-        self._ready = False
-        self._ready_by = math.inf if policy.ready_timeout_s is None else monotonic() + policy.ready_timeout_s
-        self._alive_by = math.inf
-
-    def begin(self) -> None:
-        self._command.tell(f"CMD started (pid {self._child.pid})")
+    def _begin(self, child: Child) -> None:
+        self._ready_by = monotonic() + (self._policy.ready_timeout_s or math.inf)
+        self._tell(f"CMD started (pid {child.pid})")
         waits = self._ready_by != math.inf
-        self._command.manager.tell(
-            status=f"leading, token {self._term.token}, CMD pid {self._child.pid}", serves=not waits
-        )
+        self._manager.tell(status=f"leading, token {self._term.token}, CMD pid {child.pid}", serves=not waits)
         self._term.note("starting" if waits else "running", "CMD started", serves=not waits)
 
-    def supervise(self) -> None:
+    def _supervise(self, child: Child) -> None:
         """Wait until all processes of the command have ended. Stop them when `_why_end` has a reason."""
-        command, child, term = self._command, self._child, self._term
         has_told_of_kill = False
         while True:
-            self._read()
+            self._read(child)
             SUPERVISOR.reap()
             now, has_ended = monotonic(), child.process.poll() is not None
-            if not self.ending and (why := self._why_end(now)):
-                self.ending, self.told_to_end = why, child.is_cut_off or not has_ended
-                SUPERVISOR.stop(child, command.policy.grace_s)
-                if self.told_to_end:
-                    command.tell(f"{why}: stopping CMD")
-                    command.manager.tell(status=f"{why}, stopping CMD")
-            is_gone = self.ending and child.gone is not None and child.gone.is_set()
+            if not self._ending and (why := self._why_end(child, now)):
+                self._ending, self._told_to_end = why, child.is_cut_off or not has_ended
+                SUPERVISOR.stop(child, self._policy.grace_s)
+                if self._told_to_end:
+                    self._tell(f"{why}: stopping CMD")
+                    self._manager.tell(status=f"{why}, stopping CMD")
+            is_gone = self._ending and child.gone is not None and child.gone.is_set()
             if child.is_killed and not has_told_of_kill:
                 has_told_of_kill = True
-                command.tell("CMD is still running: killing it")
+                self._tell("CMD is still running: killing it")
             if is_gone:
                 return
-            until = now + PACE_S if self.ending else min(now + term.look_s, self._ready_by, self._alive_by)
-            command.signals.wait(until, command.inbox.files)
+            until = now + PACE_S if self._ending else min(now + self._term.look_s, self._ready_by, self._alive_by)
+            self._signals.wait(until, self._inbox.files)
 
-    def _why_end(self, now: float) -> str:
-        code = self._child.process.returncode
-        if self._child.is_cut_off:
+    def _why_end(self, child: Child, now: float) -> str:
+        code = child.process.returncode
+        if child.is_cut_off:
             return self._term.why_not() or "unsure of the lease"
         if code is not None:
             return f"CMD was ended by {name_of(-code)}" if code < 0 else f"CMD ended with {code}"
         if why := self._term.why_not():
             return why
         if not self._ready and now >= self._ready_by:
-            return f"CMD is not ready after {self._command.policy.ready_timeout_s:g} s"
+            return f"CMD is not ready after {self._policy.ready_timeout_s:g} s"
         if now >= self._alive_by:
-            return f"CMD sent no WATCHDOG=1 for {self._command.policy.watchdog_s:g} s"
+            return f"CMD sent no WATCHDOG=1 for {self._policy.watchdog_s:g} s"
         return ""
 
-    def _read(self) -> None:
-        command, watchdog_s = self._command, self._command.policy.watchdog_s
-        for key, value in command.inbox.read():
+    def _read(self, child: Child) -> None:
+        watchdog_s = self._policy.watchdog_s
+        for key, value in self._inbox.read():
             if key == "READY" and value == "1":
                 self._on_ready()
             elif key == "WATCHDOG" and value == "1" and watchdog_s is not None:
                 self._alive_by = monotonic() + watchdog_s
             elif key == "RELOADING" and value == "1":
-                command.manager.reloading()
-                command.tell("CMD reloads")
+                self._manager.reloading()
+                self._tell("CMD reloads")
             elif key == "STATUS":
-                command.manager.tell(status=f"leading, token {self._term.token}, CMD pid {self._child.pid}: {value}")
+                self._manager.tell(status=f"leading, token {self._term.token}, CMD pid {child.pid}: {value}")
 
     def _on_ready(self) -> None:
         # A command sends READY=1 again after each reload, and systemd has to hear each one.
-        self._command.manager.tell("READY=1", serves=True)
+        self._manager.tell("READY=1", serves=True)
         if self._ready:
             return
         self._ready = True
-        if self._command.policy.watchdog_s is not None:
-            self._alive_by = monotonic() + self._command.policy.watchdog_s
-        self._command.tell("CMD is ready")
+        if self._policy.watchdog_s is not None:
+            self._alive_by = monotonic() + self._policy.watchdog_s
+        self._tell("CMD is ready")
         self._term.note("ready", "CMD is ready", serves=True)

@@ -8,6 +8,7 @@ import os
 import signal
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from ..._util.chance import chance
 from ..._util.clock import monotonic
@@ -17,7 +18,7 @@ from ...sync import Client
 from ..processes.supervisor import SUPERVISOR
 from .command import LeaderCommand
 from .policy import RestartPolicy
-from .service_manager import ServiceManager
+from .service_manager import NotifySocket, ServiceManager
 from .signals import SignalHandler, StopRequested, name_of
 from .state_file import StateFile
 from .term import LeadershipTerm
@@ -59,7 +60,8 @@ class LeaderRunner:
         self._signals = SignalHandler()
         self._state = None if state_file is None else StateFile(state_file, self._ttl_s)
         self._manager = ServiceManager(self._state)
-        self._command = LeaderCommand(name, command, policy, tell, self._manager, self._signals)
+        self._inbox = NotifySocket()
+        self._command = partial(LeaderCommand, name, command, policy, tell, self._manager, self._signals, self._inbox)
         self._client = client
         self._name = name
         self._policy = policy
@@ -76,7 +78,7 @@ class LeaderRunner:
         manager = self._manager
         with (
             SUPERVISOR.in_charge(self._client, is_single=True),
-            contextlib.closing(self._command.inbox),
+            contextlib.closing(self._inbox),
             self._signals.handled(),
             manager.pinged_while(self._renews),
         ):
@@ -173,7 +175,7 @@ class LeaderRunner:
     def _keep_running(self, term: LeadershipTerm) -> int | None:
         """Run and restart the command while this process leads. Return an exit code only with ``once``."""
         while True:
-            ended = self._command.run(term)
+            ended = self._command(term).run()
             if self._policy.once and not self._signals.stopping:
                 # A command that was stopped may exit with 0 although its work is unfinished.
                 return ended.code if ended.by_itself else ended.code or 1

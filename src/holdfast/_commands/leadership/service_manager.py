@@ -39,6 +39,7 @@ class NotifySocket:
         self._half = b""
         self._socket: socket.socket | None = None
         self._folder = ""
+        self.inherits = (self._writer,)
         self.environment = {"HOLDFAST_READY_FD": str(self._writer)}
         with contextlib.suppress(OSError):
             # In a read-only container this fails, and only the pipe is left.
@@ -48,10 +49,6 @@ class NotifySocket:
             self._socket.setblocking(False)
             self._socket.bind(path)
             self.environment["NOTIFY_SOCKET"] = path
-
-    @property
-    def inherits(self) -> tuple[int, ...]:
-        return (self._writer,)
 
     @property
     def files(self) -> list[int]:

@@ -23,6 +23,7 @@ class LeadershipTerm:
     """One term as the leader: it says whether the command may run, and publishes the leader's status."""
 
     def __init__(self, leadership: Leadership, policy: RestartPolicy, signals: SignalHandler, ttl_s: float) -> None:
+        self.token = leadership.token
         self.look_s = min(LOOK_S, ttl_s / 10)
         self.limits = Limits(leadership, policy.grace_s, is_late_allowed=False, stops_children=policy.stops_children)
         self.request: HandOverRequest | None = None
@@ -44,10 +45,6 @@ class LeadershipTerm:
         self.request = request
         self.note("handing over", "")
         self._signals.wake()
-
-    @property
-    def token(self) -> int:
-        return self._leadership.token
 
     @property
     def is_lost(self) -> bool:
