@@ -50,7 +50,6 @@ class Deployment:
     url: str
     servers: int
     faults: Mapping[str, FaultOutcome]
-    reach: str = "many"
     engine: str = ""
     """The engine's name in the headings of `docs/measured/locks.md`."""
     setting_of: str = ""
@@ -116,6 +115,9 @@ def _alone(what: str) -> FaultOutcome:
     return FaultOutcome(STOPS, f"no lock can be acquired until {what} is back")
 
 
+_SYNCED_SERVER = {"restart": _INTACT, "power": _ON_DISK, "node": _alone("the server")}
+_SYNCED_MAJORITY = {"restart": _INTACT, "power": _ON_DISK, "node": _OTHERS_GO_ON}
+
 DEPLOYMENTS = (
     Deployment(
         "sqlite",
@@ -135,7 +137,6 @@ DEPLOYMENTS = (
             ),
             "node": _alone("the machine"),
         },
-        reach="one",
         engine="One machine",
         death_noticed_s=0.05,
         round_trips=0,
@@ -159,11 +160,7 @@ DEPLOYMENTS = (
         "Redis, syncing every write",
         "redis://host",
         1,
-        {
-            "restart": _INTACT,
-            "power": _ON_DISK,
-            "node": _alone("the server"),
-        },
+        _SYNCED_SERVER,
         engine="Redis",
         setting_of="redis",
         note="set appendonly yes, appendfsync always and maxmemory-policy noeviction",
@@ -173,11 +170,7 @@ DEPLOYMENTS = (
         "PostgreSQL",
         "postgresql://user@host/database",
         1,
-        {
-            "restart": _INTACT,
-            "power": _ON_DISK,
-            "node": _alone("the server"),
-        },
+        _SYNCED_SERVER,
         engine="PostgreSQL",
         death_noticed_s=0.5,
         note=(
@@ -191,11 +184,7 @@ DEPLOYMENTS = (
         "etcd, three members",
         "etcd://h1,h2,h3",
         3,
-        {
-            "restart": _INTACT,
-            "power": _ON_DISK,
-            "node": _OTHERS_GO_ON,
-        },
+        _SYNCED_MAJORITY,
         engine="etcd",
         claim_lasts_s=lambda ttl_s: max(1.0, math.ceil(1.25 * ttl_s)),
         shortest_ttl_s=2.0,
@@ -208,11 +197,7 @@ DEPLOYMENTS = (
         "ZooKeeper, three servers",
         "zookeeper://h1,h2,h3",
         3,
-        {
-            "restart": _INTACT,
-            "power": _ON_DISK,
-            "node": _OTHERS_GO_ON,
-        },
+        _SYNCED_MAJORITY,
         engine="ZooKeeper",
         claim_lasts_s=lambda ttl_s: 1.5 * ttl_s + 1.5,
         shortest_ttl_s=1.75,
@@ -228,11 +213,7 @@ DEPLOYMENTS = (
         "Redis quorum, five servers that sync every write",
         "redis+quorum://h1,h2,h3,h4,h5",
         5,
-        {
-            "restart": _INTACT,
-            "power": _ON_DISK,
-            "node": _OTHERS_GO_ON,
-        },
+        _SYNCED_MAJORITY,
         engine="Five Redis",
         fair=False,
         exclusive_only=True,

@@ -66,7 +66,7 @@ def _setup_steps(one: Deployment, answers: LockAnswers) -> int:
 def objections(answers: LockAnswers, candidate: LockCandidate) -> Iterator[str]:
     """Yield each reason for which the answers exclude a deployment."""
     one = candidate.deployment
-    if answers.machines == "many" and one.reach == "one":
+    if answers.machines == "many" and not one.servers:
         yield "works on one machine only"
     if answers.recipe != "lock" and one.exclusive_only:
         yield f"has only exclusive locks, no {answers.recipe}"

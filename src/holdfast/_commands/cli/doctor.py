@@ -13,7 +13,7 @@ import click
 from ..._util.secret_url import SecretUrl
 from ...contract import Engine
 from ...doctor import TIMEOUT_S, WATCH_S, examine
-from ...doctor.findings import SEVERITIES, Finding
+from ...doctor.findings import Finding, by_severity
 from ...engines import engine_for, target_or_default
 from ...errors import Misuse
 from .doctor_output import as_document, print_report
@@ -141,12 +141,9 @@ def accepted(findings: Sequence[Finding], checks: Sequence[str]) -> list[Finding
     known = sorted({finding.check for finding in findings})
     if missing := set(checks).difference(known):
         raise Misuse(f"--accept: no check is called {', '.join(sorted(missing))}; the checks are {', '.join(known)}")
-    return sorted(
-        (
-            replace(finding, severity="note", what=f"{finding.what} (accepted)")
-            if finding.check in checks and finding.severity in ("unsafe", "risky", "unknown")
-            else finding
-            for finding in findings
-        ),
-        key=lambda finding: SEVERITIES.index(finding.severity),
+    return by_severity(
+        replace(finding, severity="note", what=f"{finding.what} (accepted)")
+        if finding.check in checks and finding.severity in ("unsafe", "risky", "unknown")
+        else finding
+        for finding in findings
     )

@@ -104,26 +104,10 @@ def as_document(report: DoctorReport, url: str) -> dict[str, Any]:
         "findings": [asdict(finding) for finding in report.findings],
         "round_trip": spread(trips(facts)),
         "lock_calls": spread(pairs(facts)),
-        "ttl": {
-            "used_s": report.ttl_s,
-            **{name: rounded(value) for name, value in report.suggestion._asdict().items()},
-        },
-        "machine": of_machine(report),
+        "ttl": {"used_s": report.ttl_s, **rounded(report.suggestion)},
+        "machine": {name: rounded(value) for name, value in asdict(report.machine).items()},
         "settings": dict(facts.says),
         "servers": [of_node(node) for node in facts.nodes],
-    }
-
-
-def of_machine(report: DoctorReport) -> dict[str, Any]:
-    found = report.machine
-    return {
-        "pauses": {name: rounded(value) for name, value in found.pauses._asdict().items()},
-        "suspended_s": rounded(found.suspended_s),
-        "suspended_meanwhile_s": rounded(found.suspended_meanwhile_s),
-        "clock_source": found.clock_source,
-        "ntp": found.ntp and found.ntp._asdict(),
-        "throttled_s": rounded(found.throttled_s),
-        "throttled_share": rounded(found.throttled_share),
     }
 
 
@@ -133,7 +117,7 @@ def of_node(node: NodeFacts) -> dict[str, Any]:
         "trouble": node.trouble or None,
         "says": dict(node.says),
         "unread": dict(node.unread),
-        "clock": node.clock and {name: rounded(value) for name, value in node.clock._asdict().items()},
+        "clock": rounded(node.clock),
         "round_trip": spread(node.trips_s),
         "lock_calls": spread(node.pairs_s),
     }
@@ -150,6 +134,8 @@ def spread(samples: Sequence[float]) -> dict[str, Any] | None:
     }
 
 
-def rounded(value: float | None) -> float | None:
-    """Round a number of seconds to microseconds. None stays None."""
-    return None if value is None else round(value, 6)
+def rounded(value: Any) -> Any:
+    """Return a measurement for JSON: seconds are rounded to microseconds, and a named tuple becomes a dict."""
+    if hasattr(value, "_asdict"):
+        return {name: rounded(one) for name, one in value._asdict().items()}
+    return round(value, 6) if isinstance(value, float) else value

@@ -12,7 +12,7 @@ import click
 from ..._util.text_input import checked_blocks, input_blocks
 from ...errors import Misuse
 from .output import printable, say
-from .parameters import number_option
+from .parameters import NODES, F, number_option
 from .streams import has_input, is_terminal
 
 
@@ -20,6 +20,11 @@ def stdin_keys() -> Iterator[list[bytes]]:
     """Yield lists of the keys on stdin, unless it is a terminal. Skip empty lines, and warn of doubtful ones."""
     if has_input():
         yield from checked_blocks(input_blocks(cast(BufferedReader, sys.stdin.buffer)), "key", say)
+
+
+def nodes_option(*names: str, **settings: Any) -> Callable[[F], F]:
+    """Return a required option that takes a nodes file, or the names of nodes."""
+    return click.option(*names, required=True, type=NODES, metavar="FILE|a,b,c", **settings)
 
 
 def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:

@@ -14,9 +14,9 @@ from ...errors import Misuse
 from ...placement.balance import SAMPLE, Balance, balance, counted
 from ...placement.base import Placement
 from ...placement.nodes_file import load
-from .keys import check_separators, for_output, placement_options, stdin_keys
+from .keys import check_separators, for_output, nodes_option, placement_options, stdin_keys
 from .output import printable, say, show_text
-from .parameters import NODES, list_option, number_option
+from .parameters import list_option, number_option
 from .pictures import save_svg, svg_option
 from .share_table import show_shares
 from .streams import has_input
@@ -54,14 +54,11 @@ With --json, each line of the output is {"key": …, "nodes": […]}, and the su
 
 
 @click.command("place", cls=Verb, help=HELP)
-@click.option(
+@nodes_option(
     "--nodes",
     "-n",
     "given",
-    required=True,
     multiple=True,
-    type=NODES,
-    metavar="FILE|a,b,c",
     help=(
         "Distribute the keys from stdin over these nodes. Give a comma-separated list of names, or a file "
         "that lists them. This option can be given more than once."

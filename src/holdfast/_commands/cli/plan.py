@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
-from typing import Any
+from typing import Any, cast
 
 import click
 
@@ -17,10 +17,10 @@ from ...placement.descriptions import in_words
 from ...placement.hashing import Key, key_bytes
 from ...placement.moves import CHUNK, Move, check_pair, key_moves
 from ...placement.nodes_file import load
-from ...placement.plan import KeyStep, Step
-from .keys import check_separators, for_output, placement_options, stdin_keys
+from ...placement.plan import KeyStep
+from .keys import check_separators, for_output, nodes_option, placement_options, stdin_keys
 from .output import printable, say, show_text
-from .parameters import NODES, number_option
+from .parameters import number_option
 from .pictures import save_svg, svg_option
 from .share_table import show_moves
 from .streams import has_input
@@ -51,20 +51,8 @@ Plan.from_dict(…).apply(…).
 
 
 @click.command("plan", cls=Verb, help=HELP)
-@click.option(
-    "--before",
-    required=True,
-    type=NODES,
-    metavar="FILE|a,b,c",
-    help="The nodes before the change: a file that lists them, or comma-separated names.",
-)
-@click.option(
-    "--after",
-    required=True,
-    type=NODES,
-    metavar="FILE|a,b,c",
-    help="The nodes after the change: a file that lists them, or comma-separated names.",
-)
+@nodes_option("--before", help="The nodes before the change: a file that lists them, or comma-separated names.")
+@nodes_option("--after", help="The nodes after the change: a file that lists them, or comma-separated names.")
 @placement_options
 @number_option("--replicas", "-r", type=click.IntRange(1), default=1, help="Plan for N copies of each key.")
 @click.option(
@@ -111,7 +99,8 @@ def command(
         show_moves(plan)
         show_text(printable(in_words(old, new, plan)))
     elif plan.keys is not None:
-        moving = [(key, Move(step.source, step.target, step.drop)) for step in plan.steps for key in keys_of(step)]
+        steps = cast(Sequence[KeyStep], plan.steps)
+        moving = [(key_bytes(key), Move(step.source, step.target, step.drop)) for step in steps for key in step.keys]
         print_moves(old, new, [(plan.keys, moving)], replicas)
     if svg:
         from ...placement.picture import change_picture
@@ -147,11 +136,6 @@ def counting(
             else:
                 count.update(chain.from_iterable(placement.get_nodes(key, n) for key in chunk))
         yield from chunk
-
-
-def keys_of(step: Step) -> Iterator[bytes]:
-    assert isinstance(step, KeyStep)
-    return map(key_bytes, step.keys)
 
 
 def print_moves(

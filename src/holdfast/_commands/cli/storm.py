@@ -9,7 +9,6 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Generator, Sequence
-from contextlib import AbstractContextManager
 from pathlib import Path
 
 import click
@@ -191,14 +190,15 @@ def command(
     check_new([folder / name for name in names])
     outcomes: list[StormOutcome] = []
     with delayed_interrupts() as check:
-        for name, target in targets(engines, ttl):
-            with target as found:
+        for name, place in zip(engines or DEFAULT_ENGINES, names, strict=True):
+            with contextlib.ExitStack() as servers:
+                if (found := prepared(name, ttl, servers, is_default=not engines)) is None:
+                    continue
                 plan = planned(found, workloads, faults, seconds, members, seed)
                 say(
                     f"{found.title}: {members} members, workloads: {', '.join(plan.workloads)}; "
                     f"{seconds:g} s, seed {seed}"
                 )
-                place = name if name in SITES else names[len(outcomes)]
                 outcomes.append(run(plan, found, folder / place, check, say))
                 show(outcomes[-1])
     click.echo(f"the report: {report.write(folder)}")
@@ -272,22 +272,15 @@ def delayed_interrupts() -> Generator[Callable[[], None]]:
                 signal.signal(signum, signal.SIG_IGN)
 
 
-def targets(engines: Sequence[str], ttl_s: float) -> Generator[tuple[str, AbstractContextManager[StormTarget]]]:
-    """Yield the name and the settings of each engine. For a name in place of a URL, a server is started.
-
-    The default is SQLite, and Redis if it is installed.
-    """
-    for name in engines or DEFAULT_ENGINES:
-        if name not in SITES:
-            yield name, contextlib.nullcontext(existing_target(name, ttl_s))
-            continue
-        try:
-            with started_target(name, ttl_s) as target:
-                yield name, contextlib.nullcontext(target)
-        except (NotInstalled, ImportError) as missing:
-            if engines:
-                raise Unsupported(str(missing)) from missing
-            say(f"skipping the test of {SITES[name].title}, because software that it needs is missing: {missing}")
+def prepared(name: str, ttl_s: float, servers: contextlib.ExitStack, *, is_default: bool) -> StormTarget | None:
+    """Return the engine at a URL, or start the servers for a name. A default that is not installed is skipped."""
+    try:
+        return servers.enter_context(started_target(name, ttl_s)) if name in SITES else existing_target(name, ttl_s)
+    except (NotInstalled, ImportError) as missing:
+        if not is_default:
+            raise Unsupported(str(missing)) from missing
+        say(f"skipping the test of {SITES[name].title}, because software that it needs is missing: {missing}")
+        return None
 
 
 def planned(
