@@ -21,6 +21,7 @@ import redis
 import holdfast
 from bench.relay import Relay
 from holdfast import aio
+from holdfast._util import forks
 from tests.support.herd import herd, redis_says
 from tests.support.signal_handlers import OURS
 
@@ -61,9 +62,10 @@ class Calls:
 
     def _on_event(self, frame, event, _):
         code = frame.f_code
-        # A comprehension is a call only in some versions of Python, and a coroutine that goes on is none.
-        if event == "call" and code.co_filename.startswith(OURS) and not code.co_name.endswith("comp>"):
-            self.count += frame not in self._begun
+        # Comprehensions are calls only in some versions of Python, and the look for a fork only on some systems.
+        is_everywhere = not code.co_name.endswith("comp>") and not code.co_qualname.startswith("_PidMark.")
+        if event == "call" and code.co_filename.startswith(OURS) and is_everywhere:
+            self.count += frame not in self._begun  # a coroutine that goes on is no call
             if code.co_flags & (inspect.CO_COROUTINE | inspect.CO_GENERATOR):
                 self._begun.add(frame)
 
@@ -154,6 +156,14 @@ def test_a_lock_on_sqlite_costs_what_is_recorded(sqlite_url, path):
 def test_a_lock_takes_the_round_trips_that_are_recorded(request, engine, path):
     with relayed(request.getfixturevalue(f"{engine}_url")) as (url, trips):
         assert_recorded(engine, path, blocking(url, path, Meter(calls=False, trips=trips)))
+
+
+def test_the_counts_are_the_same_on_a_system_that_cannot_wipe_memory_at_a_fork(monkeypatch):
+    before = blocking("memory://", "a free lock", Meter(calls=True))
+    mark = forks._PidMark()
+    mark[0] = 1
+    monkeypatch.setattr(forks, "_mark", mark)
+    assert blocking("memory://", "a free lock", Meter(calls=True)) == before
 
 
 def test_a_call_more_is_counted(monkeypatch):

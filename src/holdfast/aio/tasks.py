@@ -133,7 +133,7 @@ class AsyncLeaseBase(LeaseBase):
         self._canceller = None
         try:  # noqa: SIM105 (faster)
             self._claim_state.on_lost.remove(canceller.fire)  # a reentrant lock's claim outlasts its inner blocks
-        except ValueError:  # it has been called
+        except ValueError:  # the loss has taken it out
             pass
         return canceller.disarm(error)
 

@@ -157,7 +157,7 @@ class KeptLease:
                 return None
             now = self._session.runtime.now()
             # An extended lease no longer ends as its options say.
-            is_spent = claim_state.is_extended or claim_state.ended or claim_state.is_over(now)
+            is_spent = claim_state.ended or claim_state.is_over(now) or claim_state.is_extended
             use.leaves_lease = self.claim_state is claim_state and now < self.yield_at and not is_spent
             if not use.leaves_lease:
                 self._pass_on(use, None)

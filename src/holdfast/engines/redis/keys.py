@@ -100,7 +100,7 @@ class RedisKeys:
 
     def _of_lock(self, address: str) -> RedisLockKeys:
         name = self._name(address).encode()
-        key = b"$%d\r\n%b:" % (len(name) + 2, name)
+        key = b"$%d\r\n%b:" % (len(name) + 2, name)  # as `bulk` encodes both keys, up to their last letter
         return RedisLockKeys(key + b"h\r\n", self._pack_last_token(name), key + b"t\r\n")
 
     def _pack_last_token(self, name: bytes) -> bytes:
