@@ -19,7 +19,7 @@ from holdfast.engines.memory import CAPABILITIES
 from holdfast.errors import HoldfastError, Misuse
 from holdfast.lab.checkers import Verdict, owners
 from holdfast.lab.history import Event
-from holdfast.model import NEVER_S, Turnstile
+from holdfast.model import Turnstile
 
 from ..host import Exposed, Held, Host, Interrupted
 from ..plan import Plan
@@ -73,7 +73,7 @@ class Member:
             self.share.start_stream()
             self._host.runtime.spawn(self._read(), "stream")
 
-    def _own(self, partition: int, claim_state: ClaimState) -> LeaseBase:
+    def _own(self, _: object, partition: int, claim_state: ClaimState) -> LeaseBase:
         """Record that this member owns a partition, and return its lease."""
         host, key, id = self._host, claim_state.turnstile.address, self._host.new_id()
         host.note("ask", key=key, id=id)
@@ -97,7 +97,7 @@ class Member:
 
     async def _read(self) -> None:
         """Read this member's event stream until it ends, and handle each partition that is assigned or revoked."""
-        while (event := await self.share.read(NEVER_S)) is not None:
+        while (event := await self.share.read(None)) is not None:
             if event.kind == "REVOKED":
                 self._revoked(event.partition)
             else:

@@ -9,13 +9,11 @@ from .._util.pickling import StaysInProcess
 from ..core import cell as cells
 from ..core.claim_state import ClaimState
 from ..core.partitions import assigner, membership
-from ..core.partitions import share as sharing
 from ..core.partitions.assignment import Assignment
 from ..core.partitions.callbacks import PartitionEvent
 from ..core.partitions.membership import Participant
-from ..core.partitions.share import REVOKE_TIMEOUT_S
-from ..core.session import Session
-from ..model import NEVER_S, Turnstile
+from ..core.partitions.share import REVOKE_TIMEOUT_S, ShareBase
+from ..model import Turnstile
 from .lease import Lease
 from .lifetime import AsyncClientBase
 from .tasks import new_lock
@@ -71,23 +69,12 @@ class Partitions:
         Raises `Misuse` if the other processes use a different number of partitions, or if a live process
         already has this ``name``.
         """
-        session = self._client.session
-
-        def new_lease(partition: int, claim_state: ClaimState) -> PartitionLease:
-            return PartitionLease(session, partition, claim_state, share)
-
-        share = sharing.ShareBase[PartitionLease](
-            session,
-            self._turnstile,
-            self._ttl_s,
-            membership.member_info(name, weight, zone, grace_s, payload),
-            new_lease,
-            on_assigned,
-            on_revoked,
-            revoke_timeout_s,
+        session, info = self._client.session, membership.member_info(name, weight, zone, grace_s, payload)
+        share = ShareBase(
+            session, self._turnstile, self._ttl_s, info, PartitionLease, on_assigned, on_revoked, revoke_timeout_s
         )
         await share.start()
-        return Share(session, share)
+        return Share(share)
 
     async def members(self, timeout_s: float | None = None) -> list[Participant]:
         """Return the live members, in the order in which they joined.
@@ -132,18 +119,12 @@ class PartitionLease(Lease):
 
     __slots__ = ("_lock", "_opened", "_share", "partition")
 
-    def __init__(
-        self,
-        session: Session,
-        partition: int,
-        claim_state: ClaimState,
-        share: sharing.ShareBase[PartitionLease],
-    ) -> None:
-        super().__init__(session, claim_state)
+    def __init__(self, share: ShareBase[PartitionLease], partition: int, claim_state: ClaimState) -> None:
+        super().__init__(share.session, claim_state)
         self._share = share
         self.partition = partition
         self._opened: cells.CellOpening | None = None
-        self._lock = new_lock(session)
+        self._lock = new_lock(share.session)
 
     async def load(self) -> bytes | None:
         """Return the progress (checkpoint) that was last saved for this partition of the work, or
@@ -190,7 +171,6 @@ class PartitionLease(Lease):
         Raises `Misuse` if ``load`` is negative or not finite. Raises `Unsupported` if there are too many partitions for
         the engine to store their loads.
         """
-        self._session.refuse_fork()
         self._share.report_load(self.partition, self._claim_state, load)
 
     async def _open(self) -> cells.CellOpening:
@@ -209,10 +189,10 @@ class Share(StaysInProcess):
     `Partitions.join` returns this object. Leaving an ``async with`` block on it releases the partitions.
     """
 
-    __slots__ = ("_session", "_share")
+    __slots__ = ("_share",)
 
-    def __init__(self, session: Session, share: sharing.ShareBase[PartitionLease]) -> None:
-        self._session, self._share = session, share
+    def __init__(self, share: ShareBase[PartitionLease]) -> None:
+        self._share = share
 
     @property
     def owned(self) -> Mapping[int, PartitionLease]:
@@ -228,7 +208,7 @@ class Share(StaysInProcess):
 
     async def wait_change(self, timeout_s: float | None = None) -> bool:
         """Wait until this member gains or loses a partition, and return True. Return False after ``timeout_s``."""
-        return await self._share.wait_change(self._until(timeout_s))
+        return await self._share.wait_change(timeout_s)
 
     async def events(self, timeout_s: float | None = None) -> AsyncIterator[PartitionEvent[PartitionLease]]:
         """Yield an event each time this member gains a partition (ASSIGNED), or must give one up (REVOKED). The first
@@ -241,7 +221,7 @@ class Share(StaysInProcess):
         passing callbacks to `Partitions.join`.
         """
         self._share.start_stream()
-        while (event := await self._share.read(self._until(timeout_s))) is not None:
+        while (event := await self._share.read(timeout_s)) is not None:
             yield event
 
     async def change_weight(self, weight: int) -> None:
@@ -258,9 +238,6 @@ class Share(StaysInProcess):
         If you passed an ``on_revoked`` callback to `Partitions.join`, this waits until all its calls have returned.
         """
         await self._share.leave()
-
-    def _until(self, timeout_s: float | None) -> float:
-        return NEVER_S if timeout_s is None else self._session.runtime.now() + timeout_s
 
     async def __aenter__(self) -> Self:
         return self

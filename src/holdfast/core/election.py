@@ -189,8 +189,7 @@ class Candidacy:
             if not claim_state.ended and not claim_state.is_over(session.runtime.now()):
                 await self._write_resignation(session)
         except BaseException:  # release the lease even if the call is interrupted
-            with contextlib.suppress(LeaseLost):
-                await session.release(claim_state)
+            await session.release_quietly(claim_state)
             raise
         await session.release(claim_state)
 

@@ -9,7 +9,7 @@ import contextlib
 import re
 from collections.abc import Mapping
 
-from ..errors import HoldfastError, LeaseLost
+from ..errors import HoldfastError
 from ..model import Turnstile
 from .claim_state import ClaimState
 from .hand_over_requests import StoredRequest, read_requests, requests_turnstile
@@ -54,8 +54,7 @@ async def ask_to_leave(session: Session, claims: Mapping[str, Turnstile], timeou
             left &= {claim.id for one in queues for claim in one.claims}
     finally:
         for request in requests:
-            with contextlib.suppress(LeaseLost):
-                await session.release(request)
+            await session.release_quietly(request)
     return left
 
 

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from .._util.messages import get_logger
-from ..errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, shown
+from ..errors import AcquireTimeout, HoldfastError, Misuse, shown
 from ..model import NEVER_S, Signal, Turnstile
 from . import election
 from .claim_state import ClaimState
@@ -178,8 +178,7 @@ class _Asking:
     async def withdraw(self) -> None:
         if self._request is not None:
             request, self._request = self._request, None
-            with contextlib.suppress(LeaseLost):
-                await self._session.release(request)
+            await self._session.release_quietly(request)
 
     def _is_wanted(self, leader: Leader) -> bool:
         """Return whether ``leader`` is the named successor or, if none is named, anyone but the former leader."""

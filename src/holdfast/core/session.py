@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import Any
 
@@ -280,6 +280,11 @@ class Session(EngineClient):
             raise
         if claim_state.ended == "lost":
             raise LeaseLost(lost_message(claim_state))
+
+    async def release_quietly(self, claim_state: ClaimState) -> None:
+        """Release a lease whose loss no longer matters to anybody."""
+        with suppress(LeaseLost):
+            await self.release(claim_state)
 
     def _begin_release(self, claim_state: ClaimState) -> bool:
         """End a lease, and return whether the caller has to send its leave. Of several callers, only one has to."""

@@ -356,7 +356,7 @@ class Alone:
             turnstile,
             15.0,
             MemberInfo("", 1, "", 0.0, b""),
-            lambda partition, claim_state: claim_state,
+            lambda share, partition, claim_state: claim_state,
             self._assigned,
             self._revoked,
         )

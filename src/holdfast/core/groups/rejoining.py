@@ -4,10 +4,8 @@
 
 from __future__ import annotations
 
-import contextlib
-
 from ..._util.messages import get_logger
-from ...errors import HoldfastError, LeaseLost
+from ...errors import HoldfastError
 from ..claim_state import ClaimState
 from ..listeners import ClaimObserver
 from ..locks import lease
@@ -165,5 +163,4 @@ class _Rejoiner(ClaimObserver):
                     self._membership._rejoined(claim_state)
                     log.info("joined %s again (token %d)", address, claim_state.token)
                     return
-            with contextlib.suppress(LeaseLost):
-                await session.release(claim_state)
+            await session.release_quietly(claim_state)

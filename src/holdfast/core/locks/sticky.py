@@ -135,8 +135,7 @@ class StickyLeases:
             claim_state.life, claim_state.users = use.life, use.users
             self.session.mark_held(claim_state)
         else:
-            with contextlib.suppress(LeaseLost):
-                await self.session.release(claim_state)
+            await self.session.release_quietly(claim_state)
         return usable
 
     async def _new_claim_state(self, use: StickyUse, spec: LockSpec, until: float) -> ClaimState:

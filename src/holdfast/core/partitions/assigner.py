@@ -7,14 +7,12 @@ The release of the lock signals all members to read it.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from ..._runtime.interface import Mailbox
 from ..._util.messages import get_logger
-from ...errors import LeaseLost
 from ...model import NEVER_S, Turnstile
 from .. import cell as cells
 from ..changes import ChangeStep, FailoverChange
@@ -27,12 +25,15 @@ from . import intervals, stored_shares
 from .assignment import Assignment
 from .membership import Participant, check_count, participants, partition_turnstile
 from .observer import QUIET_MOST_S, PartitionObserver, loaded
-from .worker import NOBODY, Preference, Worker
+from .worker import NOBODY, Worker
 
 log = get_logger("holdfast.partitions")
 
 LOCK_TTL_S = 3.0
 """The TTL of the assignment's lock. Assigning takes milliseconds, and the others wait this long if the holder dies."""
+
+
+Edit = Callable[[Assignment], Assignment]
 
 
 async def read(session: Session, group: Turnstile, timeout_s: float | None) -> Assignment:
@@ -111,7 +112,7 @@ class Assigner(PartitionObserver):
         elif self.transfers.check_at <= now:
             await self.transfers.check()
 
-    async def change(self, change: Callable[[Assignment], Assignment], why: str) -> None:
+    async def change(self, change: Edit, why: str) -> None:
         """Under the lock, apply ``change`` to the assignment and make the next one. ``why`` goes into its history."""
         await self._assign(await self._acquire(), change, why)
 
@@ -127,8 +128,7 @@ class Assigner(PartitionObserver):
             self._store(assignment)
             self._compare()
         finally:
-            with contextlib.suppress(LeaseLost):
-                await session.release(claim_state)
+            await session.release_quietly(claim_state)
 
     async def _acquire(self) -> ClaimState:
         claim_state = self._session.new_claim_state(self._lock, 1, self._ttl_s)
@@ -138,9 +138,7 @@ class Assigner(PartitionObserver):
             raise AssignmentBusy
         return claim_state
 
-    async def _assign(
-        self, claim_state: ClaimState, change: Callable[[Assignment], Assignment] | None = None, why: str = ""
-    ) -> None:
+    async def _assign(self, claim_state: ClaimState, change: Edit | None = None, why: str = "") -> None:
         session = self._session
         try:
             opening = await cells.open_cell(session, self._group.address, claim_state)
@@ -162,8 +160,7 @@ class Assigner(PartitionObserver):
             self._compare()
             self.transfers.follow(opening, assignment, assignment.moved(before), has_shares)
         finally:
-            with contextlib.suppress(LeaseLost):
-                await session.release(claim_state)
+            await session.release_quietly(claim_state)
 
     async def _write(self, opening: cells.CellOpening, assignment: Assignment) -> bool:
         """Write the assignment. In a large group, also write each share as an entry, and return True."""
@@ -237,39 +234,8 @@ async def rebalance(session: Session, turnstile: Turnstile, ttl_s: float) -> Ass
     return await reassign(session, turnstile, ttl_s, reset, "rebalance() was called")
 
 
-async def prefer(
-    session: Session,
-    turnstile: Turnstile,
-    ttl_s: float,
-    last: Preference,
-    change: Callable[[Preference], Preference],
-    why: str,
-    *,
-    waits: bool,
-) -> tuple[Assignment, bool]:
-    """Apply ``change`` to a member's stored preference, or to ``last`` if it has none.
-
-    Return the latest assignment, and whether it has the change. It has not if the member's lease has ended.
-    """
-    is_applied = False  # without live members no assignment is made, and the last one has outdated preferences
-
-    def preferring(known: Assignment) -> Assignment:
-        nonlocal is_applied
-        is_applied = True
-        return known.preferring(change(known.stored_preference(last.member) or last))
-
-    assignment = await reassign(session, turnstile, ttl_s, preferring, why, waits=waits)
-    return assignment, is_applied and assignment.stored_preference(last.member) is not None
-
-
 async def reassign(
-    session: Session,
-    turnstile: Turnstile,
-    ttl_s: float,
-    change: Callable[[Assignment], Assignment],
-    why: str,
-    *,
-    waits: bool = True,
+    session: Session, turnstile: Turnstile, ttl_s: float, change: Edit, why: str, *, waits: bool = True
 ) -> Assignment:
     """Apply ``change`` to the stored assignment, and return the next one, which is made from the result."""
     assigner = Assigner(session, turnstile, ttl_s, session.runtime.mailbox(), waits=waits)

@@ -22,7 +22,7 @@ from ...errors import other_layout
 from .. import changes
 from ..changes import FailoverChange
 from .balance import balance
-from .division import counts, share_out
+from .division import share_out
 from .worker import NOBODY, Preference, Worker
 
 LAYOUT = 1
@@ -145,11 +145,11 @@ class Assignment:
 
         The workers named in ``may_return`` have left, and keep their partitions.
         """
-        present_names = {worker.name for worker in present}
+        present_names, owners = {worker.name for worker in present}, set(self.places)
         waiting = [
             worker._replace(id="")
-            for worker, count in zip(self.workers, counts(self.places, len(self.workers)), strict=True)
-            if worker.name in may_return and worker.name not in present_names and count
+            for number, worker in enumerate(self.workers)
+            if worker.name in may_return and worker.name not in present_names and number in owners
         ]
         workers = (*present, *waiting)
         index = {worker.name: number for number, worker in enumerate(workers)}

@@ -5,6 +5,7 @@ As few partitions as possible change their owner. This module does no I/O.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
 from .worker import NOBODY, Worker
@@ -52,7 +53,7 @@ def _divide(
     present = [number for number, worker in enumerate(workers) if worker.id]
     refused_by_all = {at for at, refused in refusals.items() if all(number in refused for number in present)}
     ownerless = {partition for partition in refused_by_all if places[partition] == NOBODY}
-    free = _shares(len(places) - len(ownerless), counts(places, len(workers)), workers)
+    free = _shares(len(places) - len(ownerless), Counter(places), workers)
     moving: list[int] = []
     for partition, place in enumerate(places):
         if place != NOBODY and free[place]:
@@ -102,7 +103,7 @@ def _place_refused(
                 return
 
 
-def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list[int]:
+def _shares(total: int, owned: Counter[int], workers: Sequence[Worker]) -> list[int]:
     """Return how many of a workload's ``total`` partitions each of ``workers`` should own, in proportion to its weight.
 
     ``owned`` says how many each owns now. A worker that is away, for example while it
@@ -128,14 +129,3 @@ def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list
     for n in broken[: total - sum(shares)]:
         shares[n] += 1
     return shares
-
-
-def counts(places: Sequence[int], workers: int) -> list[int]:
-    """Return how many partitions each worker owns. ``places`` has the index of each partition's owner, and
-    ``workers`` is the number of workers.
-    """
-    found = [0] * workers
-    for place in places:
-        if place != NOBODY:
-            found[place] += 1
-    return found

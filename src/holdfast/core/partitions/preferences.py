@@ -7,7 +7,8 @@ from collections.abc import Callable, Iterable
 from ...errors import LeaseLost, Misuse, shown
 from ...model import NEVER_S, Turnstile
 from ..session import Session
-from .assigner import Assigner, AssignmentBusy, prefer
+from .assigner import Assigner, AssignmentBusy, reassign
+from .assignment import Assignment
 from .membership import Membership, check_weight
 from .worker import Preference
 
@@ -111,7 +112,7 @@ class PreferenceWriter:
                     del self._accept_at[partition]
 
     async def _write(self, change: Callable[[Preference], Preference], what: str, *, waits: bool) -> None:
-        """Apply ``change`` to the stored preference.
+        """Apply ``change`` to the stored preference, or to the last known one if the assignment has none.
 
         ``what``, such as "declined partition 3", goes into the history.
         """
@@ -123,9 +124,15 @@ class PreferenceWriter:
             )
         why = f"{self._session.owner if name == member_id else name} {what}"
         last = assigner.preference._replace(member=member_id)
-        assignment, is_stored = await prefer(
-            self._session, self._turnstile, self._ttl_s, last, change, why, waits=waits
-        )
+        is_applied = False  # without live members no assignment is made, and the last one has outdated preferences
+
+        def preferring(known: Assignment) -> Assignment:
+            nonlocal is_applied
+            is_applied = True
+            return known.preferring(change(known.stored_preference(member_id) or last))
+
+        assignment = await reassign(self._session, self._turnstile, self._ttl_s, preferring, why, waits=waits)
+        is_stored = is_applied and assignment.stored_preference(member_id) is not None
         if self._membership.id not in (member_id, ""):
             # This process has joined again meanwhile, and the old id counts no more.
             await self._write(change, what, waits=waits)

@@ -48,14 +48,14 @@ class ShareBase(Generic[L]):
         turnstile: Turnstile,
         ttl_s: float,
         info: MemberInfo,
-        make_lease: Callable[[int, ClaimState], L],
+        make_lease: Callable[[ShareBase[L], int, ClaimState], L],
         on_assigned: Callable[[int, L], Any] | None,
         on_revoked: Callable[[int], Any] | None,
         revoke_timeout_s: float = REVOKE_TIMEOUT_S,
     ) -> None:
         if not 0 < revoke_timeout_s < NEVER_S:
             raise Misuse(f"revoke_timeout_s must be a finite number of seconds above 0, not {shown(revoke_timeout_s)}")
-        self._session = session
+        self.session = session
         self._turnstile = turnstile
         self._ttl_s = ttl_s
         self._make_lease = make_lease
@@ -93,7 +93,7 @@ class ShareBase(Generic[L]):
         await self._membership.join()
         try:
             await self._membership.check_name_is_free()
-            self._session.runtime.spawn(self._run(), "holdfast-partitions")
+            self.session.runtime.spawn(self._run(), "holdfast-partitions")
         except BaseException:
             self._stopping = True
             await self._membership.undo()
@@ -116,6 +116,7 @@ class ShareBase(Generic[L]):
 
     def report_load(self, partition: int, claim_state: ClaimState, load: float | None) -> None:
         """Note a partition's load. It is stored later, in the background."""
+        self.session.refuse_fork()
         self._loads.report(partition, claim_state, load)
 
     def _refuse_stopped(self) -> None:
@@ -125,9 +126,12 @@ class ShareBase(Generic[L]):
                 "join() to get partitions again"
             )
 
-    async def wait_change(self, until: float) -> bool:
-        """Wait until a partition is gained or lost. Return False if ``until`` passes first."""
-        signal = await self._session.runtime.wait_signal(self._changes, until)
+    def _until(self, timeout_s: float | None) -> float:
+        return NEVER_S if timeout_s is None else self.session.runtime.now() + timeout_s
+
+    async def wait_change(self, timeout_s: float | None) -> bool:
+        """Wait until a partition is gained or lost. Return False after ``timeout_s``."""
+        signal = await self.session.runtime.wait_signal(self._changes, self._until(timeout_s))
         self._changed = False
         return signal is not None
 
@@ -136,28 +140,28 @@ class ShareBase(Generic[L]):
 
         Return once all calls of ``on_revoked`` have returned or timed out.
         """
-        if self._session.renewer.closing:  # the client is closed, or this is a forked child, which owns nothing
+        if self.session.renewer.closing:  # the client is closed, or this is a forked child, which owns nothing
             return
-        mailbox = self._session.runtime.mailbox()
+        mailbox = self.session.runtime.mailbox()
         self._leaving.append(mailbox)
         self._callbacks.leave()
         self._stopping = True
         self._wake()
-        while not self._stopped and not self._session.renewer.closing:
-            await self._session.runtime.wait_signal(mailbox, self._session.runtime.now() + 1.0)
+        while not self._stopped and not self.session.renewer.closing:
+            await self.session.runtime.wait_signal(mailbox, self.session.runtime.now() + 1.0)
 
     def _wake(self) -> None:
         self._mailbox.post(Signal(model.NUDGE))
 
     async def _run(self) -> None:
-        wake_at = self._session.runtime.now()
+        wake_at = self.session.runtime.now()
         try:
-            while not self._stopping and not self._session.renewer.closing:
+            while not self._stopping and not self.session.renewer.closing:
                 try:
                     await self._handle_signals(wake_at)
                     wake_at = await self._reconcile()
                 except HoldfastError as error:
-                    if not self._session.renewer.closing:
+                    if not self.session.renewer.closing:
                         log.warning(
                             "cannot update which partitions this process owns in the partition set %s, will "
                             "try again: %s",
@@ -165,12 +169,12 @@ class ShareBase(Generic[L]):
                             error,
                         )
                     self._assigner.invalidate()
-                    wake_at = self._session.runtime.now() + 0.2 + 0.3 * self._session.runtime.random()
+                    wake_at = self.session.runtime.now() + 0.2 + 0.3 * self.session.runtime.random()
         finally:
-            await self._session.runtime.shield(self._hand_over_all(), self._ttl_s)
+            await self.session.runtime.shield(self._hand_over_all(), self._ttl_s)
 
     async def _handle_signals(self, until: float) -> None:
-        runtime = self._session.runtime
+        runtime = self.session.runtime
         signal = await runtime.wait_signal(self._mailbox, until)
         while signal is not None:
             if signal.key in self._entering:
@@ -184,7 +188,7 @@ class ShareBase(Generic[L]):
 
         Return when to do so again, unless a signal comes first.
         """
-        runtime, assigner = self._session.runtime, self._assigner
+        runtime, assigner = self.session.runtime, self._assigner
         if self._stream_began:
             await self._hand_over()  # a partition that arrived just before the stream began is still "assigning"
             self._stream_began = False
@@ -212,7 +216,7 @@ class ShareBase(Generic[L]):
         for claim_id, (partition, claim_state) in list(self._entering.items()):
             if partition not in want:
                 del self._entering[claim_id]
-                self._session.renewer.drop(claim_state)
+                self.session.renewer.drop(claim_state)
         missing = sorted(want - {partition for partition, _ in self._entering.values()} - self._held.keys())
         await self._enter(missing[:ENTER_BATCH])
         await self._hand_over()
@@ -228,7 +232,7 @@ class ShareBase(Generic[L]):
 
         If the loop waited for the lock, the application would not hear of lost partitions meanwhile.
         """
-        runtime = self._session.runtime
+        runtime = self.session.runtime
         if runtime.now() < self._write_again_at:
             return
         try:
@@ -241,7 +245,7 @@ class ShareBase(Generic[L]):
     async def _enter(self, partitions: list[int]) -> None:
         if not partitions:
             return
-        session = self._session
+        session = self.session
         claim_states = [
             session.new_claim_state(
                 partition_turnstile(self._turnstile.name, partition),
@@ -268,16 +272,16 @@ class ShareBase(Generic[L]):
 
     async def _handle_admission(self, signal: Signal, partition: int, claim_state: ClaimState) -> None:
         state = State.ADMITTED
-        is_late = self._session.runtime.now() + self._ttl_s / 3 >= claim_state.deadline
+        is_late = self.session.runtime.now() + self._ttl_s / 3 >= claim_state.deadline
         # The lease may have expired since the signal was sent. In doubt, renew it.
         if signal.kind != model.ADMITTED or is_late or claim_state.unknown:
             try:
-                state = (await self._session.renew_one(claim_state)).state
+                state = (await self.session.renew_one(claim_state)).state
             except HoldfastError:
                 # Only the claims in `claim_states` get signals. Any other would wait for ever.
-                if signal.key not in self._session.claim_states:
+                if signal.key not in self.session.claim_states:
                     del self._entering[signal.key]
-                    self._session.renewer.drop(claim_state)
+                    self.session.renewer.drop(claim_state)
                 raise
         if state is not State.WAITING:
             del self._entering[signal.key]
@@ -287,11 +291,11 @@ class ShareBase(Generic[L]):
             claim_state.report("gave_up")
 
     def _own(self, partition: int, claim_state: ClaimState) -> None:
-        self._session.mark_held(claim_state)
+        self.session.mark_held(claim_state)
         if claim_state.ended:
             return
         held = self._held[partition] = HeldPartition(
-            partition, claim_state, self._make_lease(partition, claim_state), "assigning"
+            partition, claim_state, self._make_lease(self, partition, claim_state), "assigning"
         )
         claim_state.users.clear()  # this background loop is no work of the application
         self._assigner.transfers.arrived(partition)
@@ -303,7 +307,7 @@ class ShareBase(Generic[L]):
         for partition in partitions:
             held = self._held[partition]
             if held.release_by == NEVER_S:
-                held.release_by = self._session.runtime.now() + self._revoke_timeout_s
+                held.release_by = self.session.runtime.now() + self._revoke_timeout_s
             if held.phase == "owned":
                 held.phase = "leaving"
                 self._callbacks.notify(held)
@@ -320,7 +324,7 @@ class ShareBase(Generic[L]):
                     self._revoke([held.partition])
             elif held.phase == "leaving":
                 going.append(held)
-        now = self._session.runtime.now()
+        now = self.session.runtime.now()
         for held in self._held.values():
             if now >= held.release_by and held not in going:
                 log.error(
@@ -335,14 +339,14 @@ class ShareBase(Generic[L]):
         for held in going:
             del self._held[held.partition]
         if going:
-            await self._session.release_many([held.claim_state for held in going], reports_first=True)
+            await self.session.release_many([held.claim_state for held in going], reports_first=True)
             self._report_change()
 
     async def _hand_over_all(self) -> None:
-        closing = self._session.renewer.closing
+        closing = self.session.renewer.closing
         if not closing:
             for _, claim_state in self._entering.values():
-                self._session.renewer.drop(claim_state)
+                self.session.renewer.drop(claim_state)
             self._revoke(list(self._held))
             await self._hand_over()
             if self._held:
@@ -351,9 +355,9 @@ class ShareBase(Generic[L]):
             self._revoke(list(self._held))
             await self._hand_over()
             if self._held:
-                if self._session.renewer.closing:
+                if self.session.renewer.closing:
                     break
-                await self._session.runtime.wait_signal(self._mailbox, self._session.runtime.now() + 1.0)
+                await self.session.runtime.wait_signal(self._mailbox, self.session.runtime.now() + 1.0)
         try:
             if not closing:
                 await self._membership.leave()
@@ -382,9 +386,9 @@ class ShareBase(Generic[L]):
             self._stream_began = True
             self._wake()
 
-    async def read(self, until: float) -> PartitionEvent[L] | None:
-        """Return the next event, or None if ``until`` passes first.
+    async def read(self, timeout_s: float | None) -> PartitionEvent[L] | None:
+        """Return the next event, or None after ``timeout_s``.
 
         The call marks the previous event as handled, so a revoked partition can pass to its next owner.
         """
-        return await self._callbacks.read(until)
+        return await self._callbacks.read(self._until(timeout_s))

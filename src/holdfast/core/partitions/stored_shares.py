@@ -18,7 +18,6 @@ from typing import NamedTuple
 
 from ...model import CellSnapshot, Change
 from .assignment import Assignment
-from .worker import NOBODY
 
 HEAD = "head"
 
@@ -47,13 +46,9 @@ def head(assignment: Assignment, version: int) -> Change:
 
 def written(assignment: Assignment, version: int) -> list[Change]:
     parts: list[dict[str, tuple[int, list[int]]]] = [{} for _ in range(PARTS)]
-    owned: list[list[int]] = [[] for _ in assignment.workers]
-    for partition, place in enumerate(assignment.places):
-        if place != NOBODY:
-            owned[place].append(partition)
-    for rank, number in enumerate(number for number, worker in enumerate(assignment.workers) if worker.id):
-        id = assignment.workers[number].id
-        parts[_part_of(id)][id] = rank, owned[number]
+    owned = assignment.by_name()
+    for rank, worker in enumerate(worker for worker in assignment.workers if worker.id):
+        parts[_part_of(worker.id)][worker.id] = rank, owned[worker.name]
     return [
         head(assignment, version),
         *(Change(str(number), json.dumps(part).encode()) for number, part in enumerate(parts)),
