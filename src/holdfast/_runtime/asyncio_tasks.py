@@ -8,15 +8,15 @@ import contextlib
 import inspect
 import sys
 import threading
-from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from operator import methodcaller
 from typing import Any, TypeVar
 
 from .._util import clock
-from .._util.chance import chance
 from ..contract import AsyncLink, Deliver, Request
 from ..errors import Misuse
 from ..model import NEVER_S, Signal, Turnstile
-from . import strands
+from .interface import SystemRuntime
 
 T = TypeVar("T")
 
@@ -107,7 +107,7 @@ class BlockCanceller:
         return self._task.uncancel() <= self._cancelling and isinstance(error, asyncio.CancelledError)
 
 
-class AsyncioRuntime:
+class AsyncioRuntime(SystemRuntime):
     """The `Runtime` of one event loop."""
 
     def __init__(self, link: AsyncLink, now: Callable[[], float] = clock.now) -> None:
@@ -122,10 +122,6 @@ class AsyncioRuntime:
         """Opens a link for a call from another event loop, if ``link`` works only on its own."""
         self._background: set[asyncio.Task[None]] = set()
 
-    wall = staticmethod(clock.wall)
-    random = staticmethod(chance.random)
-    mutex = staticmethod(threading.RLock)
-    strand = staticmethod(strands.running)
     blocks = False
     block_canceller = staticmethod(BlockCanceller)
     lock = staticmethod(asyncio.Lock)
@@ -136,26 +132,20 @@ class AsyncioRuntime:
     def call(self, request: Request[T], timeout_s: float) -> Coroutine[Any, Any, T]:
         if _running_loop() is self._loop or self.new_link is None:
             return self.link.call(request, timeout_s)
-        return self._call_as_visitor(request, timeout_s)
-
-    async def _call_as_visitor(self, request: Request[T], timeout_s: float) -> T:
-        async with self._visiting_link([request]) as link:
-            return await link.call(request, timeout_s)
+        return self._visit([request], methodcaller("call", request, timeout_s))
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if _running_loop() is self._loop or self.new_link is None:
             return await self.link.call_many(requests, timeout_s)
-        async with self._visiting_link(requests) as link:
-            return await link.call_many(requests, timeout_s)
+        return await self._visit(requests, methodcaller("call_many", requests, timeout_s))
 
-    @contextlib.asynccontextmanager
-    async def _visiting_link(self, requests: Sequence[Request[T]]) -> AsyncGenerator[AsyncLink]:
-        """Open a link on the running loop, which is not this runtime's, for requests that create no claim."""
+    async def _visit(self, requests: Sequence[Request[Any]], send: Callable[[AsyncLink], Awaitable[T]]) -> T:
+        """``send`` requests that create no claim over a new link on the running loop, which is not this runtime's."""
         if self.new_link is None or _running_loop() is None or any(one.op == "enter" for one in requests):
             raise Misuse(OTHER_LOOP)
         link = self.new_link()
         try:
-            yield link
+            return await send(link)
         finally:
             await link.close()
 
@@ -247,10 +237,7 @@ class AsyncioRuntime:
         try:
             await self.link.close()
         finally:
-            await self._stop()
-
-    async def _stop(self) -> None:
-        tasks = [task for task in self._background if task is not asyncio.current_task()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+            tasks = [task for task in self._background if task is not asyncio.current_task()]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Protocol, TypeVar
 
+from .._util import clock
+from .._util.chance import chance
 from ..contract import Deliver, Request
 from ..model import Signal, Turnstile
-from .strands import Strand
+from .strands import Strand, running
 
 T = TypeVar("T")
 
@@ -24,15 +27,12 @@ class Mailbox(Protocol):
 class Runtime(Protocol):
     """All that a protocol needs from outside. In the runtime for threads, the async methods block and never suspend."""
 
-    @property
-    def inbox(self) -> str:
-        """The channel on which the engine signals this client."""
-        ...
-
-    @property
-    def link(self) -> Any:
-        """The client's `BlockingLink` or `AsyncLink`."""
-        ...
+    inbox: str
+    """The channel on which the engine signals this client."""
+    link: Any
+    """The client's `BlockingLink` or `AsyncLink`."""
+    blocks: bool
+    """Whether a wait stops the whole thread, with all its tasks."""
 
     def now(self) -> float:
         """Return the time in seconds on a monotonic clock that keeps running while the machine is suspended."""
@@ -55,11 +55,6 @@ class Runtime(Protocol):
 
     def strand(self) -> Strand:
         """Return the running task, or else the running thread."""
-        ...
-
-    @property
-    def blocks(self) -> bool:
-        """Whether a wait stops the whole thread, with all its tasks."""
         ...
 
     async def sleep(self, delay_s: float) -> None:
@@ -108,3 +103,12 @@ class Runtime(Protocol):
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
         """Call a user's function in the background, so that it cannot delay the caller."""
         ...
+
+
+class SystemRuntime:
+    """What the runtimes for threads, asyncio and trio all take from the system."""
+
+    wall = staticmethod(clock.wall)
+    random = staticmethod(chance.random)
+    mutex = staticmethod(threading.RLock)
+    strand = staticmethod(running)

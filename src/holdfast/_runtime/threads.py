@@ -12,13 +12,12 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
 
 from .._util import clock, descriptors
-from .._util.chance import chance
 from .._util.clock import monotonic
 from .._util.thread_queue import ThreadQueue, longest_sleep_s
 from ..contract import BlockingLink, Deliver, Request
 from ..errors import Unsupported
 from ..model import NEVER_S, Signal, Turnstile
-from . import strands
+from .interface import SystemRuntime
 
 T = TypeVar("T")
 
@@ -137,7 +136,7 @@ class _Background(threading.Thread):
             threading.current_thread()
 
 
-class ThreadRuntime:
+class ThreadRuntime(SystemRuntime):
     """The `Runtime` of the blocking API."""
 
     def __init__(self, link: BlockingLink, now: Callable[[], float] = clock.now) -> None:
@@ -147,11 +146,7 @@ class ThreadRuntime:
         self.now = now
         self._reading: SignalReading | None = getattr(link, "reading", None)
 
-    wall = staticmethod(clock.wall)
-    random = staticmethod(chance.random)
-    mutex = staticmethod(threading.RLock)
     mailbox = staticmethod(ThreadMailbox)
-    strand = staticmethod(strands.running)
     blocks = True
 
     async def sleep(self, delay_s: float) -> None:

@@ -9,18 +9,16 @@ from __future__ import annotations
 import collections
 import contextlib
 import inspect
-import threading
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 import trio
 
 from .._util import clock
-from .._util.chance import chance
 from .._util.messages import get_logger
 from ..contract import BlockingLink, Deliver, Request
 from ..model import Signal, Turnstile
-from . import strands
+from .interface import SystemRuntime
 from .threads import refuse_subinterpreter
 
 T = TypeVar("T")
@@ -82,7 +80,7 @@ class BlockCanceller:
         return error is not None and bool(caught)
 
 
-class TrioRuntime:
+class TrioRuntime(SystemRuntime):
     """The `Runtime` of one call of ``trio.run``."""
 
     def __init__(self, link: BlockingLink, now: Callable[[], float] = clock.now) -> None:
@@ -100,10 +98,6 @@ class TrioRuntime:
         """What to call before the connections are closed, which ends the leases on some engines."""
         self.spawn(self._keep_open(), "holdfast-link")
 
-    wall = staticmethod(clock.wall)
-    random = staticmethod(chance.random)
-    mutex = staticmethod(threading.RLock)
-    strand = staticmethod(strands.running)
     blocks = False
     block_canceller = staticmethod(BlockCanceller)
     lock = staticmethod(trio.Lock)
