@@ -82,7 +82,7 @@ class Group:
         ``threshold`` is as for `events`. Raises `Unavailable` if the engine does not answer.
         """
         health = Health(self._client.session, self._turnstile, threshold)
-        await health._open()  # pyright: ignore[reportPrivateUsage]
+        await health._watch.begin()  # pyright: ignore[reportPrivateUsage]
         return health
 
     async def ring(

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from ..contract import Capabilities
 from ..errors import AcquireTimeout, HoldfastError, LeaseLost, OutcomeUnknown, Unsupported, shown
 from ..model import NEVER_S, ClaimView, Turnstile, check_name
+from .claim_state import ClaimState
 from .groups import group as groups
 from .groups.watch import Watch
 from .guarded_record import GuardedRecord, Record, check_count, short_id
@@ -67,13 +68,14 @@ class Arrival:
         self._id = short_id(session.new_id())
         self._payload = f"{self._id} {'' if party is None else check_name(party, 'party')}".encode()
         self._watch = Watch(session, self._turnstile, self._look)
-        self._claim_state = groups.new_member(
-            session, self._turnstile, self._payload, self._record.ttl_s, self._watch.mailbox
-        )
+        self._claim_state = self._new_claim_state()
         self._kept_rounds = max(2, REMEMBERED // self._turnstile.capacity)
         self._missed_round = 0  # the last round that is known to have opened without this arrival
         self._was_away = False  # whether it has been out of the queue since then
         self._others: list[list[ClaimView]] = []
+
+    def _new_claim_state(self) -> ClaimState:
+        return groups.new_member(self._session, self._turnstile, self._payload, self._record.ttl_s, self._watch.mailbox)
 
     async def wait(self, timeout_s: float | None) -> int:
         """Wait until a round opens with this arrival, and return the number of that round."""
@@ -121,9 +123,7 @@ class Arrival:
             if is_queued:
                 break
             await self._leave()
-            self._claim_state = groups.new_member(
-                session, self._turnstile, self._payload, self._record.ttl_s, self._watch.mailbox
-            )
+            self._claim_state = self._new_claim_state()
             await groups.join(session, self._claim_state)
         self._was_away = False
         self._others = _parties(claims, record)

@@ -14,10 +14,11 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 from .._util.messages import get_logger
-from ..errors import AcquireTimeout, HoldfastError, Misuse, shown
+from ..errors import AcquireTimeout, Misuse, shown
 from ..model import NEVER_S, Signal, Turnstile
 from . import election
 from .claim_state import ClaimState
@@ -29,9 +30,6 @@ from .locks.options import deadline
 from .session import Session
 
 log = get_logger("holdfast.election")
-
-RETRY_S = 1.0
-"""How long a leader waits before it looks for requests again after an error."""
 
 NEW_LEADER_POLL_S = 0.01
 """The pause between looks while a new leader has not yet stored its record."""
@@ -75,22 +73,13 @@ async def _wait_for_request(
                 return HandOverRequest(request.owner, request.stay_out_s), NEVER_S
         return None, NEVER_S
 
+    warning = "this process leads %s, but cannot check whether another process has asked it to resign: %s"
     watch = Watch(session, turnstile, read)
     ender = _WatchEnder(watch, claim_state)
     claim_state.watchers.append(ender)
     try:
         while not (claim_state.ended or watch.has_ended or session.renewer.closing):
-            try:
-                found = await watch.next_change()
-            except HoldfastError as error:
-                if not session.renewer.closing:
-                    log.warning(
-                        "this process leads %s, but cannot check whether another process has asked it to resign: %s",
-                        claim_state.turnstile.address,
-                        error,
-                    )
-                    await session.runtime.sleep(RETRY_S)
-                continue
+            found = await watch.next_or_rest(partial(log.warning, warning, claim_state.turnstile.address))
             if found is not None and found[0] is not None and not claim_state.ended:
                 session.runtime.notify(callback, found[0])
                 return

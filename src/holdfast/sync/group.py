@@ -84,7 +84,7 @@ class Group:
         ``threshold`` is as for `events`. Raises `Unavailable` if the engine does not answer.
         """
         health = Health(self._client.session, self._turnstile, threshold)
-        drive(health._open())  # pyright: ignore[reportPrivateUsage]
+        drive(health._watch.begin())  # pyright: ignore[reportPrivateUsage]
         return health
 
     def ring(

@@ -6,6 +6,7 @@ A member that crashes stays listed until its lease expires. That is good enough 
 from __future__ import annotations
 
 import functools
+import weakref
 from collections import deque
 
 from ..._runtime.interface import Mailbox
@@ -79,45 +80,37 @@ async def _claims(session: Session, turnstile: Turnstile, give_up_at: float = NE
     return [claim for claim in snapshot.admitted if not claim.weight]
 
 
-class HealthCheck:
-    """Polls a group's members, to detect those that fail."""
+class HealthWatch(BackgroundWatch):
+    """Polls a group's members, to detect those that fail. It adds what happens to them to ``events``."""
 
-    def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
-        self._session = session
-        self._turnstile = turnstile
+    def __init__(self, session: Session, turnstile: Turnstile, threshold: float, events: deque[MemberEvent]) -> None:
         # Renewals are the heartbeats. They cannot be seen where one session covers all leases, as on ZooKeeper.
         shows_renewals = session.engine.capabilities.ttl_s is None
-        self.roster = Roster(check_threshold(threshold), shows_renewals)
-        self.watch = BackgroundWatch(session, turnstile, self._list)
+        self.roster, self._events = Roster(check_threshold(threshold), shows_renewals), events
+        super().__init__(session, turnstile, self._list)
 
     async def _list(self) -> tuple[GroupView, float]:
         claims = await _claims(self._session, self._turnstile)
-        self._on_events(self.roster.update(claims, self._session.runtime.now()))
+        self._events.extend(self.roster.update(claims, self._session.runtime.now()))
         return self.roster.view, self.roster.check_in_s
 
-    def _on_events(self, events: list[MemberEvent]) -> None:
-        pass
 
-
-class MemberEvents(HealthCheck):
+class MemberEvents:
     """The events of a group's members, as a `ChangeSource`."""
 
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
-        super().__init__(session, turnstile, threshold)
         self._events: deque[MemberEvent] = deque()
-
-    def _on_events(self, events: list[MemberEvent]) -> None:
-        self._events.extend(events)
+        self._watch = HealthWatch(session, turnstile, threshold, self._events)
 
     async def next_change(self, until: float) -> tuple[MemberEvent] | None:
         """Return ``(event,)``, or None if there is none by the time ``until``."""
         while not self._events:
-            if await self.watch.next_change(until) is None:
+            if await self._watch.next_change(until) is None:
                 return None
         return (self._events.popleft(),)
 
     async def stop(self) -> None:
-        await self.watch.stop()
+        await self._watch.stop()
 
 
 class HealthBase(StaysInProcess):
@@ -130,15 +123,8 @@ class HealthBase(StaysInProcess):
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        self._check = HealthCheck(session, turnstile, threshold)
-
-    async def _open(self) -> None:
-        await self._check.watch.begin()
-
-    def __del__(self) -> None:
-        check: HealthCheck | None = getattr(self, "_check", None)
-        if check is not None:  # if `__init__` raised an error, there is no ``_check``
-            check.watch.end()
+        self._watch = HealthWatch(session, turnstile, threshold, events=deque(maxlen=0))
+        weakref.finalize(self, self._watch.end).atexit = False
 
     def alive(self) -> tuple[Member, ...]:
         """Return the group members that seem alive, because their next heartbeat is not overdue."""
@@ -177,12 +163,12 @@ class HealthBase(StaysInProcess):
                 f"this view of the group's health is no longer updated ({self._session.abandoned}); call "
                 "health() again to get a new one"
             )
-        return self._check.roster.view
+        return self._watch.roster.view
 
     def close(self) -> None:
         """Stop polling the engine for which processes are alive. The last known state can still be read."""
-        self._check.watch.end()
+        self._watch.end()
 
     def __repr__(self) -> str:
-        view = self._check.roster.view
+        view = self._watch.roster.view
         return f"<Health {self._turnstile.address}: {len(view.alive)} alive, {len(view.suspects)} suspect>"

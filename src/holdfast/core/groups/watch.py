@@ -5,6 +5,8 @@ A signal only prompts the client to read the state again. The client also polls,
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Generic, Protocol, TypeVar
 
 from ... import model
@@ -22,16 +24,17 @@ log = get_logger("holdfast.watch")
 LOOK_S = 5.0
 """The longest time between two looks."""
 
+RETRY_S = 1.0
+"""How long a watch in the background rests after an error."""
+
 
 def check_in_s(runtime: Runtime, end_s: float) -> float:
     # The jitter keeps clients from polling at the same moment.
     return max(0.02, min(LOOK_S, end_s + 0.005)) + runtime.random() * 0.02
 
 
-class ReadState(Protocol[T_co]):
-    """Reads the state, and also returns when to read it again at the latest: an expiry sends no signal."""
-
-    async def __call__(self) -> tuple[T_co, float]: ...
+ReadState = Callable[[], Awaitable[tuple[T, float]]]
+"""Reads the state, and also returns when to read it again at the latest: an expiry sends no signal."""
 
 
 class ChangeSource(Protocol[T_co]):
@@ -54,7 +57,7 @@ class Watch(Generic[T]):
         self._read = read
         self.mailbox = session.runtime.mailbox()
         self.look_at = 0.0
-        self._ended = False
+        self.has_ended = False
         self._watching = False
         self._was_read = False
         self._last: T | None = None
@@ -77,7 +80,7 @@ class Watch(Generic[T]):
         """
         runtime = self._session.runtime
         last_error: HoldfastError | None = None
-        while not self._ended:
+        while not self.has_ended:
             is_last = runtime.now() >= until  # even if signals keep coming
             try:
                 found = await self.look()
@@ -103,6 +106,16 @@ class Watch(Generic[T]):
                 return None
         return None
 
+    async def next_or_rest(self, warn: Callable[[HoldfastError], object]) -> tuple[T] | None:
+        """Do as `next_change` does, for background work. After an error, ``warn``, rest, and return None."""
+        try:
+            return await self.next_change()
+        except HoldfastError as error:
+            if not self._session.renewer.closing:
+                warn(error)
+                await self._session.runtime.sleep(RETRY_S)
+            return None
+
     def _may_pass(self, error: HoldfastError) -> bool:
         return isinstance(error, (Unavailable, OutcomeUnknown)) or (
             self._was_read and not isinstance(error, (Misuse, Unsupported, LeaseLost))
@@ -117,13 +130,9 @@ class Watch(Generic[T]):
             pass
         return True
 
-    @property
-    def has_ended(self) -> bool:
-        return self._ended
-
     def end(self) -> None:
         """End this watch. Threads that wait for its next change return."""
-        self._ended = True
+        self.has_ended = True
         self.mailbox.post(Signal(model.NUDGE))
 
     async def stop(self) -> None:
@@ -146,14 +155,9 @@ class BackgroundWatch(Watch[object]):
             raise
 
     async def _keep(self) -> None:
-        session = self._session
+        warn = partial(log.warning, "cannot list the members of %s, will try again: %s", self._turnstile.address)
         try:
-            while not self._ended and not session.renewer.closing:
-                try:
-                    await self.next_change()
-                except HoldfastError as error:
-                    if not session.renewer.closing:
-                        log.warning("cannot list the members of %s, will try again: %s", self._turnstile.address, error)
-                        await session.runtime.sleep(1.0)
+            while not self.has_ended and not self._session.renewer.closing:
+                await self.next_or_rest(warn)
         finally:
             await self.stop()

@@ -21,7 +21,6 @@ class DueRenewals:
         # The entries of `_waiters` that count. That of a promoted claim stays there, and is skipped when it comes up.
         self._waiting: set[ClaimState] = set()
         self._promoted: deque[ClaimState] = deque()
-        self._waiters_calls: set[RenewalCall[ClaimState]] = set()
 
     def add(self, claim_state: ClaimState) -> None:
         if claim_state.admitted:
@@ -48,15 +47,13 @@ class DueRenewals:
             call.claims = [claim_state for claim_state in call.claims if claim_state in self._waiting]
             if call.claims:
                 self._waiting.difference_update(call.claims)
-                self._waiters_calls.add(call)
                 return call
             self._waiters.over(call, now, answered=False)
         return None
 
     def over(self, call: RenewalCall[ClaimState], now: float, *, answered: bool) -> None:
         """Record that a call has ended."""
-        queue = self._waiters if call in self._waiters_calls else self._holders
-        self._waiters_calls.discard(call)
+        queue = self._waiters if call in self._waiters.calls else self._holders
         queue.over(call, now, answered=answered)
 
     def is_behind(self, now: float) -> bool:
@@ -69,7 +66,6 @@ class DueRenewals:
         self._waiters.clear()
         self._waiting.clear()
         self._promoted.clear()
-        self._waiters_calls.clear()
 
 
 def _has_less_left(claim_state: ClaimState | None, share: float, now: float) -> bool:

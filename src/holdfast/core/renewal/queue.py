@@ -53,7 +53,7 @@ class RenewalQueue(Generic[T]):
         self._due: list[tuple[float, int, T]] = []  # a heap, by deadline
         # The leases in this heap are so close to expiry that a renewal would come too late.
         self._hopeless: list[tuple[float, int, T]] = []
-        self._calls: set[RenewalCall[T]] = set()
+        self.calls: set[RenewalCall[T]] = set()  # those in flight
         self._numbers = itertools.count()
         self._answer_s = 0.0  # a moving average
         self._lag_s = 0.0  # likewise
@@ -85,7 +85,7 @@ class RenewalQueue(Generic[T]):
         call_s = max(LEAST_CALL_S, min(self._patience_s, max(left_s / 2, min(left_s, 4 * self._answer_s))))
         until = now + call_s
         # Only calls that are at least as urgent count, so that less urgent ones cannot delay this one.
-        ahead = [len(other.claims) for other in list(self._calls) if other.until <= until]
+        ahead = [len(other.claims) for other in list(self.calls) if other.until <= until]
         factor = HURRY if self._must_hurry(len(due) + sum(ahead), left_s) else 1
         if len(ahead) >= CALLS or sum(ahead) >= factor * UNANSWERED:
             return None
@@ -94,7 +94,7 @@ class RenewalQueue(Generic[T]):
         while due and len(claims) < factor * AT_ONCE and due[0][0] <= last:
             claims.append(heapq.heappop(due)[2])
         call = RenewalCall(claims, now, until)
-        self._calls.add(call)
+        self.calls.add(call)
         return call
 
     def _must_hurry(self, leases: int, left_s: float) -> bool:
@@ -104,7 +104,7 @@ class RenewalQueue(Generic[T]):
 
     def over(self, call: RenewalCall[T], now: float, *, answered: bool) -> None:
         """Record that ``call`` has ended. ``answered`` says whether the reply covered all its claims."""
-        self._calls.discard(call)
+        self.calls.discard(call)
         if answered:
             self._answer_s += (now - call.sent - self._answer_s) / 4
             self._lag_s += (call.lag_s - self._lag_s) / 4
@@ -112,4 +112,4 @@ class RenewalQueue(Generic[T]):
     def clear(self) -> None:
         self._due.clear()
         self._hopeless.clear()
-        self._calls.clear()
+        self.calls.clear()
