@@ -4,21 +4,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Coroutine
 from typing import Any
 
 from .._migration import foreign_locks
 from .._runtime.blocks import Block
 from ..core.held_leases import Acquisition
 from ..core.locks import both
-from ..core.locks import lease as leases
-from ..errors import AcquireTimeout, Misuse
+from ..errors import Misuse
 from . import tasks  # asyncio only
 from .lease import Lease
 from .lock import Lock
 from .managers import Acquired
-
-_Acquire = Callable[[float | None], Awaitable[Lease | None]]
 
 
 class Both(Acquired[Lease]):
@@ -56,19 +53,7 @@ class Both(Acquired[Lease]):
         holdfast lock. Raises `AcquireTimeout`, `Unavailable`, or whatever acquiring ``old`` raises. After
         an error, neither lock is held.
         """
-        return await self._acquire(timeout_s)
-
-    async def _acquire(self, timeout_s: float | None, block: Block | None = None) -> Lease:
-        session, spec = self._new._client.session, self._new._spec
-        waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # This raises if the caller would wait for itself.
-        leases.strategy_for(session, spec, waits_s, in_block=block is not None)
-        lease = await self._acquire_pair(self._new.acquire, waits_s, block)
-        if lease is None:
-            raise AcquireTimeout(
-                f"{spec.turnstile.address} was not acquired: timed out waiting for 'old', the first of the "
-                "two locks in Both(old, new)"
-            )
+        lease: Lease = await both.wait(self._new, self._old_lease(), timeout_s)
         return lease
 
     async def try_acquire(self) -> Lease | None:
@@ -76,12 +61,12 @@ class Both(Acquired[Lease]):
 
         Return the lease of the holdfast lock, or None if either lock is taken.
         """
-        return await self._acquire_pair(lambda _: self._new.try_acquire(), 0)
-
-    async def _acquire_pair(self, new: _Acquire, timeout_s: float | None, block: Block | None = None) -> Lease | None:
-        session, old = self._new._client.session, foreign_locks.adapter_for(self._old, on_tasks=True)
-        lease: Lease | None = await both.acquire(session, self._new._spec, old, new, timeout_s, block, block and self)
+        new = self._new
+        lease: Lease | None = await both.acquire(new, self._old_lease(), lambda _: new.try_acquire(), 0)
         return lease
+
+    def _old_lease(self) -> both.ForeignLease:
+        return foreign_locks.adapter_for(self._old, on_tasks=True)
 
     def _begin_release(self) -> Coroutine[Any, Any, None]:  # asyncio only
         pair = both.settle(self._new)
@@ -98,7 +83,7 @@ class Both(Acquired[Lease]):
         await both.release(pair, pair.lease.release)
 
     async def _enter(self, block: Block) -> Lease:
-        lease = await self._acquire(None, block)
+        lease: Lease = await both.wait(self._new, self._old_lease(), None, block, self)
         if self._new._spec.cancel_on_lost:  # asyncio only
             lease._cancel_task_on_lost()
         return lease

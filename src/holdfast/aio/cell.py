@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 
-from .._util.pickling import StaysInProcess
 from ..core import cell as cells
 from ..core.locks import lease as leases
 from ..core.locks.options import deadline
@@ -75,35 +74,16 @@ class Cell:
         return await session.call(session.engine.drop(self._name))
 
 
-class OpenCell(StaysInProcess):
+class OpenCell(cells.OpenCellBase):
     """A handle through which the holder of a lock writes a cell. `Cell.open` returns it.
 
     As soon as a later holder of the lock calls `Cell.open`, all methods of this handle raise `StaleToken`.
     """
 
-    __slots__ = ("_lock", "_opening", "_session")
+    __slots__ = ("_lock", "_session")
 
     def __init__(self, session: Session, opening: cells.CellOpening) -> None:
         self._session, self._opening, self._lock = session, opening, new_lock(session)
-
-    @property
-    def value(self) -> bytes | None:
-        """The cell's value as this client last read or wrote it, or None if no value has ever been written."""
-        return self._opening.value
-
-    @property
-    def version(self) -> int:
-        """The version number of the data. It goes up with every write, and each time a lock holder calls
-        `Cell.open` to get write access.
-        """
-        return self._opening.version
-
-    @property
-    def token(self) -> int:
-        """The writer's fencing token, taken from its lease on the lock. It is sent with every write, so that the engine
-        can refuse former holders.
-        """
-        return self._opening.fence.token
 
     async def put(self, value: bytes | None = None, changes: Sequence[Change] = ()) -> tuple[bool, ...]:
         """Write to this cell in one atomic step.

@@ -152,14 +152,6 @@ class Leadership(LeadershipBase, Lease):
         """
         await self._term.resign(self._session, self._claim_state)
 
-    @property
-    def can_hand_over(self) -> bool:
-        """Whether the engine lets other processes ask this leader to resign.
-
-        If False, you cannot register a callback for such requests: `on_hand_over` raises `Unsupported`.
-        """
-        return self._session.engine.capabilities.groups
-
     def on_hand_over(self, callback: Callable[[HandOverRequest], Any]) -> None:
         """Register a function to be called when somebody asks this leader to resign, through `Election.hand_over`.
 

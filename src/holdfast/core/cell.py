@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from .._util.pickling import StaysInProcess
 from ..contract import Capabilities, Request
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, StaleToken, Unavailable, Unsupported
 from ..model import NEVER_S, CellReply, CellSnapshot, Change, Fence, Turnstile, check_name
@@ -36,6 +37,32 @@ class CellOpening:
 
     def unanswered(self) -> None:
         self.unknown = True
+
+
+class OpenCellBase(StaysInProcess):
+    """What an open cell tells without I/O."""
+
+    __slots__ = ("_opening",)
+    _opening: CellOpening
+
+    @property
+    def value(self) -> bytes | None:
+        """The cell's value as this client last read or wrote it, or None if no value has ever been written."""
+        return self._opening.value
+
+    @property
+    def version(self) -> int:
+        """The version number of the data. It goes up with every write, and each time a lock holder calls
+        `Cell.open` to get write access.
+        """
+        return self._opening.version
+
+    @property
+    def token(self) -> int:
+        """The writer's fencing token, taken from its lease on the lock. It is sent with every write, so that the engine
+        can refuse former holders.
+        """
+        return self._opening.fence.token
 
 
 def check_cell(engine: Capabilities, name: str) -> str:

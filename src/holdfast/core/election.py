@@ -7,7 +7,6 @@ ignore the record unless its writer still holds the lock, so a former leader is 
 from __future__ import annotations
 
 import contextlib
-import functools
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, get_args
@@ -128,10 +127,7 @@ class Candidacy:
         await QUEUE.take(session, claim_state, deadline)
         admitted_at = session.runtime.wall()
         if await should_step_aside(session, claim_state.turnstile, deadline):
-            raise _AnotherIsNamed(
-                "this candidate gave up its turn to lead, because a hand_over() call has chosen another "
-                "candidate as the next leader"
-            )
+            raise _AnotherIsNamed
         try:
             self._opening = await cells.open_cell(session, claim_state.turnstile.address, claim_state, deadline)
             before = LeadershipRecord.load(self._opening.value)
@@ -146,15 +142,11 @@ class Candidacy:
                 f"leadership was recorded: {error}"
             ) from error
         except StaleToken:
-            raise LeaseLost(
-                lost_message(
-                    claim_state,
-                    (
-                        "this candidate's lease expired before it could announce itself as leader, and another "
-                        "candidate has become the leader"
-                    ),
-                )
-            ) from None
+            why = (
+                "this candidate's lease expired before it could announce itself as leader, and another "
+                "candidate has become the leader"
+            )
+            raise LeaseLost(lost_message(claim_state, why)) from None
 
     def note(self, step: str, state: str, at: float) -> None:
         """Note a ``step`` and a ``state`` for the next write, unless they are empty. Any thread may call this."""
@@ -258,6 +250,14 @@ class LeadershipBase(LeaseBase):
         """
         return self._term.predecessor
 
+    @property
+    def can_hand_over(self) -> bool:
+        """Whether the engine lets other processes ask this leader to resign.
+
+        If False, you cannot register a callback for such requests: `on_hand_over` raises `Unsupported`.
+        """
+        return self._session.engine.capabilities.groups
+
     def note(self, step: str = "", *, state: str = "") -> None:
         """Report this leader's progress to other processes. They see the report after your next
         call of `update` or `resign`.
@@ -295,12 +295,11 @@ async def history(session: Session, rules: ElectionRules, timeout_s: float | Non
 
 
 def watch(session: Session, rules: ElectionRules) -> Watch[Leader | None]:
-    return Watch(session, rules.turnstile, functools.partial(_look, session, rules.turnstile))
+    async def look() -> tuple[Leader | None, float]:
+        state = await read_state(session, rules.turnstile)
+        return state.leader, state.first_end_s
 
-
-async def _look(session: Session, turnstile: Turnstile) -> tuple[Leader | None, float]:
-    state = await read_state(session, turnstile)
-    return state.leader, state.first_end_s
+    return Watch(session, rules.turnstile, look)
 
 
 class ElectionState(NamedTuple):

@@ -68,13 +68,9 @@ def first_record(
 ) -> LeadershipRecord:
     """Return a new leader's record, which continues the history of the previous leader's, ``before``."""
     what, why, steps = f"{owner} leads", "nobody led before", [ChangeStep("admitted", admitted_at)]
-    earlier: tuple[FailoverChange, ...] = ()
+    earlier = () if before is None else before.changes
     if before is not None:
-        what, why, earlier = (
-            f"{what} after {before.leader}",
-            f"{before.leader} stopped without resigning",
-            before.changes,
-        )
+        what, why = f"{what} after {before.leader}", f"{before.leader} stopped without resigning"
         if before.resigned:
             why = f"{before.leader} resigned"
             steps.insert(0, ChangeStep("resigned", before.at))

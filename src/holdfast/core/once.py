@@ -36,7 +36,7 @@ from . import once_results as results
 from .claim_state import ClaimState, lost_message
 from .locks import detaching
 from .locks import lease as leases
-from .locks.options import MAX_PAYLOAD, check_ttl, deadline
+from .locks.options import MAX_PAYLOAD, LockSpec, check_ttl, deadline
 from .session import CLEANUP_S, Session
 from .transactions import Transaction, transaction_of
 
@@ -85,6 +85,11 @@ def note_user(client: object, recipe: type, name: str, function: Any) -> None:
         log.warning(
             "%s and %s share the name %r, so a run of one skips the other: give each its own", first, title, name
         )
+
+
+def refuse_placeholders(name: str) -> None:
+    if re.search(r"\{[A-Za-z_][\w.]*[}\[!:]", name):
+        raise Misuse(f"only a decorator fills the placeholder in {name!r}: for call(), use an f-string")
 
 
 class Run:
@@ -449,3 +454,10 @@ class KeyRun(Run):
     def abort(self) -> None:
         self.keeps_lease = False
         self._session.renewer.release_unused(self._lease)
+
+
+def new_run(session: Session, spec: LockSpec, function: Callable[[], Any], rules: KeyRules | Periods) -> Run:
+    """Return the run of one call of ``function`` under the lock ``spec``."""
+    if isinstance(rules, Periods):
+        return PeriodRun(session, spec.turnstile.name, spec.timeout_s, rules)
+    return KeyRun(session, spec.turnstile.name, spec.timeout_s, function, rules)

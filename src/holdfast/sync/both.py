@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from .._migration import foreign_locks
@@ -13,13 +12,10 @@ from .._runtime.blocks import Block
 from .._runtime.threads import drive
 from ..core.held_leases import Acquisition
 from ..core.locks import both
-from ..core.locks import lease as leases
-from ..errors import AcquireTimeout, Misuse
+from ..errors import Misuse
 from .lease import Lease
 from .lock import Lock
 from .managers import Acquired
-
-_Acquire = Callable[[float | None], Lease | None]
 
 
 class Both(Acquired[Lease]):
@@ -57,19 +53,7 @@ class Both(Acquired[Lease]):
         holdfast lock. Raises `AcquireTimeout`, `Unavailable`, or whatever acquiring ``old`` raises. After
         an error, neither lock is held.
         """
-        return self._acquire(timeout_s)
-
-    def _acquire(self, timeout_s: float | None, block: Block | None = None) -> Lease:
-        session, spec = self._new._client.session, self._new._spec
-        waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # This raises if the caller would wait for itself.
-        leases.strategy_for(session, spec, waits_s, in_block=block is not None)
-        lease = self._acquire_pair(self._new.acquire, waits_s, block)
-        if lease is None:
-            raise AcquireTimeout(
-                f"{spec.turnstile.address} was not acquired: timed out waiting for 'old', the first of the "
-                "two locks in Both(old, new)"
-            )
+        lease: Lease = drive(both.wait(self._new, self._old_lease(), timeout_s))
         return lease
 
     def try_acquire(self) -> Lease | None:
@@ -77,12 +61,12 @@ class Both(Acquired[Lease]):
 
         Return the lease of the holdfast lock, or None if either lock is taken.
         """
-        return self._acquire_pair(lambda _: self._new.try_acquire(), 0)
-
-    def _acquire_pair(self, new: _Acquire, timeout_s: float | None, block: Block | None = None) -> Lease | None:
-        session, old = self._new._client.session, foreign_locks.adapter_for(self._old, on_tasks=False)
-        lease: Lease | None = drive(both.acquire(session, self._new._spec, old, new, timeout_s, block, block and self))
+        new = self._new
+        lease: Lease | None = drive(both.acquire(new, self._old_lease(), lambda _: new.try_acquire(), 0))
         return lease
+
+    def _old_lease(self) -> both.ForeignLease:
+        return foreign_locks.adapter_for(self._old, on_tasks=False)
 
     def release(self) -> None:
         """Release both locks that a program holds while it migrates to holdfast: its old lock, and the holdfast lock.
@@ -94,7 +78,8 @@ class Both(Acquired[Lease]):
         drive(both.release(pair, pair.lease.release))
 
     def _enter(self, block: Block) -> Lease:
-        return self._acquire(None, block)
+        lease: Lease = drive(both.wait(self._new, self._old_lease(), None, block, self))
+        return lease
 
     def _entered_by_hand(self) -> Acquisition:
         return self._new._client._held_leases.entered_by_hand(both.key_and_name(self._new._spec)[0], self)

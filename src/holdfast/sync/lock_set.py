@@ -3,43 +3,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable
 from typing import Any
 
 from .._runtime.blocks import Block
 from .._runtime.threads import drive
 from ..core.held_leases import Acquisition
 from ..core.locks import extending, several
-from ..core.session import Session
 from ..errors import AcquireTimeout
 from .lease import Lease
 from .lifetime import ClientBase
 from .managers import Acquired, Released
 
 
-class Leases(Mapping[str, Lease], Released):
+class Leases(several.LeasesBase[Lease], Released):
     """The leases of a `LockSet`, by name. Each has its own token. Leaving their ``with`` block releases them."""
-
-    def __init__(self, session: Session, gathering: several.Gathering[Lease]) -> None:
-        self._session, self._gathering = session, gathering
-        self._leases = {lease.name: lease for lease in gathering.leases}
 
     def __getitem__(self, name: str) -> Lease:
         return self._leases[name]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._leases)
-
-    def __len__(self) -> int:
-        return len(self._leases)
-
-    def __bool__(self) -> bool:
-        return True  # also for no names, unlike the None of `try_acquire`
-
-    def ensure_held(self) -> None:
-        """Raise `LeaseLost` unless all leases are held."""
-        for lease in self.values():
-            lease.ensure_held()
 
     def extend(self, seconds: float) -> None:
         """Do what `Lease.extend` does, for all leases."""
@@ -48,10 +29,6 @@ class Leases(Mapping[str, Lease], Released):
     def release(self) -> None:
         """Release all leases. Raises `LeaseLost` afterwards if one was lost."""
         drive(self._gathering.release())
-
-    def _begin(self, block: Block) -> None:
-        for lease in self.values():
-            self._session.held_leases.enter(lease, block)
 
 
 class LockSet(Acquired[Leases]):

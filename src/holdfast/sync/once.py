@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import re
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, ParamSpec, TypeVar, cast
@@ -18,8 +17,7 @@ from ..core.held_leases import Acquisition
 from ..core.locks import lease as leases
 from ..core.locks.names import call_namer, check_result, decorate_inside, is_method_object
 from ..core.locks.options import LockSpec
-from ..core.once import KeyRules, KeyRun, OnceRun, PeriodRun, Periods, Run
-from ..errors import Misuse
+from ..core.once import KeyRules, OnceRun, Periods, Run
 from .lifetime import ClientBase
 from .lock import Lock, _Call
 from .threads import check_function
@@ -49,12 +47,8 @@ class _OnceBase:
         self._client, self._spec, self._rules = client, spec, rules
 
     def _run(self, spec: LockSpec, function: functools.partial[Any]) -> Any:
-        session, name, rules = self._client.session, spec.turnstile.name, self._rules
-        run: Run
-        if isinstance(rules, Periods):
-            run = PeriodRun(session, name, spec.timeout_s, rules)
-        else:
-            run = KeyRun(session, name, spec.timeout_s, function, rules)
+        session = self._client.session
+        run = recipes.new_run(session, spec, function, self._rules)
         while not drive(run.is_done()):
             # A call that would wait for itself is refused. It would otherwise be skipped like a duplicate.
             leases.strategy_for(session, spec, spec.timeout_s, in_block=True)
@@ -72,9 +66,7 @@ class _OnceBase:
         return run.result
 
     def _call(self, function: Any, /, *args: Any, **kwargs: Any) -> Any:
-        name = self._spec.turnstile.name
-        if re.search(r"\{[A-Za-z_][\w.]*[}\[!:]", name):
-            raise Misuse(f"only a decorator fills the placeholder in {name!r}: for call(), use an f-string")
+        recipes.refuse_placeholders(self._spec.turnstile.name)
         return self._run(self._spec, functools.partial(check_function(function), *args, **kwargs))
 
     def _decorate(self, function: Any) -> Any:

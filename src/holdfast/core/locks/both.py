@@ -11,10 +11,10 @@ from typing import Any, Protocol
 
 from ..._runtime.blocks import Block
 from ..._util.messages import get_logger
-from ...errors import HoldfastError, LeaseLost, Misuse
+from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
 from ..claim_state import ClaimState
 from ..session import CLEANUP_S, Session
-from .lease import LeaseBase
+from .lease import LeaseBase, strategy_for
 from .options import LockSpec, deadline, timeout_until
 
 log = get_logger("holdfast.both")
@@ -73,29 +73,45 @@ class PairedLease:
     is_released: bool = False
 
 
+async def wait(
+    new: Any, old: ForeignLease, timeout_s: float | None, block: Block | None = None, manager: object = None
+) -> Any:
+    """Do as `acquire` does, but raise `AcquireTimeout`. The default of ``timeout_s`` is the option of ``new``."""
+    waits_s = new._spec.timeout_s if timeout_s is None else timeout_s
+    # This raises if the caller would wait for itself.
+    strategy_for(new._client.session, new._spec, waits_s, in_block=block is not None)
+    lease = await acquire(new, old, new.acquire, waits_s, block, manager)
+    if lease is None:
+        raise AcquireTimeout(
+            f"{new._spec.turnstile.address} was not acquired: timed out waiting for 'old', the first of the "
+            "two locks in Both(old, new)"
+        )
+    return lease
+
+
 async def acquire(
-    session: Session,
-    spec: LockSpec,
+    new: Any,
     old: ForeignLease,
-    new: Callable[[float | None], Any],
+    take_new: Callable[[float | None], Any],
     timeout_s: float | None,
     block: Block | None = None,
     manager: object = None,
 ) -> Any:
     """Acquire both locks within one timeout, and return the new lease. After None or an error, neither is held.
 
-    ``new`` takes a timeout and acquires the new lock. ``block`` is that of ``manager``, if that is entered.
+    ``take_new`` takes a timeout and acquires the lock ``new``. ``block`` is that of ``manager``, if that is entered.
     """
+    session: Session = new._client.session
     left_s = partial(timeout_until, session.runtime, deadline(session.runtime, timeout_s))
 
     held = session.held_leases
-    key, before = key_and_name(spec)[0], held.leases(spec.key)
+    key, before = key_and_name(new._spec)[0], held.leases(new._spec.key)
     while True:
         lease: Any = None
         try:
             if not await old.acquire(left_s()):
                 return None
-            lease = await resolve(new(left_s()))
+            lease = await resolve(take_new(left_s()))
             # The old lock may have expired meanwhile. Renewing it takes time, in which the new one may end.
             if lease is not None and (await old.renew() or await old.acquire(0)) and lease.is_held:
                 held.push(key, PairedLease(session, old, lease), block, manager)
@@ -107,7 +123,7 @@ async def acquire(
             if block is not None:
                 block.end()
             # An interrupt can arrive after the lock was acquired, but before `lease` was assigned.
-            lease = lease or next((one for one in held.leases(spec.key) if one not in before), None)
+            lease = lease or next((one for one in held.leases(new._spec.key) if one not in before), None)
             await _undo(session, old, lease)
             raise
         # A retry must take the old lock first again, or two clients could deadlock.

@@ -45,9 +45,8 @@ async def _confirm(session: Session, claim_state: ClaimState, asked_at: float) -
             _refuse_ended(claim_state, runtime.now())
             if claim_state.deadline >= claim_state.deadline_from(asked_at):
                 return
-            session.renewer.hurry(
-                claim_state, runtime.now()
-            )  # again, since the reply to an earlier renewal puts it off
+            # This is repeated, since the reply to an earlier renewal puts the next one off.
+            session.renewer.hurry(claim_state, runtime.now())
             if await runtime.wait_signal(mailbox, asked_at + session.patience_s) is None:
                 raise Unavailable(
                     f"{session.engine.capabilities.engine} did not confirm the lease on "

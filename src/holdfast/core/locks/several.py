@@ -6,10 +6,11 @@ earlier ones meanwhile, so that it cannot starve.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any, Generic, TypeVar
 
+from ..._runtime.blocks import Block
 from ...contract import Capabilities
 from ...errors import AcquireTimeout, LeaseLost, Misuse, shown
 from ...model import State, check_name
@@ -116,6 +117,32 @@ class Gathering(Generic[L]):
         for claim_state in going:
             if claim_state.ended == "lost":
                 raise LeaseLost(lost_message(claim_state))
+
+
+class LeasesBase(Mapping[str, L]):
+    """The leases of a set of locks, by name, with the methods that do no I/O."""
+
+    def __init__(self, session: Session, gathering: Gathering[L]) -> None:
+        self._session, self._gathering = session, gathering
+        self._leases = {lease.name: lease for lease in gathering.leases}
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._leases)
+
+    def __len__(self) -> int:
+        return len(self._leases)
+
+    def __bool__(self) -> bool:
+        return True  # also for no names, unlike the None of `try_acquire`
+
+    def ensure_held(self) -> None:
+        """Raise `LeaseLost` unless all leases are held."""
+        for lease in self.values():
+            lease.ensure_held()
+
+    def _begin(self, block: Block) -> None:
+        for lease in self.values():
+            self._session.held_leases.enter(lease, block)
 
 
 def _limit(session: Session, claim_state: ClaimState, spec: LockSpec) -> None:
