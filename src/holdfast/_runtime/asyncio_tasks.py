@@ -137,7 +137,7 @@ class AsyncioRuntime(SystemRuntime):
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if _running_loop() is self._loop or self.new_link is None:
             return await self.link.call_many(requests, timeout_s)
-        return await self._visit(requests, methodcaller("call_many", requests, timeout_s))
+        return await self._visit(requests, lambda link: link.call_many(requests, timeout_s))
 
     async def _visit(self, requests: Sequence[Request[Any]], send: Callable[[AsyncLink], Awaitable[T]]) -> T:
         """``send`` requests that create no claim over a new link on the running loop, which is not this runtime's."""
