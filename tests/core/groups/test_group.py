@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import gc
 import random
 import threading
 from collections.abc import Iterator
@@ -298,9 +299,18 @@ def test_what_is_kept_in_the_background_ends_with_its_client() -> None:
     asyncio.run(main())
 
 
+def test_a_view_of_health_that_is_dropped_stops_its_background_work() -> None:
+    with holdfast.connect("memory://") as hf:
+        before = set(threading.enumerate())
+        health = hf.group("g").health()
+        (thread,) = [one for one in set(threading.enumerate()) - before if one.name == "holdfast-health"]
+        del health
+        gc.collect()
+        thread.join(60)
+        assert not thread.is_alive()
+
+
 # -- watching
-
-
 def test_who_watches_is_told_when_its_client_is_closed() -> None:
     raised: list[Exception] = []
     with testing.client() as hf:
