@@ -10,7 +10,7 @@ class Script:
 
     def __init__(self, *parts: str) -> None:
         lines = "\n".join(part.strip() for part in parts).split("\n")
-        # Remove Lua comments, because sending them would only cost time.
+        # Comments on lines of their own are not sent, and do not change the hash. One that follows code does both.
         source = "\n".join(line for line in lines if line.lstrip()[:2] != "--").encode()
         sha = hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
         self.by_sha = b"$7\r\nEVALSHA\r\n$40\r\n%b\r\n" % sha

@@ -35,8 +35,11 @@ if not layout then
     'version', 1)
   return {1, 1, ARGV[2], false, '', 0, ARGV[1]}
 end
+-- The tokens of different turnstiles say nothing about which lease is the later one.
 if turnstile ~= ARGV[1] then return {0, tonumber(version), token, false, '', 1, turnstile} end
 local ours = token == ARGV[2] and claim == ARGV[3]
+-- Lua's numbers are exact up to 2^53, which microseconds reach in the year 2255. One lease may open the cell several
+-- times, and a delayed opening must not displace a later one.
 local newer = tonumber(ARGV[2]) > tonumber(token) or (ours and tonumber(ARGV[4]) > tonumber(opening))
 if newer then
   version = call('HINCRBY', meta, 'version', 1)
@@ -56,11 +59,13 @@ PUT = Script(
     r"""
 if not layout then return {0, 0, '0', false, '', 0, ''} end
 local ours = turnstile == ARGV[1] and token == ARGV[2] and claim == ARGV[3] and opening == ARGV[4]
+-- Only the last put is remembered. A delayed copy of an earlier one has an old version, and is refused below.
 if ours and op == ARGV[6] then
   write_again()
   return {1, tonumber(version), token, false, applied, 0, turnstile}
 end
 if not ours or version ~= ARGV[5] then return {0, tonumber(version), token, false, '', 0, turnstile} end
+-- Redis cannot undo a script. A full server refuses this first write or none, so no put is applied in part.
 version = call('HINCRBY', meta, 'version', 1)
 if ARGV[7] == '1' then call('HSET', meta, 'value', ARGV[8]) end
 local done = {}

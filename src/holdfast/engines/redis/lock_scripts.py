@@ -157,6 +157,8 @@ local function read()
   layout, holder, start, span, first, last, wanted, top, limit, usual, tombstone, record = unpack(
     call('HMGET', h, 'v', 'o', 'f', 'd', 'y', 'z', 'w', 't', 'u', 'm', 'x' .. id, 'c' .. id))
   if layout and layout ~= LAYOUT then return layout end
+  -- Whoever may add a field converts first. So the holder's plain HDEL finds nothing, and it falls back to LEAVE_LOCK,
+  -- which passes the lock on.
   if not holder and size == FREE + 1 then
     local fields = call('HGETALL', h)
     for i = 1, #fields, 2 do
@@ -238,6 +240,8 @@ ENTER_LOCK = Script(
     r"""
 local fields = ARGV[4] == '2' and 13 or call('HLEN', KEYS[1])
 if fields == 4 then
+  -- If these are the four fields, the hash has no claim and no tombstone. Before `u`, the shared key covers the token,
+  -- and with the same TTL the hash outlives the lease by a minute.
   local is = call('HMGET', KEYS[1], 'v', 'u', 't', 'm')
   if is[1] == LAYOUT and is[2] and now < is[2] and is[3] < now and is[4] == ARGV[2] then
     call('HSET', KEYS[1], 't', now, 'l' .. ARGV[1], now .. now .. ARGV[3])
@@ -258,6 +262,8 @@ elseif fields > 12 and ARGV[4] ~= '1' then
   local id = ARGV[1]
   local is = call('HMGET', KEYS[1], 'v', 'u', 't', 'm', 'f', 'd', 'z', 'e', 'c' .. id, 'x' .. id)
   local start, last, since = is[5], is[7], is[8]
+  -- With `e` there is a waiter, so the holder was told that it is wanted. This path only appends: an expired holder, a
+  -- repeated request and a tombstone are left to the code below.
   if is[1] == LAYOUT and since and since ~= '' and now < is[2] and is[3] < now and is[4] == ARGV[2]
     and start <= now and now - start < is[6] * 1000 and not is[9] and not is[10]
   then
@@ -299,9 +305,11 @@ if extends then
 end
 -- Decide whether the short storage form can be used. A hash without a last token (`top`) contains only tombstones, so
 -- it must not be mistaken for a free lock even if it has FREE fields.
+-- `size` dates from before `read`. If that has freed the lock, `size` is too high, which only chooses the long form.
 local alone = not holder and size == (top and FREE or 0)
 if extends and top then redis.pcall('SET', t, (older and alone and token or limit) .. ' ', 'PX', 3610000) end
 if older and alone then
+  -- A free lock has no claim or tombstone to lose, and the key `t` or the shared key has its last token.
   call('DEL', h)
   return OTHER
 end
@@ -341,6 +349,9 @@ local call = redis.call
 if ARGV[2] == '0' then
   local is = call('HMGET', KEYS[1], 'o', 'y', 'v')
   local holder, next = is[1], is[2]
+  -- Neither lease is checked. While `o` names this claim, nobody else was admitted, even if it has expired. The next
+  -- one keeps the start of its own lease, so if that is over, its client does not rely on it, and `read` passes the
+  -- lock on.
   if holder == ARGV[1] and next ~= '' and is[3] == LAYOUT then
     is = call('HMGET', KEYS[1], 'c' .. next, 'n' .. next)
     local record, behind = is[1], is[2]
@@ -365,11 +376,14 @@ end
     _COMMON,
     r"""
 h, id, size = KEYS[1], ARGV[1], call('HLEN', KEYS[1])
+-- A server that is out of memory must still accept the tombstone, so the first write is one that needs no memory.
 call('HDEL', h, '')
 local layout = read()
 if layout then return 'L ' .. layout end
+-- A repeated request gets the first one's outcome, or a lost reply would look like a lost lease.
 if tombstone then return tonumber(string.sub(tombstone, 1, 1)) end
 local existed = record and 1 or 0
+-- While the namespace is marked, a delayed enter would use the older layout, so its tombstone has to be there.
 if existed == 0 and size == 0 and now < (string.match(call('GET', KEYS[2]) or '', ' (%d+)$') or '') then
   return OTHER
 end
@@ -378,6 +392,7 @@ if holder == id then
 elseif record then
   remove(id)
 end
+-- A claim that is missing may still be on its way.
 if existed == 0 or ARGV[2] == '1' then
   call('HSET', h, 'v', LAYOUT, 'x' .. id, existed .. string.format('%.0f', now + TOMBSTONE_MS * 1000))
   live(TOMBSTONE_MS)
@@ -402,6 +417,7 @@ for i = 1, #KEYS do
   if text and age >= 0 and age < ttl * 1000 and text:sub(33, 32 + #changed) == changed then
     -- The key outlives the lease by a minute. So check its expiry only at the first renewal in each 50 s period.
     if age > clock % 50000000 and call('PTTL', key) < ttl + 60000 then call('PEXPIRE', key, math.ceil(ttl) + 70000) end
+    -- A server that is out of memory refuses this, and `store` below gets around that.
     if redis.pcall('HSET', key, field, now .. text:sub(17)) == 0 then
       local reply = '1 ' .. text:sub(17, 32) .. ' 0 -1'
       if #KEYS == 1 then return reply end
@@ -467,6 +483,7 @@ _CLAIMS = r"""
 -- Return a lock's holder and waiters, in that order, without those that have expired. Each item has the id, the record,
 -- the time when the lease began or was renewed, and 1 for the holder or 0 for a waiter.
 local function claims(key)
+  -- With a size of 0, `read` keeps the short form, so that a look does not slow the holder's release.
   h, id, size = key, '', 0
   local layout = read()
   if layout then return nil, layout end

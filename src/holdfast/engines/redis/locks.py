@@ -134,6 +134,8 @@ class LockRequests:
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
         keys = self._keys.of_lock(turnstile.address)
+        # Threads share `keys` without a mutex, but the server decides: the field exists only while this claim is alone.
+        # A plain command cannot see that a lease has expired, or write a tombstone.
         if keys.alone == claim_id and not tombstone and self.now() < keys.alone_until:
             release = ReleaseAlone(self, keys, turnstile, claim_id)
             deletes = keys.used_once and self._keys.has_one_last_token(turnstile.address)

@@ -57,6 +57,7 @@ if run ~= '' and was[6] then
   end
 end
 call('HDEL', KEYS[1], '')  -- after a write that needs no memory, even a full server allows the others
+-- `seen` never falls, or a clock that was set back would look like a restored copy.
 call('HSET', KEYS[1], 'born', born, 'seen', math.max(seen, now), 'promoted', promoted, 'started', started,
   'ended', ended)
 if run ~= '' then call('HSET', KEYS[1], 'run', run, 'id', id, 'former', former) end
@@ -116,11 +117,14 @@ class Markers:
         if known is None and (found.run != run or found.former not in (b"", former)):
             losses.append(("a node of Redis was restarted or promoted", 0 if found.former else found.uptime))
         if found.started != (known.started if known else 0):
+            # A server that syncs every write may still have started from a copy, which lacks a write that we saw.
             is_older = known is not None and found.ended < known.now
             if is_older or not is_synced((yield GET_SYNCING)):
                 losses.append(("Redis was restarted, and may lack its last writes", found.now - found.started))
         for why, age_ms in losses:
             self.continuity.lost(why, max(0, age_ms) / 1000, part=part, covers=covers)
+        # This comes after the report, since a concurrent check that knows this sighting finds no loss, and hands on its
+        # replies.
         self._known[part], self._lives[where] = found, (found.run, found.former)
         return found
 
@@ -135,6 +139,7 @@ def _losses(known: Sighting | None, found: Sighting, *, is_cluster: bool) -> Ite
         yield "a replica of Redis took over, and may lack the last writes", found.now - found.promoted
     if known is None:
         return
+    # This counts from before the earlier call to after this one, so a slow reply never looks like a jump.
     passed = (clock.now() - known.sent) * 1000
     is_other = found.run != known.run
     # A server that has run for longer was not restarted. When it took the other's place, it cannot say.

@@ -52,6 +52,8 @@ local function next_token(key, last, ahead, older)
   highest, last = tonumber(highest) or 0, tonumber(last) or 0
   bound = tonumber(bound) or highest
   ends, older = mark(ends, clock, older)
+  -- If the clock was set back, locks may have issued any token up to the bound without writing this key. If it is past
+  -- the highest token but within a lock's reservation, `last` protects that lock.
   local token = clock
   if clock < highest then token = bound + 1 elseif clock == highest then token = clock + 1 end
   if token <= last then token = last + 1 end
@@ -185,6 +187,7 @@ local function admit(s)
       if fits or (holder_end(s, 0) or math.huge) < ends - ttl * UNRENEWED_SHARE then message(channel, 'c' .. id) end
       break
     end
+    -- The lease keeps the end that it had as a waiter's, so a dead waiter holds no longer than it would have waited.
     call('ZADD', s.a, ends, id)
     local _, _, _, since, _, owner, payload, capacity = record(s, id)
     call('HSET', s.h, 'c' .. id, pack(token, weight, ttl, since, channel, owner, payload, capacity, now - since))
@@ -226,6 +229,8 @@ local function fetch(offset, id)
   s.capacity, s.announces, s.load, s.admitted, s.waiting, s.last, s.longest, s.top, s.wanted = unpack(found[2])
   local claim = found[3]
   if s.last - s.longest > now then rewind(s) end
+  -- An expired claim beyond the batch keeps its place and its weight. So others only wait for longer, and renewing it
+  -- is safe, since nobody was admitted in its stead.
   local expired = call('ZRANGEBYSCORE', s.a, '-inf', now, 'LIMIT', 0, BATCH)
   if s.waiting > 0 then
     for _, one in ipairs(call('ZRANGEBYSCORE', s.e, '-inf', now, 'LIMIT', 0, BATCH)) do expired[#expired + 1] = one end
@@ -298,6 +303,7 @@ if claim then
   -- WAIT covers only the writes of its own connection, and the first attempt came on another.
   call('HDEL', s.h, '')
   store(s)
+  -- In the middle of the arguments, `unpack` yields only its first value, the token.
   return publish(status(s, id, unpack(claim), call('ZSCORE', s.a, id)))
 end
 if not s then
@@ -344,6 +350,7 @@ local id, tombstone = ARGV[1], ARGV[2]
 local s, claim, layout = fetch(0, id)
 if layout then return 'L ' .. layout end
 local outcome = call('GET', KEYS[6])
+-- A repeated request gets the first one's outcome, or a lost reply would look like a lost lease.
 if outcome then return publish(tonumber(outcome)) end
 local existed = claim and 1 or 0
 if not claim then
@@ -355,6 +362,7 @@ else
   remove(s, id, unpack(claim))
   admit(s)
 end
+-- A claim that is missing may still be on its way.
 if tombstone == '1' or not claim then call('SET', KEYS[6], existed, 'PX', ARGV[3]) end
 return publish(existed)
 """,
@@ -368,6 +376,7 @@ local replies = {}
 for i = 1, #ARGV / 3 do
   local id, ttl, channel = ARGV[3 * i - 2], tonumber(ARGV[3 * i - 1]), ARGV[3 * i]
   call('HDEL', KEYS[5 * i - 4], '')
+  -- Another layout counts as gone: a hash changes its layout only while it has no claim.
   local s, claim = fetch(5 * i - 5, id)
   if claim then
     local token, weight, old_ttl, since, old_channel, owner, payload, capacity, waited = unpack(claim)
