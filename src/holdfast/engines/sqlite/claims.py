@@ -144,6 +144,7 @@ class ClaimsTransaction:
         self._signal_changed(address, stored)
         if resizable:
             db.execute("DELETE FROM size WHERE turnstile = ? AND token <= ?", (address, frontier))
+        # Members of a group weigh nothing, so a load of 0 does not prove that the queue is empty.
         if blocked or admitted or load > 0 or self._has_claims(address):
             return self._update(address, stored)
         db.execute("DELETE FROM turnstile WHERE address = ?", (address,))
@@ -211,6 +212,7 @@ class ClaimsTransaction:
         return min(ends, default=(NEVER_S,))[0]
 
     def _is_alive(self, inbox: str) -> bool:
+        # One answer serves the whole transaction: the dead stay dead, and an outdated True only makes a claim wait.
         known = self.alive.get(inbox)
         if known is None:
             known = self.alive[inbox] = self.check_alive(inbox)

@@ -154,6 +154,8 @@ class SqliteFile(ProcessConnection):
                     connection = self._current()
                 execute = connection.execute
                 self._locks.take(TRANSACTION, self)
+                # Even a look may write. SQLite refuses to upgrade a reader after another's commit, so each begins as
+                # the only writer.
                 execute("BEGIN IMMEDIATE")
                 if not self._locks.is_held(TRANSACTION, self):
                     # A signal handler has run a transaction between those two lines, and released the lock.
@@ -224,6 +226,7 @@ class SqliteFile(ProcessConnection):
     def _translate(self, error: sqlite3.Error, committing: bool) -> HoldfastError:
         code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
         if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+            # The transaction has not committed, even if this is the answer to COMMIT, so it may be repeated.
             return FileBusy(f"{self.path} is busy: another process is in a transaction")
         if code in (sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CORRUPT):
             return Misuse(f"{self.path} is damaged or belongs to another program ({error}): name another file")

@@ -149,6 +149,8 @@ def open_file(path: Path) -> sqlite3.Connection:
     """Return a connection to a file that `create_file` has accepted. Raises `Misuse` or sqlite3.Error."""
     connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
     try:
+        # Only a crash of the machine loses commits then, and it ends their holders too. Tokens still rise, since they
+        # come from the wall clock.
         connection.execute("PRAGMA synchronous = NORMAL")
         # `SqliteFile` runs all checkpoints itself, because SQLite's would not lock `CHECKPOINT`.
         connection.execute("PRAGMA wal_autocheckpoint = 0")

@@ -134,6 +134,7 @@ class LivenessChecks:
         except OSError:
             # Without a lock file there is no way to tell, so its claims end only when their leases expire.
             return True
+        # The lock is shared, or two processes that check at once would each take the other for the owner.
         if _try_lock(opened.fd, shared=True):
             return False
         if sys.platform != "win32":  # Windows cannot delete a file that is open

@@ -106,6 +106,7 @@ class SqliteProcess:
 
         def work(db: sqlite3.Connection) -> T | Misuse:
             nonlocal tx
+            # The clock is read only now that the file is locked, so that stored times follow the order of the commits.
             tx = self._new_transaction(db)
             try:
                 return body(tx)
@@ -211,6 +212,7 @@ class SqliteProcess:
             if self._database.is_stand_in:
                 return None
             try:
+                # This comes before the first claim, since a lock file that is not locked yet looks like a crash.
                 if self._liveness_lock is None:
                     self._liveness_lock = self._system.show_alive(self.inbox)
                 signal_socket = self._system.signal_port(self.inbox)
@@ -281,6 +283,7 @@ class SqliteProcess:
             signal_socket, self._socket = self._socket, None
             if self._liveness_lock is not None and signal_socket is not None:
                 try:
+                    # The claims go before the lock file, without which nobody could tell that their client has ended.
                     self._clean_up_after(self.inbox, CLOSE_S, signal_socket)
                 except HoldfastError:
                     # The next process that opens the file removes our claims.

@@ -80,7 +80,9 @@ class TurnstileTransaction(ClaimsTransaction):
         if row is None:
             outcome = self._tombstone(address, claim_id)
             if outcome is not None:
+                # A repeated request gets the first one's outcome, or a failed commit would look like a lost lease.
                 return outcome
+        # A claim that is missing may still be on its way, in a thread whose caller has given up.
         if tombstone or row is None:
             self._add_tombstone(address, claim_id, was_there=row is not None)
         if stored is not None and row is not None:
