@@ -110,6 +110,7 @@ class ConnectionPool(Generic[C]):
             if ahead_s is None:
                 calls.append(call)  # within the `try`, because an interruption can come as soon as this returns
             else:
+                # This is behind all that may borrow, so none of them loses its place.
                 calls.insert(self._size, call)
             if waits and len(calls) > self._size:
                 timeout_s -= self._wait(call, timeout_s if ahead_s is None else ahead_s)

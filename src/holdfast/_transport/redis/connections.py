@@ -83,6 +83,7 @@ class RedisConnection:
         try:
             self.sock.sendall(payload)
             data = self.sock.recv(1024)  # enough for most replies, and quicker than a large buffer
+            # The parser has no partial reply, since a connection is used again only after a whole exchange.
             reply = 1 if data == b":1\r\n" else self._replies.read_one(data)  # 1 is the usual reply to a release
             if reply is None:
                 replies = self._replies.feed(data)
@@ -196,6 +197,7 @@ class SharedRedisConnection(WholeReads):
     def _resolve_next(self, reply: Any) -> None:
         """Pass a reply to the oldest waiting request, because Redis replies in the order of the requests."""
         if self._waiting:
+            # A request that was cancelled or has timed out keeps its place, so its late reply goes to no other.
             future = self._waiting.popleft()[0]
             if not future.done():
                 future.set_result(reply)
@@ -231,6 +233,7 @@ class SharedRedisConnection(WholeReads):
         """Write the queued requests. Their timeouts start only now, because the loop may have been blocked."""
         requests, self._unwritten = self._unwritten, []
         if self.closed:
+            # No byte of these was written, so their outcome is known.
             error = Unavailable(f"the connection to Redis at {self.where} was lost before the request was sent")
             for _, future, _ in requests:
                 if not future.done():
@@ -286,6 +289,8 @@ class SharedRedisConnection(WholeReads):
         """Drop the connection in a forked child. The parent can still use it."""
         sock = self.transport.get_extra_info("socket")
         null = os.open(os.devnull, os.O_RDWR)
+        # Closing the transport would change the selector that the parent shares, or end its TLS session. This frees the
+        # socket, and keeps its number from going to another file.
         os.dup2(null, sock.fileno(), inheritable=False)
         os.close(null)
         _abandoned.append(self)

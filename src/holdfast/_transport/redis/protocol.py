@@ -143,6 +143,7 @@ def following(body: Any, reply: Any) -> ScriptCall | None:
 
 def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
     """Return the indexes of the requests to send again. Refused ones are replaced in ``bodies``."""
+    # A second request is safe, since the server has answered that the first one did not do its work.
     again: list[int] = []
     for i, reply in enumerate(replies):
         if other := following(bodies[i], reply):

@@ -163,6 +163,7 @@ class RedisLink(RedisLinkBase):
             return request.parse(self._run(body(), timeout_s))
         if self._witness is not None and monotonic() >= self._witness.due_at:
             return self._result(request, self.exchange((body,), timeout_s)[0])
+        # Between two checks the witness is not needed: a restart ends every connection, and each new one is greeted.
         is_plain: bool = type(body) is bytes
         payload = body if is_plain else body.ready or body.by_sha()
         reply = self._pool.lend(methodcaller("ask", payload, timeout_s), timeout_s)

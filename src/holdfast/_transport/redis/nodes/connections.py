@@ -60,6 +60,7 @@ class NodeConnection(RedisConnection, Generic[K]):
     """A non-blocking connection to one of several Redis servers, used by one thread at a time."""
 
     def __init__(self, group: NodeGroup[K], node: K, timeout_s: float) -> None:
+        # This is read before connecting, so that a reconnect that is forced meanwhile outdates this connection too.
         self.generation = group.generations[node]
         super().__init__(group.targets[node], timeout_s)
         try:
@@ -127,6 +128,7 @@ class NodeConnection(RedisConnection, Generic[K]):
                         replies.append((self._node, index, reply))
                     else:
                         self._group.late_reply(reply)
+                # TLS may have decrypted more than it has returned, and the selector would not report that.
                 if len(data) < 65536 and not getattr(self.sock, "pending", int)():
                     return replies
         except OSError as error:
@@ -141,6 +143,8 @@ class NodeConnection(RedisConnection, Generic[K]):
         if not is_unknown_script(reply):
             self._group.error_reply(self._node, self.generation, reply.text)
             return False
+        # A resent request runs after all that were sent meanwhile. Nobody waits for this one, and it could undo them,
+        # as an enter would its own release.
         if request_round != round and not self._group.must_run(request):
             self._packer.forgot(request)
             return False
@@ -185,6 +189,7 @@ class NodeConnections(Generic[K]):
         except Exception as error:
             outcome = Unavailable(f"no connection to Redis at {self._group.targets[node].where}: {reason(error)}")
         with self._lock:
+            # Under the mutex, either `close` finds the connection in the queue, or this thread closes it.
             if not self.closed:
                 self._arrivals.put((node, outcome))
                 return
