@@ -187,6 +187,32 @@ def test_a_signal_handler_may_use_the_file_in_the_middle_of_a_transaction(engine
     link.close()
 
 
+def test_the_error_of_a_signal_handler_that_has_used_the_file_reaches_the_caller(engine: SqliteEngine) -> None:
+    link = engine.blocking_link()
+    enter = engine.enter(LOCK, Claim("c", 1, 60.0), False)
+
+    def time_limit(number: int, frame: FrameType | None) -> None:
+        link.call(engine.ping(), 30.0)
+        raise LookupError("the time is up")
+
+    signals = [signal.SIGINT]
+
+    def interrupted(tx: Any) -> Any:
+        status = enter.body(tx)
+        if signals:
+            signal.raise_signal(signals.pop())
+        return status
+
+    before = signal.signal(signal.SIGINT, time_limit)
+    try:
+        with pytest.raises(LookupError, match="the time is up"):
+            link.call(Request("enter", interrupted, enter.parse), 30.0)
+        assert link.call(engine.look(LOCK), 30.0).claims == ()
+    finally:
+        signal.signal(signal.SIGINT, before)
+        link.close()
+
+
 def test_a_transaction_that_is_interrupted_each_time_ends_with_an_error(engine: SqliteEngine) -> None:
     link = engine.blocking_link()
     nested = Request(

@@ -18,6 +18,7 @@ from typing import TypeVar
 
 from ..._util import exits
 from ..._util.clock import monotonic
+from ..._util.interruptions import raise_interruption
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from .file import LOG_BYTES, create_file, is_missing, open_empty, open_file
 from .file_locks import CHECKPOINT, NO_FILE, TRANSACTION, FileBusy, file_at, while_busy
@@ -171,6 +172,7 @@ class SqliteFile(ProcessConnection):
                     # A signal handler has rolled this transaction back and replaced the connection, so start over.
                     connection.close()
                     if isinstance(error, Exception):
+                        raise_interruption(error)  # the handler's own error, such as a time limit's, is not retried
                         continue
                 if isinstance(error, sqlite3.Error):
                     raise self._translate(error, committing) from error
