@@ -19,7 +19,7 @@ PARTS: dict[str, tuple[str, ...]] = {
     "engines/common": ("facts", "own_thread"),
     "engines/memory": (),
     "engines/redis": (
-        "async_cluster", "async_signals", "cluster", "deployments", "health", "links", "one_endpoint", "sentinel",
+        "async_cluster", "cluster", "deployments", "health", "links", "one_endpoint", "sentinel",
         "signals", "slots",
     ),
     "engines/quorum": ("async_links", "health", "links", "signals"),

@@ -480,7 +480,7 @@ def test_a_restarted_server_serves_again_and_tokens_go_on_rising(own_user: User,
 def test_a_silent_signal_connection_is_found_out(
     own_user: User, own_server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("holdfast.engines.redis.signals.PING_S", 0.05)
+    monkeypatch.setattr("holdfast.engines.redis.signals.Channels.ping_s", 0.05)
     own_user.listen()
     eventually(lambda: own_server.client.pubsub_numsub(f"holdfast:{own_user.link.inbox}")[0][1] == 1)
     own_server.pause()

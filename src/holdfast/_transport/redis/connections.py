@@ -112,6 +112,14 @@ class RedisConnection:
         self.is_reusable = True
         return replies
 
+    def read(self, timeout_s: float) -> list[Any]:
+        """Wait for data that nobody has asked for, and return the replies that it completes. Raises OSError."""
+        self._socket_timeout_s = timeout_s
+        self.sock.settimeout(timeout_s)
+        if not (data := self.sock.recv(65536)):
+            raise Unavailable(f"Redis at {self.where} closed the connection")
+        return self._replies.feed(data)
+
     def _fail(self, error: Exception, timeout_s: float) -> OutcomeUnknown:
         self.close()
         raise_interruption(error)  # a time limit's TimeoutError must reach the caller, and not be retried
@@ -287,6 +295,8 @@ class SharedRedisConnection(WholeReads):
 
     def abandon(self) -> None:
         """Drop the connection in a forked child. The parent can still use it."""
+        if self.closed:
+            return
         sock = self.transport.get_extra_info("socket")
         null = os.open(os.devnull, os.O_RDWR)
         # Closing the transport would change the selector that the parent shares, or end its TLS session. This frees the

@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from ..._transport.operations import run_async
 from ..._transport.redis.connections import SharedRedisConnection, open_connection, outcome_unknown
+from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
 from ..._transport.redis.protocol import WaitCommand
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
 from ...contract import LISTEN_S, Deliver
-from ...errors import Misuse, OutcomeUnknown, Unavailable
+from ...errors import OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from ..common.connector import Connector
 from .async_calls import AsyncRedisCalls
-from .async_signals import AsyncRedisSubscriber
+from .links import ServerLink
 from .witness import Query, Witness
 
 T = TypeVar("T")
@@ -33,38 +33,16 @@ class _Batch:
     until: float
 
 
-class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
-    """A link with one connection for requests and one for signals, which all tasks share.
-
-    The arguments are those of `links.RedisLink`.
-    """
-
-    def __init__(
-        self,
-        server: RedisTarget,
-        channel_of: Callable[[Turnstile], bytes],
-        witness: Witness | None = None,
-        peer: Callable[[RedisTarget], AsyncRedisLink] | None = None,
-    ) -> None:
-        super().__init__(monotonic)
-        self._server = server
-        self._channel_of = channel_of
-        self._witness = witness
-        self._shared_peer = peer
-        self._start()
+class AsyncRedisLink(ServerLink["AsyncRedisLink", AsyncSubscriber[str]], AsyncRedisCalls[SharedRedisConnection]):
+    """A link with one connection for requests and one for signals, which all tasks share."""
 
     def _start(self) -> None:
-        self.inbox = secrets.token_hex(8)
-        self._connection = None
+        super()._start()
+        self._now, self._connection = monotonic, None
         self._connector = Connector[SharedRedisConnection]("Redis")
-        self._nodes: dict[object, AsyncRedisLink] = {}  # the links to other servers, and the one for WAIT
         self._next_batch: tuple[_Batch, asyncio.Task[list[Any]]] | None = None
         self._batch_turn = asyncio.Lock()
-        self._subscriber: AsyncRedisSubscriber | None = None
         self._subscriber_lock = asyncio.Lock()
-        # The server is no longer the primary, so the subscriber must reconnect too.
-        self._has_left_server = False
-        self._closed = False
 
     async def exchange(self, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
         if not any(type(body) is WaitCommand for body in bodies):
@@ -130,16 +108,12 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
         return link
 
     async def _connect(self, timeout_s: float) -> SharedRedisConnection:
-        if self._closed:
-            raise Misuse("this client is closed")
+        self._check_open()
         return await self._connector.connect(self._replace_connection, self._server.where, timeout_s)
 
     async def _replace_connection(self, timeout_s: float) -> SharedRedisConnection:
         self._connection = await self._open_connection(timeout_s)
-        if self._has_left_server:
-            self._has_left_server = False
-            if self._subscriber is not None:
-                self._subscriber.reconnect()
+        self._note_new_connection()
         return self._connection
 
     async def _open_connection(self, timeout_s: float) -> SharedRedisConnection:
@@ -156,31 +130,24 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
     async def reach(self, timeout_s: float) -> SharedRedisConnection:
         return await open_connection(self._server, timeout_s)
 
-    def _leave_server(self) -> None:
-        self._has_left_server = True
-        self._close_connections()
-
     def _close_connections(self) -> None:
         for link in (self, self._nodes.get(WaitCommand)):
             if link is not None and link._connection is not None:
                 link._connection.close()
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
+        self._channels.deliver, self._channels.resync = deliver, resync
         if self._subscriber is not None and not self._closed:
             # Every waiter comes here, and the mutex would let only one of them pass in each iteration of the loop.
-            self._subscriber.deliver, self._subscriber.resync = deliver, resync
             return False
         try:
             async with asyncio.timeout(timeout_s), self._subscriber_lock:
-                if self._closed:
-                    raise Misuse("this client is closed")
+                self._check_open()
                 if self._subscriber is not None:
                     return False
-                subscriber = AsyncRedisSubscriber(
-                    self._open_connection, self._server.where, self._inbox_channels(), deliver, resync
-                )
+                subscriber = AsyncSubscriber(self._channels, self._server.where, self._open_connection)
                 await subscriber.connect(timeout_s)
-                subscriber.task = asyncio.create_task(subscriber.run(), name="holdfast-redis-signals")
+                subscriber.start()
                 self._subscriber = subscriber
                 return True
         except TimeoutError:
@@ -191,20 +158,23 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
             raise Unavailable(why) from None
 
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
-        if self._subscriber is None:
-            raise Misuse("watch() needs listen() first: this client is not receiving notifications yet")
-        await self._subscriber.add(self._channel_of(turnstile), turnstile.address, timeout_s)
+        subscriber, channel = self._listening(), self._channel_of(turnstile)
+        self._channels.add(channel, turnstile.address)
+        subscriber.send_changes()
+        if not await subscriber.wait_for(lambda: channel in self._channels.confirmed, timeout_s):
+            raise self._not_watched(turnstile)
 
     async def unwatch(self, turnstile: Turnstile) -> None:
+        self._channels.remove(self._channel_of(turnstile))
         if self._subscriber is not None:
-            self._subscriber.remove(self._channel_of(turnstile))
+            self._subscriber.send_changes()
 
     async def close(self) -> None:
         self._closed = True
         self._connector.close()
-        if self._subscriber is not None:
-            await self._subscriber.close()
-            self._subscriber = None
+        for subscriber in self._subscribers():
+            await subscriber.close()
+        self._subscriber = None
         for node in list(self._nodes.values()):
             await node.close()
         if self._connection is not None:
@@ -214,9 +184,6 @@ class AsyncRedisLink(AsyncRedisCalls[SharedRedisConnection]):
             pass  # without their connections, the batches end at once
 
     def abandon(self) -> None:
-        for connection in (self._connection, self._subscriber.connection if self._subscriber is not None else None):
-            if connection is not None and not connection.closed:
-                connection.abandon()
-        for node in list(self._nodes.values()):
-            node.abandon()
-        self._start()
+        if self._connection is not None:
+            self._connection.abandon()
+        super().abandon()

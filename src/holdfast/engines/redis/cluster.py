@@ -18,17 +18,19 @@ from typing import Any, TypeVar
 
 from ..._transport.operations import run
 from ..._transport.redis.connections import RedisConnection
+from ..._transport.redis.nodes.subscribers import Subscriber
 from ..._transport.redis.protocol import ErrorReply
+from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
 from ..._util.thread_queue import ThreadQueue
-from ...contract import LISTEN_S, Deliver, Request
-from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
+from ...contract import LISTEN_S, Deliver
+from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...model import Signal, Turnstile
 from ..common.own_thread import in_own_thread
 from .deployments import Address, ClusterAddresses
-from .links import RedisLink
+from .links import L, RedisLink, S, ServerLink
 from .marker import Markers
-from .signals import Deduplicator, RedisSubscriber
+from .signals import Channels, Deduplicator
 from .slots import CLUSTER_SLOTS, NodeBatch, SlotMap, load_slots, route, slot_of_channel
 from .witness import Query, Replaced, Witness
 
@@ -71,30 +73,82 @@ class NodeWitness(Witness):
         return OutcomeUnknown(why) if others else None
 
 
-class ClusterLink(RedisLink):
-    """The connections of one client to a Redis cluster, shared by all threads of a process."""
+class ClusterNodes(ServerLink[L, S]):
+    """The links and the subscribers of one client at the nodes of a cluster, for threads or for asyncio."""
+
+    _link_type: type[L]
+    _subscriber_type: type[S]
 
     def __init__(
         self, cluster: ClusterAddresses, channel_of: Callable[[Turnstile], bytes], markers: Markers, confirms: bool
     ) -> None:
         self._cluster = cluster
         self._markers, self._confirms = markers, confirms
-        super().__init__(replace(cluster.node, where=cluster.where), channel_of)
+        # Only the nodes' witnesses check. This one stays due, so `call` leaves every request to `exchange`.
+        super().__init__(replace(cluster.node, where=cluster.where), channel_of, Witness(markers))
 
     def _start(self) -> None:
         super()._start()
         self._slots = SlotMap(self._cluster, self._markers.continuity)
-        # By node, the subscriber to this client's inbox.
-        self._node_subscribers: dict[Address, RedisSubscriber] = {}
-        # By channel, the subscriber to a turnstile's changes.
-        self._watchers: dict[bytes, RedisSubscriber] = {}
 
-    def call(self, request: Request[T], timeout_s: float) -> T:
-        body = request.body
-        if callable(body):
-            return request.parse(self._run(body(), timeout_s))
-        (reply,) = self.exchange((body,), timeout_s)
-        return self._result(request, reply)
+    def _dial(self, server: RedisTarget, timeout_s: float) -> Any:
+        """Return a new connection, or with asyncio an awaitable for it."""
+        raise NotImplementedError
+
+    def _link_for(self, batch: NodeBatch) -> L:
+        self._check_open()
+        address = batch.node
+        link = self._nodes.get(address)
+        if link is None:
+            server = self._cluster.node.at(*address)
+            witness = NodeWitness(self._markers, self._slots, address, self._confirms)
+            link = self._nodes.setdefault(address, self._link_type(server, self._channel_of, witness, self._peer))
+        if self._subscriber is not None and address not in self._more_subscribers:
+            self._subscribe_at(address)
+        if batch.reconnects:
+            link._leave_server()
+        return link
+
+    def _subscribe_at(self, address: Address) -> None:
+        """Subscribe to the inbox at this node too, because the cluster forwards messages slowly."""
+        server = self._cluster.node.at(*address)
+
+        def connect(timeout_s: float) -> Any:
+            if not self._slots.stale and address not in self._slots.primaries:
+                self._more_subscribers.pop(address, None)
+                subscriber.stop()
+            return self._dial(server, timeout_s)
+
+        subscriber = self._subscriber_type(Channels({self._inbox_channel: ""}, self._deliver), server.where, connect)
+        if self._more_subscribers.setdefault(address, subscriber) is subscriber:
+            subscriber.start()
+
+    def _new_watcher(self, turnstile: Turnstile) -> S:
+        """Return a subscriber to the turnstile's changes, which follows its hash slot."""
+        channel = self._channel_of(turnstile)
+        channels = Channels({channel: turnstile.address}, self._deliver, self._resync, sharded=True)
+        return self._subscriber_type(
+            channels, self._cluster.where, partial(self._reach_owner, slot_of_channel(channel))
+        )
+
+    def _reach_owner(self, slot: int, timeout_s: float) -> Any:
+        """Reload the map of slots, and `_dial` the node that has ``slot``."""
+        raise NotImplementedError
+
+    def _deliver(self, signal: Signal) -> None:
+        self._channels.deliver(signal)
+
+    def _resync(self) -> None:
+        self._channels.resync()
+
+
+class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
+    """The connections of one client to a Redis cluster, shared by all threads of a process."""
+
+    _link_type, _subscriber_type = RedisLink, Subscriber[str]
+
+    def _dial(self, server: RedisTarget, timeout_s: float) -> RedisConnection:
+        return RedisConnection(server, timeout_s)
 
     def exchange(self, bodies: Sequence[Any], timeout_s: float, *, waits: bool = True) -> list[Any]:
         return self._run_on_nodes(route(self._slots, bodies), timeout_s, waits)
@@ -109,10 +163,7 @@ class ClusterLink(RedisLink):
         """Send the batches in parallel, and return the replies of each. For ``waits``, see `RedisLink.exchange`."""
 
         def exchange(batch: NodeBatch) -> list[Any]:
-            node = self._node(batch.node)
-            if batch.reconnects:
-                node._leave_server()
-            return node.exchange(batch.bodies, timeout_s * batch.share, waits=waits)
+            return self._link_for(batch).exchange(batch.bodies, timeout_s * batch.share, waits=waits)
 
         if len(batches) == 1:
             return [exchange(batches[0])]
@@ -135,40 +186,8 @@ class ClusterLink(RedisLink):
         lost = OutcomeUnknown(f"no reply from a node of the cluster within {timeout_s:.1f} s")
         return [replies.get(number, [lost] * len(batch.bodies)) for number, batch in enumerate(batches)]
 
-    def _node(self, address: Address) -> RedisLink:
-        if self._closed:
-            raise Misuse("this client is closed")
-        node = self._nodes.get(address)
-        if node is None:
-            server = self._cluster.node.at(*address)
-            witness = NodeWitness(self._markers, self._slots, address, self._confirms)
-            node = self._nodes.setdefault(address, RedisLink(server, self._channel_of, witness, self._peer))
-        if self._subscriber is not None and address not in self._node_subscribers:
-            self._subscribe_at(address)
-        return node
-
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         return super().listen(Deduplicator(deliver), resync, timeout_s)
-
-    def _subscribe_at(self, address: Address) -> None:
-        """Subscribe to the inbox at this node too, because the cluster forwards messages slowly."""
-        server = self._cluster.node.at(*address)
-
-        def connect(timeout_s: float) -> RedisConnection:
-            if not self._slots.stale and address not in self._slots.primaries:
-                self._node_subscribers.pop(address, None)
-                subscriber.close()
-            return RedisConnection(server, timeout_s)
-
-        def deliver(signal: Signal) -> None:
-            if self._subscriber is not None:
-                self._subscriber.deliver(signal)
-
-        subscriber = RedisSubscriber(
-            connect, server.where, self._inbox_channels(), self._wake, deliver, resync=lambda: None
-        )
-        if self._node_subscribers.setdefault(address, subscriber) is subscriber:
-            threading.Thread(target=subscriber.run, name="holdfast-redis-signals", daemon=True).start()
 
     def _open_connection(self, timeout_s: float) -> RedisConnection:
         """Connect to any reachable node, for signals."""
@@ -184,48 +203,22 @@ class ClusterLink(RedisLink):
                 self._slots.stale = True
         raise Unavailable(f"no node of {self._cluster.where} can be reached") from error
 
+    def _reach_owner(self, slot: int, timeout_s: float) -> RedisConnection:
+        self._run_on_nodes(load_slots(self._slots), timeout_s / 2)
+        return RedisConnection(self._cluster.node.at(*self._slots.owner(slot)), timeout_s / 2)
+
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         in_own_thread(partial(self._watch, turnstile, timeout_s))
 
     def _watch(self, turnstile: Turnstile, timeout_s: float) -> None:
-        if self._subscriber is None:
-            raise Misuse("watch() needs listen() first: this client is not receiving notifications yet")
-        channel = self._channel_of(turnstile)
-
-        def connect(timeout_s: float) -> RedisConnection:
-            self._run_on_nodes(load_slots(self._slots), timeout_s / 2)
-            owner = self._slots.owner(slot_of_channel(channel))
-            return RedisConnection(self._cluster.node.at(*owner), timeout_s / 2)
-
         with self._subscriber_lock:
-            if channel in self._watchers:
-                return
-            channels = {channel: turnstile.address}
-            deliver = self._subscriber.deliver
-            watcher = RedisSubscriber(
-                connect, self._cluster.where, channels, self._wake, deliver, self._resync, sharded=True
-            )
-            watcher.connect(timeout_s)
-            self._watchers[channel] = watcher
-        threading.Thread(target=watcher.run, name="holdfast-redis-watch", daemon=True).start()
-
-    def _resync(self) -> None:
-        if self._subscriber is not None:
-            self._subscriber.resync()
+            self._listening()
+            if (channel := self._channel_of(turnstile)) not in self._more_subscribers:
+                watcher = self._new_watcher(turnstile)
+                watcher.connect(timeout_s)
+                self._more_subscribers[channel] = watcher
+                watcher.start()
 
     def unwatch(self, turnstile: Turnstile) -> None:
-        watcher = self._watchers.pop(self._channel_of(turnstile), None)
-        if watcher is not None:
-            watcher.close()
-
-    def _close_subscriber(self) -> None:
-        super()._close_subscriber()
-        with self._subscriber_lock:
-            for subscriber in [*self._watchers.values(), *self._node_subscribers.values()]:
-                subscriber.close()
-
-    def abandon(self) -> None:
-        for subscriber in [*self._watchers.values(), *self._node_subscribers.values()]:
-            if subscriber.connection is not None:
-                subscriber.connection.close()
-        super().abandon()
+        if watcher := self._more_subscribers.pop(self._channel_of(turnstile), None):
+            watcher.stop()

@@ -8,11 +8,12 @@ import secrets
 import threading
 from collections.abc import Callable, Generator, Sequence
 from operator import methodcaller
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ..._transport.connection_pool import ConnectionPool
 from ..._transport.operations import ParallelOperations, as_operation, run
 from ..._transport.redis.connections import RedisConnection
+from ..._transport.redis.nodes.subscribers import Subscriber
 from ..._transport.redis.protocol import (
     CHANNELS,
     MAX_RESENDS,
@@ -33,10 +34,15 @@ from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
 from ..common.own_thread import in_own_thread
-from .signals import RedisSubscriber
+from .signals import Channels
 from .witness import Query, Replaced, Witness
 
+if TYPE_CHECKING:
+    from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
+
 T = TypeVar("T")
+L = TypeVar("L", bound="ServerLink[Any, Any]")
+S = TypeVar("S", bound="Subscriber[str] | AsyncSubscriber[str]")
 
 MAX_CONNECTIONS = 64
 """The size of a link's pool. When all are in use, a thread waits. Renewals never wait, and may exceed the limit."""
@@ -48,16 +54,13 @@ MIN_RECONNECT_INTERVAL_S = 0.2
 
 
 class RedisLinkBase:
-    """What the links for threads and for asyncio have in common."""
+    """How a link turns replies into results."""
 
     lifeline = None
     inbox: str
     _witness: Witness | None = None
     # When the connections were last dropped because their server seemed to be no longer the primary.
     _left_at = -math.inf
-
-    def _inbox_channels(self) -> dict[bytes, str]:
-        return {f"{CHANNELS}{self.inbox}".encode(): ""}
 
     def _result(self, request: Request[T], reply: Any) -> T:
         is_replaced = reply.code in MAYBE_REPLACED if type(reply) is ErrorReply else type(reply) is Replaced
@@ -84,10 +87,11 @@ class RedisLinkBase:
         raise NotImplementedError
 
 
-class RedisLink(RedisLinkBase):
-    """A link that all threads share. ``channel_of`` returns the channel for a turnstile's changes.
+class ServerLink(RedisLinkBase, Generic[L, S]):
+    """What the links for threads and for asyncio keep alike: links ``L`` to other servers, and subscribers ``S``.
 
-    ``peer`` returns the link to another server that the ``witness`` asks. By default, this link opens that itself.
+    ``channel_of`` returns the channel for a turnstile's changes. ``peer`` returns the link to another server that the
+    ``witness`` asks. By default, this link opens that itself.
     """
 
     def __init__(
@@ -95,7 +99,7 @@ class RedisLink(RedisLinkBase):
         server: RedisTarget,
         channel_of: Callable[[Turnstile], bytes],
         witness: Witness | None = None,
-        peer: Callable[[RedisTarget], RedisLink] | None = None,
+        peer: Callable[[RedisTarget], L] | None = None,
     ) -> None:
         self._server = server
         self._channel_of = channel_of
@@ -104,24 +108,73 @@ class RedisLink(RedisLinkBase):
         self._start()
 
     def _start(self) -> None:
+        """Create all that a forked child must not share with its parent."""
         self.inbox = secrets.token_hex(8)
-        self._pool = self._new_pool()
-        self._nodes: dict[object, RedisLink] = {}  # the links to other servers of the deployment
-        self._subscriber: RedisSubscriber | None = None
-        self._subscriber_lock = threading.Lock()
+        self._inbox_channel = f"{CHANNELS}{self.inbox}".encode()
+        self._channels = Channels({self._inbox_channel: ""})
+        self._nodes: dict[object, L] = {}  # the links to other servers of the deployment, and asyncio's for WAIT
+        self._subscriber: S | None = None
+        # In a cluster, those to the inbox by node, and those to a turnstile's changes by channel.
+        self._more_subscribers: dict[object, S] = {}
         # The server is no longer the primary, so the subscriber must reconnect too.
         self._has_left_server = False
         self._closed = False
 
-    def _new_pool(self) -> ConnectionPool[RedisConnection]:
-        return ConnectionPool(MAX_CONNECTIONS, self._connect, f"Redis at {self._server.where}")
+    def _peer(self, server: RedisTarget) -> L:
+        raise NotImplementedError
 
-    def _connect(self, timeout_s: float) -> RedisConnection:
-        connection = self._open_connection(timeout_s)
+    def _close_connections(self) -> None:
+        """Make the next request open a new connection."""
+        raise NotImplementedError
+
+    def _leave_server(self) -> None:
+        self._has_left_server = True
+        self._close_connections()
+
+    def _note_new_connection(self) -> None:
         if self._has_left_server:
             self._has_left_server = False
             if self._subscriber is not None:
                 self._subscriber.reconnect()
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise Misuse("this client is closed")
+
+    def _listening(self) -> S:
+        if self._subscriber is None:
+            raise Misuse("watch() needs listen() first: this client is not receiving notifications yet")
+        return self._subscriber
+
+    def _not_watched(self, turnstile: Turnstile) -> Unavailable:
+        where = self._server.where
+        return Unavailable(f"Redis at {where} did not confirm the subscription to changes of {turnstile.address}")
+
+    def _subscribers(self) -> list[S]:
+        return [one for one in (self._subscriber, *self._more_subscribers.values()) if one is not None]
+
+    def abandon(self) -> None:
+        for part in (*self._subscribers(), *self._nodes.values()):
+            part.abandon()
+        self._start()
+
+
+class RedisLink(ServerLink["RedisLink", Subscriber[str]]):
+    """A link that all threads share."""
+
+    _pool_size = MAX_CONNECTIONS
+
+    def _start(self) -> None:
+        super()._start()
+        self._pool = self._new_pool()
+        self._subscriber_lock = threading.Lock()
+
+    def _new_pool(self) -> ConnectionPool[RedisConnection]:
+        return ConnectionPool(self._pool_size, self._connect, f"Redis at {self._server.where}")
+
+    def _connect(self, timeout_s: float) -> RedisConnection:
+        connection = self._open_connection(timeout_s)
+        self._note_new_connection()
         return connection
 
     def _open_connection(self, timeout_s: float) -> RedisConnection:
@@ -148,13 +201,11 @@ class RedisLink(RedisLinkBase):
         return (self._shared_peer or self._peer)(query.server).exchange(query.bodies, timeout_s)
 
     def _peer(self, server: RedisTarget) -> RedisLink:
-        if self._closed:
-            raise Misuse("this client is closed")
+        self._check_open()
         key = server.where, "password" in server.options
         return self._nodes.get(key) or self._nodes.setdefault(key, _PeerLink(server, self._channel_of))
 
-    def _leave_server(self) -> None:
-        self._has_left_server = True
+    def _close_connections(self) -> None:
         self._pool.discard_idle()
 
     def call(self, request: Request[T], timeout_s: float) -> T:
@@ -217,12 +268,10 @@ class RedisLink(RedisLinkBase):
         return run(operation, exchange)
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
-        if self._subscriber is not None:
-            self._subscriber.deliver, self._subscriber.resync = deliver, resync
-            return False
-        return in_own_thread(functools.partial(self._listen, deliver, resync, timeout_s))
+        self._channels.deliver, self._channels.resync = deliver, resync
+        return self._subscriber is None and in_own_thread(functools.partial(self._listen, timeout_s))
 
-    def _listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
+    def _listen(self, timeout_s: float) -> bool:
         until = monotonic() + timeout_s
         if not self._subscriber_lock.acquire(timeout=timeout_s):  # another thread is still connecting
             raise Unavailable(
@@ -230,62 +279,51 @@ class RedisLink(RedisLinkBase):
                 f"{timeout_s:.1f} s"
             )
         try:
-            if self._closed:
-                raise Misuse("this client is closed")
+            self._check_open()
             if self._subscriber is not None:
-                self._subscriber.deliver, self._subscriber.resync = deliver, resync
                 return False
-            subscriber = RedisSubscriber(
-                self._open_connection, self._server.where, self._inbox_channels(), self._wake, deliver, resync
-            )
+            subscriber = Subscriber(self._channels, self._server.where, self._open_connection)
             subscriber.connect(max(0.001, until - monotonic()))
             self._subscriber = subscriber
-            threading.Thread(target=subscriber.run, name="holdfast-redis-signals", daemon=True).start()
+            subscriber.start()
             return True
         finally:
             self._subscriber_lock.release()
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
-        if self._subscriber is None:
-            raise Misuse("watch() needs listen() first: this client is not receiving notifications yet")
-        self._subscriber.add(self._channel_of(turnstile), turnstile.address, timeout_s)
+        subscriber, channel, until = self._listening(), self._channel_of(turnstile), monotonic() + timeout_s
+        self._channels.add(channel, turnstile.address)
+        # Only the subscriber's thread may subscribe, and an empty message to the inbox wakes it.
+        self.call(Request("wake", pack("PUBLISH", self._inbox_channel, ""), bool), timeout_s)
+        if not subscriber.wait_for(lambda: channel in self._channels.confirmed, until - monotonic()):
+            raise self._not_watched(turnstile)
 
     def unwatch(self, turnstile: Turnstile) -> None:
-        if self._subscriber is not None:
-            self._subscriber.remove(self._channel_of(turnstile))
-
-    def _wake(self, timeout_s: float) -> None:
-        """Wake the subscriber's thread by an empty message to the inbox."""
-        self.call(Request("wake", pack("PUBLISH", f"{CHANNELS}{self.inbox}", ""), bool), timeout_s)
+        self._channels.remove(self._channel_of(turnstile))  # the thread unsubscribes within a few seconds
 
     def close(self) -> None:
         self._closed = True
         self._pool.close()
-        in_own_thread(self._close_subscriber)
+        in_own_thread(self._stop_subscribers)
         for node in list(self._nodes.values()):
             node.close()
 
-    def _close_subscriber(self) -> None:
+    def _stop_subscribers(self) -> None:
         with self._subscriber_lock:
-            if self._subscriber is not None:
-                self._subscriber.close()
-                self._subscriber = None
+            subscribers, self._subscriber = self._subscribers(), None
+            for subscriber in subscribers:
+                subscriber.stop()
 
     def abandon(self) -> None:
         for connection in self._pool:
             connection.close()
-        if self._subscriber is not None and self._subscriber.connection is not None:
-            self._subscriber.connection.close()
-        for node in list(self._nodes.values()):
-            node.abandon()
-        self._start()
+        super().abandon()
 
 
 class _PeerLink(RedisLink):
     """A link that only asks who leads. When a replica fails, all threads of all clients do that at once."""
 
-    def _new_pool(self) -> ConnectionPool[RedisConnection]:
-        return ConnectionPool(PEER_CONNECTIONS, self._connect, f"Redis at {self._server.where}")
+    _pool_size = PEER_CONNECTIONS
 
 
 def _exchange(connection: RedisConnection, bodies: list[Any], timeout_s: float) -> list[Any]:

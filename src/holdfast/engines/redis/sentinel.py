@@ -17,6 +17,8 @@ from typing import Any, NamedTuple
 
 from ..._transport.connection_pool import IDLE_S, ConnectionPool
 from ..._transport.redis.connections import RedisConnection, SharedRedisConnection, open_connection
+from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
+from ..._transport.redis.nodes.subscribers import Subscriber
 from ..._transport.redis.protocol import ErrorReply, pack, reply_or_error
 from ..._transport.redis.target import RedisTarget
 from ..._transport.urls import ONLY_SERVICE
@@ -27,7 +29,7 @@ from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from .async_links import AsyncRedisLink
 from .deployments import SentinelAddresses
-from .links import MAX_CONNECTIONS, RedisLink
+from .links import MAX_CONNECTIONS, L, RedisLink, S, ServerLink
 from .witness import Query, Replaced, Witness
 
 ROLE_AND_PING = pack("ROLE"), pack("PING")
@@ -235,8 +237,8 @@ def connect_to_primary(addresses: SentinelAddresses, timeout_s: float) -> RedisC
         link.close()
 
 
-class SentinelLink(RedisLink):
-    """The link to the primary of a Sentinel service, for threads."""
+class ServiceLink(ServerLink[L, S]):
+    """What the links to the primary of a Sentinel service have in common."""
 
     def __init__(
         self,
@@ -245,16 +247,29 @@ class SentinelLink(RedisLink):
         search: PrimarySearch,
         witness: Witness | None = None,
     ) -> None:
+        self._addresses = addresses
         self._search = search
         super().__init__(replace(addresses.primary, where=addresses.where), channel_of, witness)
-
-    def _new_pool(self) -> ConnectionPool[RedisConnection]:
-        where = f"Redis at {self._server.where}"
-        return ConnectionPool(MAX_CONNECTIONS, self._open_connection, where, refresh=self._refresh)
 
     def _leave_server(self) -> None:
         self._search.doubt()
         super()._leave_server()
+
+    def _follow(self, primary: str) -> None:
+        """Leave the former primary, if the search has found another one."""
+        if self._search.moved_to(primary):
+            self._close_connections()
+            subscriber = self._subscriber
+            if subscriber and subscriber.connection and subscriber.connection.where != primary:
+                subscriber.reconnect()
+
+
+class SentinelLink(ServiceLink[RedisLink, Subscriber[str]], RedisLink):
+    """The link to the primary of a Sentinel service, for threads."""
+
+    def _new_pool(self) -> ConnectionPool[RedisConnection]:
+        where = f"Redis at {self._server.where}"
+        return ConnectionPool(MAX_CONNECTIONS, self._open_connection, where, refresh=self._refresh)
 
     def _refresh(self, idle: RedisConnection, timeout_s: float) -> RedisConnection:
         verdict = self._inquire(self._search.vouch(idle.where, by_any=True), monotonic() + timeout_s / 2)
@@ -262,11 +277,7 @@ class SentinelLink(RedisLink):
 
     def reach(self, timeout_s: float) -> RedisConnection:
         connection: RedisConnection = self._inquire(self._search.operation(), monotonic() + timeout_s)
-        if self._search.moved_to(connection.where):
-            self._pool.discard_idle()
-            subscriber = self._subscriber
-            if subscriber and subscriber.connection and subscriber.connection.where != connection.where:
-                subscriber.reconnect()
+        self._follow(connection.where)
         return connection
 
     def _answer(self, query: Query, timeout_s: float, own: RedisConnection | None) -> Any:
@@ -284,26 +295,11 @@ class SentinelLink(RedisLink):
             raise
 
 
-class AsyncSentinelLink(AsyncRedisLink):
+class AsyncSentinelLink(ServiceLink[AsyncRedisLink, AsyncSubscriber[str]], AsyncRedisLink):
     """The link to the primary of a Sentinel service, for an event loop."""
-
-    def __init__(
-        self,
-        addresses: SentinelAddresses,
-        channel_of: Callable[[Turnstile], bytes],
-        search: PrimarySearch,
-        witness: Witness | None = None,
-    ) -> None:
-        self._addresses = addresses
-        self._search = search
-        super().__init__(replace(addresses.primary, where=addresses.where), channel_of, witness)
 
     def _new_link(self) -> AsyncSentinelLink:
         return AsyncSentinelLink(self._addresses, self._channel_of, self._search, self._witness)
-
-    def _leave_server(self) -> None:
-        self._search.doubt()
-        super()._leave_server()
 
     async def _exchange(self, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
         idle = self._connection
@@ -315,11 +311,7 @@ class AsyncSentinelLink(AsyncRedisLink):
 
     async def reach(self, timeout_s: float) -> SharedRedisConnection:
         connection: SharedRedisConnection = await self._inquire(self._search.operation(), monotonic() + timeout_s)
-        if self._search.moved_to(connection.where):
-            self._close_connections()
-            subscriber = self._subscriber
-            if subscriber and subscriber.connection and subscriber.connection.where != connection.where:
-                subscriber.reconnect()
+        self._follow(connection.where)
         return connection
 
     async def _answer(self, query: Query, timeout_s: float, own: SharedRedisConnection | None) -> Any:

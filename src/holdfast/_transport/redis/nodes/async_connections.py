@@ -172,5 +172,4 @@ class AsyncNodeConnections(Generic[K]):
 
     def abandon(self) -> None:
         for opened in self._open.values():
-            if not opened.connection.closed:
-                opened.connection.abandon()
+            opened.connection.abandon()

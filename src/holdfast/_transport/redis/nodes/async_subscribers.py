@@ -1,87 +1,157 @@
-"""Receiving Pub/Sub messages from several Redis servers with asyncio."""
+"""Receiving Pub/Sub messages from Redis servers, in a task for each server."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+import contextlib
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, Generic
 
-from ....errors import Unavailable
+from ....errors import HoldfastError, Unavailable
 from ...operations import run_async
 from ..connections import SharedRedisConnection, open_connection
 from ..target import RedisTarget
 from .group import K
-from .subscribers import CONNECT_S, PING, NodeSubscription, is_message, pause_s
+from .subscribers import CONNECT_S, PING, NodeSubscription, is_message, unconfirmed
+
+Open = Callable[[float], Awaitable[SharedRedisConnection]]
+
+
+class AsyncSubscriber(Generic[K]):
+    """Keeps a subscription on one server, with a task that reconnects until it is stopped."""
+
+    def __init__(self, subscription: NodeSubscription[K], node: K, open_connection: Open) -> None:
+        self.connection: SharedRedisConnection | None = None
+        self._subscription, self._node, self._open_connection = subscription, node, open_connection
+        self._task: asyncio.Task[None] | None = None
+        self._noticed = asyncio.Event()
+        self._refusal: HoldfastError | None = None
+
+    async def connect(self, timeout_s: float) -> SharedRedisConnection:
+        """Open a connection, and wait until the subscription is confirmed. Call this before `start` to see errors."""
+        connection = self.connection = await self._open_connection(timeout_s)
+        subscription = self._subscription
+        try:
+            await run_async(
+                subscription.subscribe(),
+                lambda commands: connection.exchange(b"".join(commands), len(commands), timeout_s),
+            )
+            connection.on_reply, self._refusal = self._receive, None
+            connection.lost.add_done_callback(lambda _: self._noticed.set())
+            self.send_changes()
+            await self.wait_for(lambda: subscription.is_confirmed() or connection.closed, timeout_s)
+            if connection.closed or not subscription.is_confirmed():
+                raise self._refusal or unconfirmed(connection.where, timeout_s)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def start(self) -> None:
+        self._task = asyncio.create_task(self._run(), name="holdfast-signals")
+
+    async def _run(self) -> None:
+        attempts, connection = 0, self.connection
+        while True:
+            try:
+                if connection is None:
+                    connection, attempts = await self.connect(CONNECT_S), 0
+                    self._subscription.started(self._node)
+                await self._watch(connection)
+            except Exception as error:
+                self.reconnect()
+                await asyncio.sleep(self._subscription.interrupted(self._node, error, attempts))
+                attempts, connection = attempts + 1, None
+
+    async def _watch(self, connection: SharedRedisConnection) -> None:
+        """Raise a `HoldfastError` once the connection is lost, or the server does not answer a PING."""
+        loop, ping_s, pinged_at = asyncio.get_running_loop(), self._subscription.ping_s, 0.0
+        while True:
+            await asyncio.wait([connection.lost], timeout=ping_s)
+            if connection.closed:
+                raise self._refusal or Unavailable("the connection was closed")
+            # Silence alone proves nothing, since a blocked loop sends no PING.
+            if pinged_at > connection.received_at:
+                connection.fail(Unavailable(f"no reply to PING within {ping_s} s"))
+            elif loop.time() - connection.received_at > ping_s / 2:
+                pinged_at = loop.time()
+                connection.transport.write(PING)
+
+    def send_changes(self) -> None:
+        """Send `NodeSubscription.changes`. Without a connection, they are left to the next one."""
+        if self.connection is not None and not self.connection.closed and (commands := self._subscription.changes()):
+            self.connection.transport.write(commands)
+
+    def _receive(self, reply: Any) -> None:
+        if is_message(reply):
+            self._subscription.receive(self._node, reply)
+            return
+        self._noticed.set()
+        try:
+            self._subscription.notice(reply)
+        except HoldfastError as refusal:
+            self._refusal = refusal
+            raise  # this ends the connection
+
+    async def wait_for(self, condition: Callable[[], bool], timeout_s: float) -> bool:
+        """Wait until a reply to `NodeSubscription.changes` has made ``condition`` true. Return whether it is."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while not condition():
+                    self._noticed.clear()
+                    await self._noticed.wait()
+        return condition()
+
+    def reconnect(self) -> None:
+        """Close the connection, so that the task opens a new one."""
+        if self.connection is not None:
+            self.connection.close()
+
+    def stop(self) -> None:
+        """Cancel the task and close the connection, without waiting for either."""
+        if self._task is not None:
+            self._task.cancel()
+        self.reconnect()
+
+    async def close(self) -> None:
+        self.stop()
+        if self._task is not None:
+            await asyncio.wait([self._task])
+        if self.connection is not None:
+            await self.connection.lost
+
+    def abandon(self) -> None:
+        if self.connection is not None:
+            self.connection.abandon()
 
 
 class AsyncNodeSubscribers(Generic[K]):
-    """Receives published messages from several Redis servers, in one task for each server."""
+    """The subscribers to several servers. `start` also serves for servers that were added to ``targets`` since."""
 
     def __init__(self, targets: Mapping[K, RedisTarget], subscription: NodeSubscription[K]) -> None:
         self._targets, self._subscription = targets, subscription
-        self._tasks: dict[K, asyncio.Task[None]] = {}
-        self._connections: dict[K, SharedRedisConnection] = {}
+        self._subscribers: dict[K, AsyncSubscriber[K]] = {}
 
     def start(self) -> None:
         for node in list(self._targets):
-            if node not in self._tasks:
-                self._tasks[node] = asyncio.create_task(self._run(node), name="holdfast-signals")
+            if node not in self._subscribers:
+                self._subscribers[node] = AsyncSubscriber(self._subscription, node, partial(self._open, node))
+                self._subscribers[node].start()
 
-    async def _run(self, node: K) -> None:
-        attempts = 0
-        while True:
-            error: Exception = Unavailable("the connection was closed")
-            try:
-                connection = self._connections[node] = await open_connection(self._targets[node], CONNECT_S)
-                try:
-                    await self._subscribe(node, connection)
-                    attempts = 0
-                    self._subscription.started(node)
-                    await self._watch(connection)
-                finally:
-                    connection.close()
-            except Exception as trouble:
-                error = trouble
-            self._subscription.interrupted(node, error, attempts)
-            await asyncio.sleep(pause_s(attempts))
-            attempts += 1
-
-    async def _subscribe(self, node: K, connection: SharedRedisConnection) -> None:
-        await run_async(
-            self._subscription.subscribe(),
-            lambda commands: connection.exchange(b"".join(commands), len(commands), CONNECT_S),
-        )
-
-        def receive(reply: Any) -> None:
-            if is_message(reply):
-                self._subscription.receive(node, reply)
-
-        connection.on_reply = receive
-
-    async def _watch(self, connection: SharedRedisConnection) -> None:
-        """Wait until the connection is lost. Raises `Unavailable` if the server stops replying to PING."""
-        loop, ping_s = asyncio.get_running_loop(), self._subscription.ping_s
-        while not connection.closed:
-            await asyncio.wait([connection.lost], timeout=ping_s)
-            silent_s = loop.time() - connection.received_at
-            if silent_s > 2 * ping_s:
-                raise Unavailable(f"Redis at {connection.where} has sent nothing for {silent_s:.1f} s")
-            if silent_s > ping_s / 2 and not connection.closed:
-                connection.transport.write(PING)
+    async def _open(self, node: K, timeout_s: float) -> SharedRedisConnection:
+        return await open_connection(self._targets[node], timeout_s)  # a node's URL may have changed
 
     def cancel(self) -> None:
-        """Cancel all tasks, without waiting until they have ended."""
-        for task in self._tasks.values():
-            task.cancel()
+        """Stop all subscribers, without waiting until they have ended."""
+        for subscriber in self._subscribers.values():
+            subscriber.stop()
 
     async def close(self) -> None:
-        """Cancel all tasks, and wait until their connections are closed."""
         self.cancel()
-        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
-        for connection in self._connections.values():
-            await connection.lost
+        for subscriber in list(self._subscribers.values()):
+            await subscriber.close()
 
     def abandon(self) -> None:
-        for connection in self._connections.values():
-            if not connection.closed:
-                connection.abandon()
+        for subscriber in self._subscribers.values():
+            subscriber.abandon()

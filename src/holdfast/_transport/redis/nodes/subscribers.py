@@ -1,4 +1,4 @@
-"""Receiving Pub/Sub messages from several Redis servers in threads."""
+"""Receiving Pub/Sub messages from Redis servers, in a thread for each server."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ import contextlib
 import logging
 import socket
 import threading
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
+from functools import partial
 from typing import Any, Generic
 
 from ...._util.chance import chance
+from ...._util.clock import monotonic
 from ...._util.messages import get_logger
 from ....errors import Unavailable
 from ...operations import run
@@ -21,123 +23,199 @@ from .group import K
 CONNECT_S = 5.0
 """How long connecting and subscribing may take."""
 
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.02, 1.0
+FIRST_PAUSE_S = 0.02
 """The pause between attempts to connect doubles after each failure."""
 
 PING = pack("PING")
 
 
 class NodeSubscription(Generic[K]):
-    """A subscription on several Redis servers. Its methods are called from the thread or task of each server."""
+    """What to ask of Redis servers, and what to do with their messages. Each server's thread or task calls it.
+
+    A subscription with fixed channels subscribes in `subscribe`. One whose channels change does so by `changes`.
+    """
 
     log = get_logger("holdfast.redis")
     ping_s = 5.0
     """After this long without data, a PING is sent. After as long again, the connection is closed."""
+    longest_pause_s = 1.0
 
     def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
-        """Yield the commands that subscribe, and check their replies."""
+        """Yield the first commands of a new connection, and check their replies."""
         raise NotImplementedError
 
+    def changes(self) -> bytes:
+        """Return the commands that are due since the last call. Their replies go to `notice`."""
+        return b""
+
+    def notice(self, reply: Any) -> None:
+        """Process a reply that is no message. To end the connection, raise a `HoldfastError`."""
+
+    def is_confirmed(self) -> bool:
+        """Return whether the server has confirmed all `changes`."""
+        return True
+
     def started(self, node: K) -> None:
-        """Called once a node has confirmed the subscription."""
+        """Called once a node has confirmed the subscription on a connection that was opened in the background."""
         raise NotImplementedError
 
     def stopped(self, node: K, error: Exception) -> None:
         """Called when a node's connection is lost or cannot be opened."""
-        raise NotImplementedError
 
-    def interrupted(self, node: K, error: Exception, attempts: int) -> None:
-        """Log the error, and call `stopped`. ``attempts`` counts the reconnects so far."""
+    def interrupted(self, node: K, error: Exception, attempts: int) -> float:
+        """Log the error, call `stopped`, and return how long to pause. ``attempts`` counts the reconnects so far."""
         level = logging.DEBUG if attempts else logging.INFO
         self.log.log(level, "receiving messages from node %s was interrupted: %s", node, error)
         self.stopped(node, error)
+        return min(self.longest_pause_s, FIRST_PAUSE_S * 2.0 ** min(attempts, 10)) * chance.uniform(0.5, 1)
 
     def receive(self, node: K, message: Any) -> None:
         """Process a published message: ``[b"message", channel, text]``."""
         raise NotImplementedError
 
 
-def pause_s(attempts: int) -> float:
-    return min(LONGEST_PAUSE_S, FIRST_PAUSE_S * 2.0 ** min(attempts, 10)) * chance.uniform(0.5, 1)
-
-
 def is_message(reply: Any) -> bool:
     """Return whether ``reply`` is a published message, rather than a confirmation or the answer to a PING."""
-    return isinstance(reply, list) and reply[:1] == [b"message"]
+    return isinstance(reply, list) and reply[:1] in ([b"message"], [b"smessage"])
 
 
-class _SubscribedConnection(RedisConnection):
-    def subscribe(self, subscription: NodeSubscription[K]) -> None:
-        run(subscription.subscribe(), lambda commands: self.exchange(b"".join(commands), len(commands), CONNECT_S))
+def unconfirmed(where: str, timeout_s: float) -> Unavailable:
+    return Unavailable(f"Redis at {where} did not confirm a subscription within {timeout_s:.1f} s")
 
-    def read(self, subscription: NodeSubscription[K], node: K) -> None:
-        """Pass on messages until the connection is lost, and then raise OSError or `Unavailable`."""
-        is_pinged = False
-        self.sock.settimeout(subscription.ping_s)
-        while True:
+
+class Subscriber(Generic[K]):
+    """Keeps a subscription on one server, in a thread that reconnects until it is stopped.
+
+    Once it runs, only that thread uses the connection, since threads must not share a TLS connection.
+    """
+
+    def __init__(
+        self, subscription: NodeSubscription[K], node: K, open_connection: Callable[[float], RedisConnection]
+    ) -> None:
+        self.connection: RedisConnection | None = None
+        self.thread = threading.Thread(target=self._run, name="holdfast-signals", daemon=True)
+        self._subscription, self._node, self._open_connection = subscription, node, open_connection
+        self._noticed = threading.Condition()
+        self._stopping = threading.Event()
+
+    def connect(self, timeout_s: float) -> RedisConnection:
+        """Open a connection, and wait until the subscription is confirmed. Call this before `start` to see errors."""
+        until = monotonic() + timeout_s
+        connection = self.connection = self._open_connection(timeout_s)
+
+        def exchange(commands: Sequence[bytes]) -> list[Any]:
+            return connection.exchange(b"".join(commands), len(commands), max(0.001, until - monotonic()))
+
+        try:
+            run(self._subscription.subscribe(), exchange)
+            self._send_changes(connection)
+            while not self._subscription.is_confirmed():
+                self._receive(connection, max(0.001, until - monotonic()))
+        except BaseException as error:
+            connection.close()
+            if isinstance(error, TimeoutError):
+                raise unconfirmed(connection.where, timeout_s) from None
+            if isinstance(error, OSError):
+                why = f"the connection for notifications from Redis at {connection.where} broke: {error}"
+                raise Unavailable(why) from error
+            raise
+        return connection
+
+    def start(self) -> None:
+        self.thread.start()
+
+    def _run(self) -> None:
+        attempts, connection = 0, self.connection
+        while not self._stopping.is_set():
             try:
-                data = self.sock.recv(65536)
+                if connection is None or connection.closed:
+                    connection, attempts = self.connect(CONNECT_S), 0
+                    if not self._stopping.is_set():
+                        self._subscription.started(self._node)
+                self._receive_all(connection)
+            except Exception as error:
+                self.abandon()
+                if not self._stopping.is_set():
+                    self._stopping.wait(self._subscription.interrupted(self._node, error, attempts))
+                    attempts += 1
+        self.abandon()
+
+    def _receive_all(self, connection: RedisConnection) -> None:
+        """Pass on messages until `stop` is called. Raises OSError or a `HoldfastError` if the connection is lost."""
+        is_pinged, ping_s = False, self._subscription.ping_s
+        while not self._stopping.is_set():
+            # This comes first, since the message that was to wake this thread may have come during `connect`.
+            self._send_changes(connection)
+            try:
+                self._receive(connection, ping_s)
+                is_pinged = False
             except TimeoutError:
                 if is_pinged:
-                    raise Unavailable(
-                        f"Redis at {self.where} has sent nothing for {2 * subscription.ping_s} s"
-                    ) from None
-                self.sock.sendall(PING)
+                    raise Unavailable(f"Redis at {connection.where} has sent nothing for {2 * ping_s} s") from None
+                connection.sock.sendall(PING)
                 is_pinged = True
-                continue
-            if not data:
-                raise Unavailable(f"Redis at {self.where} closed the connection")
-            is_pinged = False
-            for reply in self._replies.feed(data):
-                if is_message(reply):
-                    subscription.receive(node, reply)
+
+    def _send_changes(self, connection: RedisConnection) -> None:
+        if commands := self._subscription.changes():
+            connection.sock.sendall(commands)
+
+    def _receive(self, connection: RedisConnection, timeout_s: float) -> None:
+        for reply in connection.read(timeout_s):
+            if is_message(reply):
+                self._subscription.receive(self._node, reply)
+            else:
+                with self._noticed:
+                    self._subscription.notice(reply)
+                    self._noticed.notify_all()
+
+    def wait_for(self, condition: Callable[[], bool], timeout_s: float) -> bool:
+        """Wait until a reply to `NodeSubscription.changes` has made ``condition`` true. Return whether it is."""
+        with self._noticed:
+            return self._noticed.wait_for(condition, timeout_s)
+
+    def reconnect(self) -> None:
+        """Shut the socket down, so that the thread opens a new connection."""
+        if self.connection is not None:
+            with contextlib.suppress(OSError):
+                # `SSLSocket.shutdown` would also discard the TLS state that the reading thread still uses.
+                socket.socket.shutdown(self.connection.sock, socket.SHUT_RDWR)
+
+    def stop(self) -> None:
+        """Tell the thread to close its connection and end, without waiting until it has."""
+        self._stopping.set()
+        self.reconnect()
+
+    def abandon(self) -> None:
+        """Close the connection. Only the thread itself may call this, or a forked child, which lacks the thread."""
+        if self.connection is not None:
+            self.connection.close()
 
 
 class NodeSubscribers(Generic[K]):
-    """Receives published messages from several Redis servers, in one thread for each server."""
+    """The subscribers to several servers. `start` also serves for servers that were added to ``targets`` since."""
 
     def __init__(self, targets: Mapping[K, RedisTarget], subscription: NodeSubscription[K]) -> None:
-        self.threads: dict[K, threading.Thread] = {}
         self._targets, self._subscription = targets, subscription
-        self._connections: dict[K, _SubscribedConnection] = {}
-        self._closing = threading.Event()
+        self._subscribers: dict[K, Subscriber[K]] = {}
+
+    @property
+    def threads(self) -> dict[K, threading.Thread]:
+        return {node: subscriber.thread for node, subscriber in list(self._subscribers.items())}
 
     def start(self) -> None:
         for node in list(self._targets):
-            if node not in self.threads:
-                thread = threading.Thread(target=self._run, args=(node,), name="holdfast-signals", daemon=True)
-                self.threads[node] = thread
-                thread.start()
+            if node not in self._subscribers:
+                self._subscribers[node] = Subscriber(self._subscription, node, partial(self._open, node))
+                self._subscribers[node].start()
 
-    def _run(self, node: K) -> None:
-        attempts = 0
-        while not self._closing.is_set():
-            error: Exception = Unavailable("the connection was closed")
-            try:
-                connection = self._connections[node] = _SubscribedConnection(self._targets[node], CONNECT_S)
-                try:
-                    connection.subscribe(self._subscription)
-                    attempts = 0
-                    if not self._closing.is_set():
-                        self._subscription.started(node)
-                        connection.read(self._subscription, node)
-                finally:
-                    connection.close()
-            except Exception as trouble:
-                error = trouble
-            if not self._closing.is_set():
-                self._subscription.interrupted(node, error, attempts)
-                self._closing.wait(pause_s(attempts))
-                attempts += 1
+    def _open(self, node: K, timeout_s: float) -> RedisConnection:
+        return RedisConnection(self._targets[node], timeout_s)  # a node's URL may have changed
 
     def close(self) -> None:
         """Tell all threads to end, without waiting until they have."""
-        self._closing.set()
-        for connection in list(self._connections.values()):
-            with contextlib.suppress(OSError):
-                # `SSLSocket.shutdown` would also discard the TLS state that the reading thread still uses.
-                socket.socket.shutdown(connection.sock, socket.SHUT_RDWR)
+        for subscriber in list(self._subscribers.values()):
+            subscriber.stop()
 
     def abandon(self) -> None:
-        for connection in self._connections.values():
-            connection.close()
+        for subscriber in self._subscribers.values():
+            subscriber.abandon()
