@@ -8,6 +8,7 @@ lacks it just replies NOSCRIPT.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from functools import partial
 from typing import Any
 
@@ -31,7 +32,7 @@ from ..common.facts import (
 from .deployments import Address, ClusterAddresses, SentinelAddresses
 from .engine import RedisEngine
 from .sentinel import connect_to_primary, without_login
-from .slots import NodeBatch, SlotMap, load_slots, slot_of
+from .slots import SlotMap, load_slots, slot_of
 
 INFO = (
     "redis_version", "valkey_version", "redis_mode", "run_id", "role", "uptime_in_seconds", "hz", "loading",
@@ -104,11 +105,8 @@ def access_to(servers: Sequence[RedisTarget], addresses: Sequence[str]) -> Serve
 
 
 def read_server(server: RedisTarget, call: bytes, needs: Commands, timeout_s: float, measure_s: float) -> NodeFacts:
-    connection = RedisConnection(server, timeout_s)
-    try:
+    with closing(RedisConnection(server, timeout_s)) as connection:
         return read_connected(connection, call, needs, timeout_s, measure_s)
-    finally:
-        connection.close()
 
 
 def read_connected(
@@ -235,21 +233,19 @@ def _read_rights(execute: Callable[..., Any], needs: Commands, says: dict[str, s
 def _read_primary(
     addresses: SentinelAddresses, call: bytes, needs: Commands, timeout_s: float, measure_s: float
 ) -> NodeFacts:
-    connection = connect_to_primary(addresses, timeout_s)
-    try:
+    with closing(connect_to_primary(addresses, timeout_s)) as connection:
         return read_connected(connection, call, needs, timeout_s, measure_s)
-    finally:
-        connection.close()
 
 
 def _ask_sentinels(addresses: SentinelAddresses, timeout_s: float) -> dict[str, str]:
     """Return the service's settings, the number of Sentinels, and how many of them answered."""
     settings: dict[str, str] = {}
-    answering = 0
+    answering, command = 0, pack("SENTINEL", "MASTER", addresses.service)
     for sentinel in addresses.sentinels:
-        try:
-            reply = _unwrap(_ask_sentinel(sentinel, pack("SENTINEL", "MASTER", addresses.service), timeout_s))
-        except HoldfastError:
+        (reply,) = _ask(sentinel, [command], timeout_s)
+        if isinstance(reply, Misuse) and (without_password := without_login(sentinel, reply)):
+            (reply,) = _ask(without_password, [command], timeout_s)
+        if isinstance(reply, (ErrorReply, Exception)):
             continue
         answering += 1
         texts = [one.decode(errors="replace") for one in reply]
@@ -261,34 +257,20 @@ def _ask_sentinels(addresses: SentinelAddresses, timeout_s: float) -> dict[str, 
     }
 
 
-def _ask_sentinel(sentinel: RedisTarget, command: bytes, timeout_s: float) -> Any:
-    try:
-        connection = RedisConnection(sentinel, timeout_s)
-    except Misuse as refusal:
-        if (without_password := without_login(sentinel, refusal)) is None:
-            raise
-        connection = RedisConnection(without_password, timeout_s)
-    try:
-        return connection.exchange(command, 1, timeout_s)[0]
-    finally:
-        connection.close()
-
-
 def _read_cluster(
     engine: RedisEngine, cluster: ClusterAddresses, needs: Commands, timeout_s: float, measure_s: float
 ) -> list[NodeFacts]:
     slots = SlotMap(cluster)
-    run(load_slots(slots), lambda batches: [_send(cluster, batch, timeout_s) for batch in batches])
+    run(
+        load_slots(slots),
+        lambda batches: [_ask(cluster.node.at(*one.node), one.bodies, timeout_s * one.share) for one in batches],
+    )
 
     def read(node: Address) -> NodeFacts:
         server = cluster.node.at(*node)
         facts = read_server(server, _call_at(engine, slots, node), needs, timeout_s, measure_s)
         says, unread = dict(facts.says), dict(facts.unread)
-        connection = RedisConnection(server, timeout_s)
-        try:
-            info, nodes = connection.exchange(pack("CLUSTER", "INFO") + pack("CLUSTER", "NODES"), 2, timeout_s)
-        finally:
-            connection.close()
+        info, nodes = _ask(server, [pack("CLUSTER", "INFO"), pack("CLUSTER", "NODES")], timeout_s)
         state = parse_fields(info, "CLUSTER INFO", unread)
         says |= {name: state[name] for name in ("cluster_state", "cluster_slots_ok", "cluster_size") if name in state}
         if type(nodes) is ErrorReply:
@@ -302,16 +284,13 @@ def _read_cluster(
     return ask_each([(cluster.node.at(*node).where, partial(read, node)) for node in slots.primaries])
 
 
-def _send(cluster: ClusterAddresses, batch: NodeBatch, timeout_s: float) -> list[Any]:
-    """Send requests to a cluster node over a new connection. Return a reply or an exception for each."""
+def _ask(server: RedisTarget, commands: Sequence[bytes], timeout_s: float) -> list[Any]:
+    """Send commands over a new connection. Return a reply or an exception for each."""
     try:
-        connection = RedisConnection(cluster.node.at(*batch.node), timeout_s * batch.share)
+        with closing(RedisConnection(server, timeout_s)) as connection:
+            return connection.exchange(b"".join(commands), len(commands), timeout_s)
     except HoldfastError as error:
-        return [error] * len(batch.bodies)
-    try:
-        return connection.exchange(b"".join(batch.bodies), len(batch.bodies), timeout_s * batch.share)
-    finally:
-        connection.close()
+        return [error] * len(commands)
 
 
 def _call_at(engine: RedisEngine, slots: SlotMap, node: Address) -> bytes:
