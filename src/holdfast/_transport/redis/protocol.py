@@ -100,19 +100,6 @@ class ScriptCall:
         return b"*%d\r\n%b%b" % (self.count + 2, self.script.by_text, self.rest)
 
 
-class FieldRemoval(ScriptCall):
-    """A plain HDEL in place of a script call. ``rest`` has the key and the field."""
-
-    __slots__ = ()
-
-    refusal = 0
-
-    def by_sha(self) -> bytes:
-        return b"*3\r\n$4\r\nHDEL\r\n" + self.rest
-
-    by_text = by_sha
-
-
 class WaitCommand(bytes):
     """An encoded WAIT command, which waits until replicas have received the connection's earlier writes."""
 
@@ -160,11 +147,11 @@ def pack_with_sources(bodies: Sequence[Any]) -> bytes:
     known: set[int] = set()
     payload: list[bytes] = []
     for body in bodies:
-        if not isinstance(body, ScriptCall) or isinstance(body, FieldRemoval):
+        if isinstance(body, ScriptCall) and id(body.script) not in known:
+            known.add(id(body.script))
+            payload.append(body.by_text())
+        else:
             payload.append(pack_body(body))
-            continue
-        payload.append(body.by_sha() if id(body.script) in known else body.by_text())
-        known.add(id(body.script))
     return b"".join(payload)
 
 

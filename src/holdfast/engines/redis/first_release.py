@@ -15,8 +15,10 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Callable
 
 from ..._transport.redis.protocol import ScriptCall, bulk
+from ..._transport.redis.script import Script
 from ...contract import LAYOUT
 from ...errors import Misuse, shown
 from ...model import Turnstile
@@ -80,17 +82,21 @@ class LayoutChoice:
 
 
 class LockCall(ScriptCall):
-    """A call of a script in `lock_scripts`."""
+    """A call of a script in `lock_scripts`. ``build_older`` returns the same call for the older layout."""
 
-    __slots__ = ("choice",)
+    __slots__ = ("_build_older", "choice")
 
     refusal = IN_OLDER_LAYOUT
 
-    choice: LayoutChoice
+    def __init__(
+        self, script: Script, count: int, rest: bytes, choice: LayoutChoice, build_older: Callable[[], ScriptCall]
+    ) -> None:
+        super().__init__(script, count, rest)
+        self.choice = choice
+        self._build_older = build_older
 
     def older(self) -> ScriptCall:
-        """Return the same call for the older layout."""
-        raise NotImplementedError
+        return self._build_older()
 
     def replacement(self) -> ScriptCall:
         self.choice.older_first = True

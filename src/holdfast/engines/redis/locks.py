@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 
-from ..._transport.redis.protocol import CHANNELS, FieldRemoval, ScriptCall, bulk
-from ..._transport.redis.script import Script
+from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk
 from ...contract import Request
 from ...errors import Unavailable
 from ...model import Claim, ClaimStatus, Snapshot, State, Turnstile
@@ -17,22 +16,6 @@ from .replies import parse_bool, parse_entered, parse_renewed, parse_snapshot
 
 _ONE = _YES = bulk("1")
 _NO = bulk("0")
-
-
-class PlainLockCall(LockCall):
-    """A call that leaves or looks at an exclusive lock."""
-
-    __slots__ = ("_build_older",)
-
-    def __init__(
-        self, script: Script, count: int, rest: bytes, choice: LayoutChoice, build_older: Callable[[], ScriptCall]
-    ) -> None:
-        super().__init__(script, count, rest)
-        self.choice = choice
-        self._build_older = build_older
-
-    def older(self) -> ScriptCall:
-        return self._build_older()
 
 
 class EnterCall(LockCall):
@@ -76,10 +59,12 @@ class EnterCall(LockCall):
         return status
 
 
-class ReleaseAlone(FieldRemoval):
-    """The command that releases a lock for which nobody waits. If it removes nothing, the full script is sent."""
+class ReleaseAlone(ScriptCall):
+    """A plain HDEL that releases a lock for which nobody waits. If it removes nothing, the full script is sent."""
 
     __slots__ = ("claim_id", "ready", "requests", "turnstile")
+
+    refusal = 0
 
     def __init__(self, requests: LockRequests, keys: RedisLockKeys, turnstile: Turnstile, claim_id: str) -> None:
         self.requests = requests
@@ -88,6 +73,11 @@ class ReleaseAlone(FieldRemoval):
         id = claim_id.encode()
         self.rest = b"%b$%d\r\nl%b\r\n" % (keys.lock, len(id) + 1, id)
         self.ready = b"*3\r\n$4\r\nHDEL\r\n" + self.rest
+
+    def by_sha(self) -> bytes:
+        return b"*3\r\n$4\r\nHDEL\r\n" + self.rest
+
+    by_text = by_sha
 
     def replacement(self) -> ScriptCall:
         return self.requests.leave_call(self.turnstile, self.claim_id, False)
@@ -146,7 +136,7 @@ class LockRequests:
         keys, id = self._keys.of_lock(turnstile.address), claim_id.encode()
         packed = b"%b$%d\r\n%b\r\n%b" % (keys.both, len(id), id, _YES if tombstone else _NO)
         older = partial(self._leave_older, turnstile, claim_id, tombstone)
-        return self.choice.first(PlainLockCall(lock_scripts.LEAVE_LOCK, 5, packed, self.choice, older))
+        return self.choice.first(LockCall(lock_scripts.LEAVE_LOCK, 5, packed, self.choice, older))
 
     def renew(self, batch: Sequence[tuple[Turnstile, Claim]]) -> Request[dict[str, ClaimStatus]]:
         packed = [bulk(b"%d" % len(batch))]
@@ -159,7 +149,7 @@ class LockRequests:
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         packed = _ONE + self._keys.of_lock(turnstile.address).lock
-        call = PlainLockCall(lock_scripts.LOOK_LOCK, 2, packed, self.choice, partial(self._look_older, turnstile))
+        call = LockCall(lock_scripts.LOOK_LOCK, 2, packed, self.choice, partial(self._look_older, turnstile))
         return Request("look", self.choice.first(call), partial(parse_snapshot, turnstile))
 
 
