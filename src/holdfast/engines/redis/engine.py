@@ -6,7 +6,7 @@ notices a primary that was replaced. Tokens keep rising even then, because they 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -37,7 +37,7 @@ from .links import RedisLink
 from .listing import TurnstileListing
 from .locks import LockRequests
 from .marker import Markers
-from .one_endpoint import adapt_keys
+from .one_endpoint import Operation, adapt_keys
 from .replies import (
     ignore,
     parse_bool,
@@ -54,7 +54,6 @@ if TYPE_CHECKING:
     from .sentinel import PrimarySearch
 
 T = TypeVar("T")
-Operation = Generator[Sequence[Request[Any]], Sequence[Any], T]
 
 CAPABILITIES = Capabilities(
     engine="redis",

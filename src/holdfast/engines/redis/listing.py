@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import itertools
-from collections.abc import Generator, Sequence
-from typing import Any, TypeVar
+from collections.abc import Callable, Sequence
 
+from ..._transport.operations import as_operation
 from ..._transport.redis.protocol import ScriptCall, bulk, pack
+from ..._transport.redis.script import Script
 from ...contract import Request
 from ...model import Listed, Page, Turnstile, is_named
 from . import scripts
 from .deployments import Address
 from .keys import RedisKeys, unquote
 from .lock_scripts import COUNT_IN_LOCKS
-from .one_endpoint import adapt_keys
+from .one_endpoint import Operation, adapt_keys, all_results
 from .replies import check_layout, same
 from .slots import PRIMARIES, NodeCommand
 
@@ -22,9 +22,6 @@ SCANNED = "1000"
 
 CHECKED_AT_ONCE = 100
 """How many queues one script call checks. That keeps the server busy for some tenths of a millisecond."""
-
-T = TypeVar("T")
-Operation = Generator[Sequence[Request[Any]], Sequence[Any], T]
 
 
 class TurnstileListing:
@@ -50,7 +47,7 @@ class TurnstileListing:
         if not self._keys.clustered:
             cursor, found = yield from self._scan(None, start or "0", prefix)
             return Page(found, cursor)
-        (primaries,) = _without_errors((yield [Request("list", PRIMARIES, same)]))
+        primaries: list[Address] = yield from as_operation(Request("list", PRIMARIES, same))
         where, _, cursor = start.rpartition(" ")
         host, _, port = where.rpartition(":")
         first = host, int(port or 0)
@@ -68,47 +65,34 @@ class TurnstileListing:
         """Run one SCAN step. Return the next cursor (empty at the end) and the turnstiles found."""
         scan = pack("SCAN", cursor, "MATCH", self._pattern, "COUNT", SCANNED)
         body = scan if node is None else NodeCommand(node, scan)
-        ((after, keys),) = _without_errors((yield [Request("list", body, same)]))
+        after, keys = yield from as_operation(Request("list", body, same))
         addresses = {unquote(key.decode()[len(self._keys.prefix) : -3]) for key in keys}
-        found = yield from self._count_nonempty(sorted(address for address in addresses if is_named(address, prefix)))
+        named = sorted(address for address in addresses if is_named(address, prefix))
+        found = yield from adapt_keys(self._keys, lambda: self._nonempty(named))
         return "" if after == b"0" else after.decode(), found
 
-    def _count_nonempty(self, addresses: Sequence[str]) -> Operation[tuple[Listed, ...]]:
-        if not addresses:
-            return ()
-        return (yield from adapt_keys(self._keys, lambda: self._count_all(addresses)))
-
-    def _count_all(self, addresses: Sequence[str]) -> Operation[tuple[Listed, ...]]:
-        size = 1 if self._keys.by_slot else CHECKED_AT_ONCE
-        batches = [addresses[start : start + size] for start in range(0, len(addresses), size)]
-        requests = [Request("list", self._count_claims(batch), check_layout) for batch in batches]
-        counts: list[list[int]] = list(itertools.chain.from_iterable(_without_errors((yield requests))))
+    def _nonempty(self, addresses: Sequence[str]) -> Operation[tuple[Listed, ...]]:
+        counts = yield from self._count(scripts.COUNT_CLAIMS, 5, self._keys.pack, addresses)
         # A negative capacity marks an exclusive lock, whose layout needs another script.
-        locks = [i for i, (capacity, *_) in enumerate(counts) if capacity < 0]
-        if locks:
-            parts = [[addresses[i] for i in locks[start : start + size]] for start in range(0, len(locks), size)]
-            requests = [Request("list", self._count_in_locks(part), check_layout) for part in parts]
-            replies = itertools.chain.from_iterable(_without_errors((yield requests)))
-            for i, reply in zip(locks, replies, strict=True):
-                counts[i] = reply
+        locks = [address for address, (capacity, *_) in counts.items() if capacity < 0]
+        counts |= yield from self._count(COUNT_IN_LOCKS, 1, self._keys.pack_lock, locks)
         found: list[Listed] = []
-        for address, (capacity, announces, admitted, waiting) in zip(addresses, counts, strict=True):
+        for address, (capacity, announces, admitted, waiting) in counts.items():
             if capacity:
                 kind, _, name = address.partition(":")
                 found.append(Listed(Turnstile(kind, name, capacity, bool(announces)), admitted, waiting))
         return tuple(found)
 
-    def _count_claims(self, addresses: Sequence[str]) -> ScriptCall:
-        packed = bulk(b"%d" % (5 * len(addresses))) + b"".join(map(self._keys.pack, addresses))
-        return ScriptCall(scripts.COUNT_CLAIMS, 1 + 5 * len(addresses), packed)
-
-    def _count_in_locks(self, addresses: Sequence[str]) -> ScriptCall:
-        packed = bulk(b"%d" % len(addresses)) + b"".join(map(self._keys.pack_lock, addresses))
-        return ScriptCall(COUNT_IN_LOCKS, 1 + len(addresses), packed)
-
-
-def _without_errors(replies: Sequence[Any]) -> Sequence[Any]:
-    for reply in replies:
-        if isinstance(reply, Exception):
-            raise reply
-    return replies
+    def _count(
+        self, script: Script, keys_each: int, pack_keys: Callable[[str], bytes], addresses: Sequence[str]
+    ) -> Operation[dict[str, list[int]]]:
+        """Return by address what ``script`` counts: capacity, announcing, holders and waiters."""
+        size = 1 if self._keys.by_slot else CHECKED_AT_ONCE
+        requests: list[Request[list[list[int]]]] = []
+        for start in range(0, len(addresses), size):
+            batch = addresses[start : start + size]
+            keys = keys_each * len(batch)
+            call = ScriptCall(script, 1 + keys, bulk(b"%d" % keys) + b"".join(map(pack_keys, batch)))
+            requests.append(Request("list", call, check_layout))
+        replies = (yield from all_results(requests)) if requests else ()
+        return dict(zip(addresses, (counts for reply in replies for counts in reply), strict=True))

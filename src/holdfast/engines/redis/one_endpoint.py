@@ -42,6 +42,13 @@ def adapt_keys(keys: RedisKeys, start: Callable[[], Operation[T]]) -> Operation[
 
 def _check_all_slots(keys: RedisKeys) -> Operation[None]:
     names = [keys.last_token_in(slot) for slot in range(0, SLOTS, SLOTS // PROBES)]
-    for reply in (yield [Request("enter", pack("EXISTS", name), same) for name in names]):
-        if isinstance(reply, Exception):
-            raise reply
+    yield from all_results([Request("enter", pack("EXISTS", name), same) for name in names])
+
+
+def all_results(requests: Sequence[Request[T]]) -> Operation[Sequence[T]]:
+    """Send requests together, and return their results. Raises the first error among them."""
+    results = yield requests
+    for result in results:
+        if isinstance(result, Exception):
+            raise result
+    return results
