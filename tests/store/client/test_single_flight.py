@@ -49,7 +49,7 @@ def test_those_who_wait_do_not_fail_one_after_the_other(is_async: bool, monkeypa
         with flights.enter("key", math.inf):
             for thread in threads:
                 thread.start()
-            while flights._locks._locks[b"key"].users < 4:
+            while flights._locks[b"key"].users < 4:
                 time.sleep(0.001)
             raise ZeroDivisionError
 

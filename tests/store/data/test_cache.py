@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from holdfast._util.clock import wall
-from holdfast.store.client.operations import CachedOperations
+from holdfast.store.client.operations import StoreOperations
 from holdfast.store.data.cache import ValueCache
 from holdfast.store.data.map import StoreMap
 from holdfast.store.data.marker import SERVING
@@ -146,7 +146,7 @@ def test_whoever_writes_reads_what_it_wrote_and_need_not_wait_to_be_told(
 ) -> None:
     health = NodeHealth(map.nodes, now=clock.now, random=lambda: 0.5)
     registers = RegisterProtocol(map, health, wall_ms=wall_ms, random=lambda: 0.5)
-    operations, nodes, until = CachedOperations(registers, health, cache, spread=False), Nodes(map), clock.now_s + 10
+    operations, nodes, until = StoreOperations(registers, health, cache, spread=False), Nodes(map), clock.now_s + 10
     nodes.run(operations.set_many(until, {"k": b"1", "other": b"2"}, None))
     assert nodes.run(operations.get_many(until, ["k", "other", "absent"])) == {"k": b"1", "other": b"2"}
     asked = nodes.asked

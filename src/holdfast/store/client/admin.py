@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import secrets
 from collections.abc import Callable, Generator, Iterable, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -201,25 +201,16 @@ class StoreAdmin:
         Raise `Unavailable` if a server does not answer at its new URL. Raise `Misuse` if the server found there does
         not have the expected data.
         """
-        if self._client is None:
-            present = self.map
+        with nullcontext() if self._client is None else self._open_cell() as cell:
+            present = self.map if cell is None else cell.map
             changed = present.with_urls(urls)
-            self._move(present, changed, urls, lambda _: None)
-            self._map = changed
-            return changed
-        with self._open_cell() as cell:
-            present = cell.map
-            changed = present.with_urls(urls)
-            self._move(present, changed, urls, lambda map: drive(cell.write(map)))
-            return changed
-
-    def _move(
-        self, present: StoreMap, changed: StoreMap, urls: Iterable[str], store: Callable[[StoreMap], None]
-    ) -> None:
-        with self._connect(present, checks=False) as access:
-            checked = drive(check_servers(access, present, {name: changed.servers[name] for name in urls}))
-            store(changed)
-            drive(adopt_servers(access, changed, checked))
+            with self._connect(present, checks=False) as access:
+                checked = drive(check_servers(access, present, {name: changed.servers[name] for name in urls}))
+                if cell is not None:
+                    drive(cell.write(changed))
+                drive(adopt_servers(access, changed, checked))
+        self._map = changed
+        return changed
 
     @hide_variables
     def mark_restored(self, node: str, url: str | None = None) -> None:

@@ -19,8 +19,7 @@ from . import bulk
 from .bulk import Restored, StoredItem
 from .fill_lock import fill_lock
 from .lifetime import StoreBase
-from .operations import Entry, KeepTtl, Version
-from .running import RunningStore
+from .operations import Entry, KeepTtl, StoreOperations, Version
 from .scan import KeyScan
 from .state import DEFAULTS, StoreOptions
 from .wrong_calls import explained
@@ -129,8 +128,7 @@ class ShardedStore(StoreBase):
 
         Raises `StaleToken` if the key was already read or written with a newer token.
         """
-        running = self._running or self._open()
-        return _run(running, running.operations.get, key, token)
+        return self._run(StoreOperations.get, key, token)
 
     def entry(self, key: Key, *, token: int | HasToken | None = None) -> Entry | None:
         """Return the value of ``key`` with its version and expiry time, or None if there is no value.
@@ -140,24 +138,21 @@ class ShardedStore(StoreBase):
         If you read under a lock, pass your lease or its fencing token as ``token=``. Then no earlier holder of the lock
         can change the value after your read: the store refuses writes to this key with an older token.
         """
-        running = self._running or self._open()
-        return _run(running, running.operations.entry, key, token)
+        return self._run(StoreOperations.entry, key, token)
 
     def get_many(self, keys: Iterable[K]) -> dict[K, bytes]:
         """Return the values of many keys as a dict. Keys without a value are left out.
 
         This takes far fewer requests than a `get` for each key.
         """
-        running = self._running or self._open()
-        return _run(running, running.operations.get_many, keys)
+        return self._run(StoreOperations.get_many, keys)
 
     def set(self, key: Key, value: bytes, *, ttl_s: float | None = None) -> None:
         """Write the value of ``key``. By default it never expires.
 
         With ``ttl_s``, it expires after so many seconds.
         """
-        running = self._running or self._open()
-        _run(running, running.operations.set, key, value, ttl_s)
+        self._run(StoreOperations.set, key, value, ttl_s)
 
     def set_many(self, values: Mapping[K, bytes], *, ttl_s: float | None = None) -> None:
         """Write many values, given as a dict by key.
@@ -165,21 +160,18 @@ class ShardedStore(StoreBase):
         This is not atomic: if it raises an error, some of the values may have been written. The values expire after
         ``ttl_s`` seconds, if it is given.
         """
-        running = self._running or self._open()
-        _run(running, running.operations.set_many, values, ttl_s)
+        self._run(StoreOperations.set_many, values, ttl_s)
 
     def delete(self, key: Key) -> None:
         """Delete the value of ``key``, if there is one."""
-        running = self._running or self._open()
-        _run(running, running.operations.delete, key)
+        self._run(StoreOperations.delete, key)
 
     def delete_many(self, keys: Iterable[K]) -> None:
         """Delete many keys, with far fewer requests than a `delete` for each.
 
         This is not atomic. After an error, some keys may have been deleted while others still exist.
         """
-        running = self._running or self._open()
-        _run(running, running.operations.delete_many, keys)
+        self._run(StoreOperations.delete_many, keys)
 
     def update(
         self, key: Key, change: Callable[[bytes | None], bytes | None], *, ttl_s: float | KeepTtl | None = "keep"
@@ -192,8 +184,7 @@ class ShardedStore(StoreBase):
         A store made by `ShardedStore.cache` has a weaker guarantee. For a few seconds after a server fails or comes
         back, concurrent updates may overwrite each other.
         """
-        running = self._running or self._open()
-        return _run_update(running, running.operations.update, key, change, ttl_s)
+        return self._run_update(StoreOperations.update, key, change, ttl_s)
 
     def incr(self, key: Key, by: int = 1, *, ttl_s: float | None = None) -> int:
         """Atomically add ``by`` to the integer stored under ``key``, and return the new value.
@@ -204,8 +195,7 @@ class ShardedStore(StoreBase):
         A store made by `ShardedStore.cache` has a weaker guarantee. For a few seconds after a server fails or comes
         back, increments may be lost.
         """
-        running = self._running or self._open()
-        return _run_update(running, running.operations.incr, key, by, ttl_s)
+        return self._run_update(StoreOperations.incr, key, by, ttl_s)
 
     def decr(self, key: Key, by: int = 1, *, ttl_s: float | None = None) -> int:
         """Atomically subtract ``by`` from the integer stored under ``key``, and return the new value."""
@@ -228,14 +218,14 @@ class ShardedStore(StoreBase):
         """
         running = self._running or self._open()
         if running.options.fail_fast:
-            _run(running, running.operations.check_quorums)
+            self._run(StoreOperations.check_quorums)
         return running
 
     def _scan(self, prefix: bytes) -> Generator[bytes]:
         running = self._open_for_scan()
         scan = KeyScan(running, prefix)
         while not scan.done:
-            page = drive(bulk.next_page(running, scan))
+            page = drive(running.execute(scan.next_page()))
             for _, key in page.keys:
                 yield key
 
@@ -300,8 +290,7 @@ class ShardedStore(StoreBase):
         Pass the lease of the lock that you hold as ``token=``, or just its token number. Raises `StaleToken` if the key
         was already read or written with a newer token.
         """
-        running = self._running or self._open()
-        _run(running, running.operations.put, key, value, token, ttl_s)
+        self._run(StoreOperations.put, key, value, token, ttl_s)
 
     def cas(
         self, key: Key, value: bytes, *, version: Version | None, ttl_s: float | KeepTtl | None = "keep"
@@ -313,8 +302,7 @@ class ShardedStore(StoreBase):
 
         The key keeps its expiry time unless you pass ``ttl_s=``.
         """
-        running = self._running or self._open()
-        return _run(running, running.operations.cas, key, value, version, ttl_s)
+        return self._run(StoreOperations.cas, key, value, version, ttl_s)
 
     def get_or_fill(
         self,
@@ -356,18 +344,18 @@ class ShardedStore(StoreBase):
     def __exit__(self, *exc: object) -> None:
         self.close()
 
+    def _run(self, operation: Callable[..., Operation[T]], *args: Any) -> T:
+        running = self._running or self._open()
+        if running.time.is_doubtful:
+            drive(running.time.ask(running))
+        link, until = running.link, monotonic() + running.options.within_s
+        return link.run(operation(running.operations, until, *args), until)
 
-def _run(running: RunningStore, operation: Callable[..., Operation[T]], *args: Any) -> T:
-    if running.time.is_doubtful:
-        drive(running.time.ask(running))
-    link, until = running.link, monotonic() + running.options.within_s
-    return link.run(operation(until, *args), until)
-
-
-def _run_update(running: RunningStore, operation: Callable[..., Operation[T]], key: Key, *args: Any) -> T:
-    """Run an update of ``key``. Tasks that update the same key wait for each other, since they would conflict."""
-    if running.time.is_doubtful:
-        drive(running.time.ask(running))
-    link, until = running.link, monotonic() + running.options.within_s
-    with running.updates.enter(key, running.options.within_s / 2):
-        return link.run(operation(until, key, *args), until)
+    def _run_update(self, operation: Callable[..., Operation[T]], key: Key, *args: Any) -> T:
+        """Run an update of ``key``. Tasks that update the same key wait for each other, since they would conflict."""
+        running = self._running or self._open()
+        if running.time.is_doubtful:
+            drive(running.time.ask(running))
+        link, until = running.link, monotonic() + running.options.within_s
+        with running.updates.enter(key, running.options.within_s / 2):
+            return link.run(operation(running.operations, until, key, *args), until)

@@ -18,7 +18,7 @@ from ..maintenance.sending import MapOutdated, checked
 from ..protocol.copies import KEPT, SAME, WRITTEN, CopyRules
 from ..protocol.register import RegisterProtocol, WriteItem
 from .node_time import NodeTime
-from .scan import PAGE, KeyPage, KeyScan, ask
+from .scan import PAGE, KeyScan, ask
 
 STEP_S = 10.0
 """The timeout for one batch."""
@@ -74,16 +74,12 @@ class BulkAccess(StoreAccess, Protocol):
     cache: ValueCache | None
 
 
-async def next_page(store: BulkAccess, scan: KeyScan) -> KeyPage:
-    return await store.execute(scan.next_page())
-
-
 async def list_keys(store: BulkAccess, prefix: bytes) -> list[bytes]:
     """Return the keys that begin with ``prefix``, sorted."""
     found: set[bytes] = set()
     scan = KeyScan(store, prefix)
     while not scan.done:
-        found.update(key for _, key in (await next_page(store, scan)).keys)
+        found.update(key for _, key in (await store.execute(scan.next_page())).keys)
     return sorted(found)
 
 
@@ -91,7 +87,7 @@ async def count_keys(store: BulkAccess, prefix: bytes) -> int:
     counts: Counter[int] = Counter()
     scan = KeyScan(store, prefix)
     while not scan.done:
-        page = await next_page(store, scan)
+        page = await store.execute(scan.next_page())
         for partition in page.again:
             del counts[partition]
         counts.update(partition for partition, _ in page.keys)
@@ -138,7 +134,7 @@ class Export:
         """Read the next batch, which may be empty."""
         store = self._store
         if not self._keys:
-            self._keys = [key for _, key in (await next_page(store, self._scan)).keys]
+            self._keys = [key for _, key in (await store.execute(self._scan.next_page())).keys]
         keys, self._keys = self._keys[: self._count], self._keys[self._count :]
         if not keys:
             return []
@@ -233,7 +229,7 @@ async def delete_copies(
     """
     scan, count = KeyScan(store, prefix, copied=True), 0
     while not scan.done:
-        page = await next_page(store, scan)
+        page = await store.execute(scan.next_page())
         keys = gone([key for _, key in page.keys]) if page.keys else ()
         count += (await _copy_in(store, [(key, None, 0) for key in keys], CopyRules(dry=dry))).count(WRITTEN)
     return count

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ..._runtime.threads import drive
 from .blocking import ShardedStore
-from .bulk import Restored, added, delete_copies, next_page
+from .bulk import Restored, added, delete_copies
 from .redis_source import OWN, RedisSource
 from .scan import KeyScan
 
@@ -105,6 +105,6 @@ def _count_gone(store: ShardedStore, source: RedisSource) -> tuple[int, int]:
     running = store._open()  # pyright: ignore[reportPrivateUsage]
     scan, gone, imported = KeyScan(running, source.prefix, copied=True), 0, 0
     while not scan.done:
-        keys = [key for _, key in drive(next_page(running, scan)).keys]
+        keys = [key for _, key in drive(running.execute(scan.next_page())).keys]
         gone, imported = gone + len(source.missing(keys)), imported + len(keys)
     return gone, imported

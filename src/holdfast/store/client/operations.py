@@ -48,22 +48,28 @@ class Entry(NamedTuple):
 
 
 class StoreOperations:
-    """The operations behind the methods of `ShardedStore`, which documents them. ``until`` is a monotonic deadline."""
+    """The operations behind the methods of `ShardedStore`, which documents them. ``until`` is a monotonic deadline.
+
+    With a local ``cache``, a read without a token looks there first, and a write drops its keys from it.
+    """
 
     def __init__(
         self,
         registers: RegisterProtocol,
         health: NodeHealth,
+        cache: ValueCache | None = None,
         *,
         spread: bool,
         # Converts an expiry time from the nodes' clock to this machine's.
         own_s: Callable[[int], float] = lambda node_ms: node_ms / 1000,
     ) -> None:
-        self._registers, self._spread, self._own_s = registers, spread, own_s
+        self._registers, self._cache, self._spread, self._own_s = registers, cache, spread, own_s
         self._now_ms = registers.wall_ms
         self._fast_reads = FastReads(registers, health, spread=spread) if registers.map.read == 1 else None
 
     def get(self, until: float, key: Key, token: int | HasToken | None) -> Operation[bytes | None]:
+        if token is None and self._cache is not None:
+            return (yield from self._get_cached(self._cache, until, validation.key_of(key)))
         if token is None and self._fast_reads is not None and self._fast_reads.available:
             value = yield from self._fast_reads.get(until, validation.key_of(key), self._now_ms())
             if value is not MISSED:
@@ -80,6 +86,8 @@ class StoreOperations:
         return self._registers.get_fenced(data, validation.token_of(token), until)
 
     def get_many(self, until: float, keys: Iterable[K]) -> Operation[dict[K, bytes]]:
+        if self._cache is not None:
+            return (yield from self._get_many_cached(self._cache, until, keys))
         found: dict[K, bytes] = {}
         for batch in _key_batches(validation.keys_of(keys)):
             missed = batch
@@ -94,25 +102,58 @@ class StoreOperations:
                         found[key] = value
         return found
 
+    def _get_cached(self, cache: ValueCache, until: float, data: bytes) -> Operation[bytes | None]:
+        found = cache.get(data, self._now_ms())
+        if found is not None:
+            return found
+        ticket, record = cache.begin_read(self._registers.map, data), None
+        try:
+            record = yield from self._registers.get(data, until, spread=self._spread)
+            return record.value_at(self._now_ms())
+        finally:
+            if ticket is not None:
+                cache.end_read(data, ticket, record)
+
+    def _get_many_cached(self, cache: ValueCache, until: float, keys: Iterable[K]) -> Operation[dict[K, bytes]]:
+        wanted, now_ms, map = validation.keys_of(keys), self._now_ms(), self._registers.map
+        found = {key: cache.get(data, now_ms) for key, data in wanted.items()}
+        tickets = {data: cache.begin_read(map, data) for key, data in wanted.items() if found[key] is None}
+        records: dict[bytes, Record] = {}
+        try:
+            for start in range(0, len(tickets), MOST_AT_ONCE):
+                batch = list(tickets)[start : start + MOST_AT_ONCE]
+                newest = yield from self._registers.get_many(batch, until, spread=self._spread)
+                records.update(zip(batch, newest, strict=True))
+        finally:
+            for data, ticket in tickets.items():
+                if ticket is not None:
+                    cache.end_read(data, ticket, records.get(data))
+        now_ms = self._now_ms()
+        for key, data in wanted.items():
+            if found[key] is None:
+                found[key] = records[data].value_at(now_ms)
+        return {key: value for key, value in found.items() if value is not None}
+
     def check_quorums(self, until: float) -> Operation[None]:
         """Raise `Unavailable` if so many of the store's nodes do not answer that some keys cannot be read."""
         return self._registers.check_quorums(until)
 
     def set(self, until: float, key: Key, value: bytes, ttl_s: float | None) -> Operation[WriteStamp]:
-        return self._registers.set(self._item(key, value, ttl_s), until)
+        return self._uncaching((key,), self._registers.set(self._item(key, value, ttl_s), until))
 
     def delete(self, until: float, key: Key) -> Operation[WriteStamp]:
-        return self._registers.set(WriteItem(validation.key_of(key), None), until)
+        return self._uncaching((key,), self._registers.set(WriteItem(validation.key_of(key), None), until))
 
     def set_many(self, until: float, values: Mapping[K, bytes], ttl_s: float | None) -> Operation[None]:
         items = {
             item.key: item
             for item in (self._item(key, value, ttl_s) for key, value in validation.values_of(values).items())
         }
-        return self._write_all(until, list(items.values()))
+        return self._uncaching(items, self._write_all(until, list(items.values())))
 
     def delete_many(self, until: float, keys: Iterable[K]) -> Operation[None]:
-        return self._write_all(until, [WriteItem(key, None) for key in set(validation.keys_of(keys).values())])
+        distinct = set(validation.keys_of(keys).values())
+        return self._uncaching(distinct, self._write_all(until, [WriteItem(key, None) for key in distinct]))
 
     def _write_all(self, until: float, items: Sequence[WriteItem]) -> Operation[None]:
         for number, batch in enumerate(_write_batches(items)):
@@ -134,7 +175,7 @@ class StoreOperations:
                 return WriteItem(data, validation.value_of(value), 0 if found is None else found.expires_ms)
             return self._item(key, value, ttl_s)
 
-        record = yield from self._registers.update(data, next_item, until)
+        record = yield from self._uncaching((data,), self._registers.update(data, next_item, until))
         return record and record.value
 
     def incr(self, until: float, key: Key, by: int, ttl_s: float | None) -> Operation[int]:
@@ -147,13 +188,14 @@ class StoreOperations:
             total = validation.number_in(data, found.value) + by
             return WriteItem(data, validation.number_as_value(total), found.expires_ms)
 
-        record = yield from self._registers.update(data, next_item, until, always=True)
+        record = yield from self._uncaching((data,), self._registers.update(data, next_item, until, always=True))
         return validation.number_in(data, record and record.value)
 
     def put(
         self, until: float, key: Key, value: bytes, token: int | HasToken, ttl_s: float | None
     ) -> Operation[WriteStamp]:
-        return self._registers.put(self._item(key, value, ttl_s), validation.token_of(token), until)
+        item = self._item(key, value, ttl_s)
+        return self._uncaching((key,), self._registers.put(item, validation.token_of(token), until))
 
     def cas(
         self, until: float, key: Key, value: bytes, version: Version | None, ttl_s: float | KeepTtl | None
@@ -162,8 +204,11 @@ class StoreOperations:
         item = self._item(key, value, None if ttl_s == "keep" else ttl_s)
         if ttl_s == "keep":
             item = item._replace(expires_ms=SAME_MS)
-        written, record = yield from self._registers.cas(item, expected, until)
+        written, record = yield from self._uncaching((key,), self._registers.cas(item, expected, until))
         return self._entry(record) if written else None
+
+    def _uncaching(self, keys: Iterable[Key], write: Operation[T]) -> Operation[T]:
+        return write if self._cache is None else _then_drop(self._cache, keys, write)
 
     def _item(self, key: Key, value: bytes, ttl_s: float | None) -> WriteItem:
         data, value = validation.key_of(key), validation.value_of(value)
@@ -177,93 +222,12 @@ class StoreOperations:
         return Entry(value, version, self._own_s(record.expires_ms) if record.expires_ms else None)
 
 
-class CachedOperations(StoreOperations):
-    """The same operations with a local cache. A read with a token bypasses it, and a write drops its keys from it."""
-
-    def __init__(
-        self,
-        registers: RegisterProtocol,
-        health: NodeHealth,
-        cache: ValueCache,
-        *,
-        spread: bool,
-        own_s: Callable[[int], float] = lambda node_ms: node_ms / 1000,
-    ) -> None:
-        super().__init__(registers, health, spread=spread, own_s=own_s)
-        self._cache = cache
-
-    def get(self, until: float, key: Key, token: int | HasToken | None) -> Operation[bytes | None]:
-        if token is not None:
-            return (yield from super().get(until, key, token))
-        data = validation.key_of(key)
-        found = self._cache.get(data, self._now_ms())
-        if found is not None:
-            return found
-        ticket, record = self._cache.begin_read(self._registers.map, data), None
-        try:
-            record = yield from self._registers.get(data, until, spread=self._spread)
-            return record.value_at(self._now_ms())
-        finally:
-            if ticket is not None:
-                self._cache.end_read(data, ticket, record)
-
-    def get_many(self, until: float, keys: Iterable[K]) -> Operation[dict[K, bytes]]:
-        wanted, now_ms, map = validation.keys_of(keys), self._now_ms(), self._registers.map
-        found = {key: self._cache.get(data, now_ms) for key, data in wanted.items()}
-        tickets = {data: self._cache.begin_read(map, data) for key, data in wanted.items() if found[key] is None}
-        records: dict[bytes, Record] = {}
-        try:
-            for start in range(0, len(tickets), MOST_AT_ONCE):
-                batch = list(tickets)[start : start + MOST_AT_ONCE]
-                newest = yield from self._registers.get_many(batch, until, spread=self._spread)
-                records.update(zip(batch, newest, strict=True))
-        finally:
-            for data, ticket in tickets.items():
-                if ticket is not None:
-                    self._cache.end_read(data, ticket, records.get(data))
-        now_ms = self._now_ms()
-        for key, data in wanted.items():
-            if found[key] is None:
-                found[key] = records[data].value_at(now_ms)
-        return {key: value for key, value in found.items() if value is not None}
-
-    def set(self, until: float, key: Key, value: bytes, ttl_s: float | None) -> Operation[WriteStamp]:
-        return self._then_drop((key,), super().set(until, key, value, ttl_s))
-
-    def delete(self, until: float, key: Key) -> Operation[WriteStamp]:
-        return self._then_drop((key,), super().delete(until, key))
-
-    def set_many(self, until: float, values: Mapping[K, bytes], ttl_s: float | None) -> Operation[None]:
-        return self._then_drop(values, super().set_many(until, values, ttl_s))
-
-    def delete_many(self, until: float, keys: Iterable[K]) -> Operation[None]:
-        keys = list(validation.keys_of(keys))
-        return self._then_drop(keys, super().delete_many(until, keys))
-
-    def update(
-        self, until: float, key: Key, change: Callable[[bytes | None], bytes | None], ttl_s: float | KeepTtl | None
-    ) -> Operation[bytes | None]:
-        return self._then_drop((key,), super().update(until, key, change, ttl_s))
-
-    def incr(self, until: float, key: Key, by: int, ttl_s: float | None) -> Operation[int]:
-        return self._then_drop((key,), super().incr(until, key, by, ttl_s))
-
-    def put(
-        self, until: float, key: Key, value: bytes, token: int | HasToken, ttl_s: float | None
-    ) -> Operation[WriteStamp]:
-        return self._then_drop((key,), super().put(until, key, value, token, ttl_s))
-
-    def cas(
-        self, until: float, key: Key, value: bytes, version: Version | None, ttl_s: float | KeepTtl | None
-    ) -> Operation[Entry | None]:
-        return self._then_drop((key,), super().cas(until, key, value, version, ttl_s))
-
-    def _then_drop(self, keys: Iterable[K], operation: Operation[T]) -> Operation[T]:
-        """Run a write, and then drop its keys from the cache, even if it failed."""
-        try:
-            return (yield from operation)
-        finally:
-            self._cache.drop([validation.key_of(key) for key in keys])
+def _then_drop(cache: ValueCache, keys: Iterable[Key], write: Operation[T]) -> Operation[T]:
+    """Run a write, and then drop its keys from the cache, even if it failed."""
+    try:
+        return (yield from write)
+    finally:
+        cache.drop([validation.key_of(key) for key in keys])
 
 
 def _key_batches(keys: dict[K, bytes]) -> Iterator[dict[K, bytes]]:

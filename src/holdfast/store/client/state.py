@@ -1,22 +1,37 @@
-"""The state that the blocking and the asyncio store share."""
+"""The state and the background work that the blocking and the asyncio store share."""
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._util.chance import chance
 from ..._util.clock import monotonic, now, wall
-from ...errors import Misuse
+from ..._util.messages import get_logger
+from ...core.groups.watch import Watch
+from ...errors import HoldfastError, Misuse
 from ..data import validation
 from ..data.cache import ValueCache
 from ..data.map import Servers, StoreMap
-from ..maintenance.diagnosis import Diagnosis, counts
+from ..data.requests import Operation
+from ..maintenance import map_cell
+from ..maintenance.diagnosis import counts
+from ..maintenance.maintainer import StoreMaintainer
 from ..protocol.register import RegisterProtocol
 from ..transport.node_health import MOST_TRY_S, NodeHealth
 from ..transport.servers import NodeServers
 from .node_time import NodeTime
-from .operations import CachedOperations, StoreOperations
+from .operations import StoreOperations
+
+if TYPE_CHECKING:
+    from ...aio.client import Client as AsyncClient
+    from ...sync.client import Client
+
+T = TypeVar("T")
+
+log = get_logger("holdfast.store")
 
 BACKGROUND_S = 10.0
 """How long one operation of the background maintenance may take."""
@@ -50,8 +65,18 @@ DEFAULTS = StoreOptions(within_s=2.0, spread=False, max_ejected=0.5, try_s=MOST_
 class StoreClientState:
     """The map, the nodes' health and the cached values, as one client knows them. Subclasses add the connections."""
 
-    def __init__(self, map: StoreMap, options: StoreOptions, *, asynchronous: bool) -> None:
-        self.options = options
+    link: Any
+
+    def __init__(
+        self,
+        map: StoreMap,
+        options: StoreOptions,
+        client: Client | AsyncClient | None,
+        *,
+        asynchronous: bool,
+        founds: bool,
+    ) -> None:
+        self.options, self._client = options, client
         self.health = NodeHealth(
             map.servers,
             now=monotonic,
@@ -65,13 +90,19 @@ class StoreClientState:
         self.registers = RegisterProtocol(
             map, self.health, wall_ms=self.time.now_ms, random=chance.random, fail_fast=options.fail_fast
         )
-        self.cache: ValueCache | None = None
-        self.operations = StoreOperations(self.registers, self.health, spread=options.spread, own_s=self.time.own_s)
-        if options.local:
-            self.cache = ValueCache(options.local, options.local_s, monotonic)
-            self.operations = CachedOperations(
-                self.registers, self.health, self.cache, spread=options.spread, own_s=self.time.own_s
-            )
+        self.cache = ValueCache(options.local, options.local_s, monotonic) if options.local else None
+        self.operations = StoreOperations(
+            self.registers, self.health, self.cache, spread=options.spread, own_s=self.time.own_s
+        )
+        self._maintainer = StoreMaintainer(self, founds=founds)
+        self._subscribers: Any = None
+
+    async def execute(self, operation: Operation[T]) -> T:
+        """Run an operation of the maintenance, within `BACKGROUND_S`."""
+        raise NotImplementedError
+
+    async def sleep(self, delay_s: float) -> None:
+        raise NotImplementedError
 
     @property
     def map(self) -> StoreMap:
@@ -100,6 +131,20 @@ class StoreClientState:
             self.registers.map = map
             if self.cache is not None:
                 self.cache.clear()
+        self._subscribe()
+
+    async def refresh_map(self) -> None:
+        if self._client is not None:
+            self.use_map(await map_cell.load(self._client.session, self.map.name))
+
+    async def _newer_map(self, epoch: int) -> StoreMap:
+        """Return the map, after trying to reload it if it is older than ``epoch``."""
+        if self.map.epoch < epoch:
+            try:
+                await self.refresh_map()
+            except HoldfastError as error:
+                log.info("store %s: the new list of its nodes cannot be loaded now: %s", self.map.name, error)
+        return self.map
 
     def add_servers(self, servers: Servers) -> None:
         """Allow connections to ``servers`` that are not in the map, until the next map is used."""
@@ -108,8 +153,16 @@ class StoreClientState:
     def learn_time(self, times_ms: Mapping[str, int], took_s: float) -> None:
         self.time.learn(times_ms, took_s, self.map.servers)
 
-    def check(self, diagnosis: Diagnosis) -> None:
-        """Raise `Misuse` if no node counts and at least one is unusable, such as a node of another store."""
+    async def _check_nodes(self) -> None:
+        """Probe the nodes, and make quick fixes.
+
+        Raise `Misuse` if no node counts and at least one is unusable, such as a node of another store.
+        """
+        try:
+            await self._maintainer.begin()
+        except HoldfastError as error:
+            log.info("store %s: the check of its nodes at startup could not be completed: %s", self.map.name, error)
+        diagnosis = self._maintainer.diagnosis
         if diagnosis.unusable and not any(map(counts, diagnosis.markers.values())):
             names: dict[str, list[str]] = {}
             for name, why in diagnosis.unusable.items():
@@ -120,3 +173,47 @@ class StoreClientState:
                     for why, some in names.items()
                 )
             )
+
+    def _subscribe(self) -> None:
+        """Subscribe to the Redis nodes' invalidations, if there is a local cache."""
+        if self.cache is not None and self.servers.targets:
+            from ..transport.invalidation import subscribers_for
+
+            self._subscribers = self._subscribers or subscribers_for(self.servers, self.cache)
+            self._subscribers.start()
+
+    async def _maintain(self) -> None:
+        try:
+            await self._maintainer.run()
+        except Exception:
+            if not self._maintainer.closing:
+                log.exception(
+                    "store %s: an error has stopped this client's background maintenance of the store's nodes",
+                    self.map.name,
+                )
+
+    async def _follow_map(self, watch: Watch[StoreMap]) -> None:
+        try:
+            while found := await watch.next_change():
+                self.use_map(found[0])
+        except HoldfastError as error:
+            if not self._maintainer.closing:
+                log.warning(
+                    "store %s: this client no longer learns about changes to the store's nodes, because "
+                    "watching the list of nodes failed: %s",
+                    self.map.name,
+                    error,
+                )
+        finally:
+            with contextlib.suppress(HoldfastError):
+                await watch.stop()
+
+    def forget(self) -> None:
+        """Stop the background work, from any thread and without waiting for it."""
+        raise NotImplementedError
+
+    def abandon(self) -> None:
+        """Drop the connections that a forked child inherited, without disturbing the parent."""
+        self.link.abandon()
+        if self._subscribers is not None:
+            self._subscribers.abandon()

@@ -51,15 +51,7 @@ def _checked(replies: list[Any]) -> list[Any]:
     return replies
 
 
-class InvalidationSubscriber(NodeSubscribers[str]):
-    """The subscriptions, in a thread for each node."""
-
-    def __init__(self, servers: NodeServers, cache: ValueCache) -> None:
-        super().__init__(servers.targets, InvalidationSubscription(servers.name, cache))
-
-
-class AsyncInvalidationSubscriber(AsyncNodeSubscribers[str]):
-    """The subscriptions, in a task for each node."""
-
-    def __init__(self, servers: NodeServers, cache: ValueCache) -> None:
-        super().__init__(servers.targets, InvalidationSubscription(servers.name, cache))
+def subscribers_for(servers: NodeServers, cache: ValueCache) -> NodeSubscribers[str] | AsyncNodeSubscribers[str]:
+    """Return the subscriptions, in a task or a thread for each node."""
+    kind = AsyncNodeSubscribers[str] if servers.asynchronous else NodeSubscribers[str]
+    return kind(servers.targets, InvalidationSubscription(servers.name, cache))

@@ -61,7 +61,7 @@ class NodeServers(NodeGroup[str]):
         self.identities: dict[str, ServerIdentity] = {}
         """The identity of each node's server when this client last connected to it."""
         self._servers: dict[str, Server] = {}
-        self._asynchronous = asynchronous
+        self.asynchronous = asynchronous
 
     def update(self, servers: Mapping[str, Server]) -> None:
         """Replace the list of the store's servers. Raises `Misuse` for a URL that names no server or file."""
@@ -74,7 +74,7 @@ class NodeServers(NodeGroup[str]):
                     former.storage.close()
                 self.files[name] = _file_at(server.url, self.name)
             else:
-                self.targets[name] = _target_at(server.url, self._asynchronous)
+                self.targets[name] = _target_at(server.url, self.asynchronous)
             self.generations[name] = self.generations.get(name, 0) + 1
             self._servers[name] = server
         self.health.update(servers)
