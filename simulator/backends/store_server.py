@@ -10,13 +10,13 @@ from holdfast.errors import HoldfastError, Unavailable
 from holdfast.store.data import marker as markers
 from holdfast.store.data.record import unpack
 from holdfast.store.data.requests import DropHints, DropRecords, NodeRequest, ProbeNode, StoreHints
-from holdfast.store.node.memory import MemoryKeyValues
 from holdfast.store.node.node import ITSELF, RECORDS, StoreNode
 from holdfast.store.transport.round_progress import node_error
 
 from ..clocks import Clock
 from ..network import Route
 from ..scheduler import Process, Scheduler
+from .store_memory import MemoryKeyValues
 
 SAVED_S = 1.0
 """The time between two snapshots of a node that does not sync its writes."""

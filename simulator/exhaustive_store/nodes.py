@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from holdfast.store.data.map import StoreMap
-from holdfast.store.node.memory import MemoryKeyValues
 from holdfast.store.node.node import StoreNode
+
+from ..backends.store_memory import MemoryKeyValues
 
 NOW_MS = 1_800_000_000_000
 """What the clock of every node shows, always."""

@@ -25,9 +25,9 @@ from holdfast.store.data.requests import (
     WriteRecords,
 )
 from holdfast.store.maintenance.map_cell import ChangeProgress
-from holdfast.store.node.memory import MemoryKeyValues
 from holdfast.store.node.node import StoreNode
 from holdfast.store.transport.node_health import NodeHealth
+from simulator.backends.store_memory import MemoryKeyValues
 
 T = TypeVar("T")
 BEGIN_S = 1_800_000_000.0

@@ -19,10 +19,10 @@ from holdfast.store.data.requests import (
     Round,
     WriteRecords,
 )
-from holdfast.store.node.memory import MemoryKeyValues
 from holdfast.store.node.node import StoreNode
 from holdfast.store.protocol.register import RegisterProtocol
 from holdfast.store.transport.node_health import NodeHealth
+from simulator.backends.store_memory import MemoryKeyValues
 
 T = TypeVar("T")
 

@@ -14,10 +14,10 @@ from holdfast.store.data.map import StoreMap
 from holdfast.store.data.marker import SERVING
 from holdfast.store.data.record import Record, WriteStamp
 from holdfast.store.data.requests import JoinStore
-from holdfast.store.node.memory import MemoryKeyValues
 from holdfast.store.node.node import StoreNode
 from holdfast.store.protocol.register import RegisterProtocol
 from holdfast.store.transport.node_health import NodeHealth
+from simulator.backends.store_memory import MemoryKeyValues
 
 KEY, PREFIX = b"k", b"holdfast:store:s:"
 RECORD = Record(WriteStamp(0, 1, 1), b"v")

@@ -44,9 +44,9 @@ from holdfast.store.data.requests import (
     WriteRecords,
     WriteReply,
 )
-from holdfast.store.node.memory import MemoryKeyValues
 from holdfast.store.node.node import StoreNode
 from holdfast.store.node.packing import pack
+from simulator.backends.store_memory import MemoryKeyValues
 
 pytestmark = pytest.mark.live
 
