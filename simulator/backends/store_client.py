@@ -154,7 +154,7 @@ class StoreClient:
         Mark the node as failed. Pass an `Unavailable` error to ``waiter``, which collects the nodes' replies.
         """
         trouble = Unavailable(f"node {name} refused the connection")
-        self.health.failed(name, trouble)
+        self.health.failed(name)
         waiter.receive(name, trouble)
 
     def _answered(self, name: str, waiter: _RoundWaiter, answer: Any) -> None:

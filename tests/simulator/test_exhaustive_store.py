@@ -6,7 +6,6 @@ import pytest
 
 from holdfast.store.data.floor import NodeFloor
 from holdfast.store.maintenance import copying, purging
-from holdfast.store.node import node
 from holdfast.store.node.node import StoreNode
 from holdfast.store.protocol import caspaxos
 from holdfast.store.protocol.operation_run import OperationRun
@@ -68,6 +67,4 @@ BUGS = {
 def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     scene, *bug = BUGS[name]
     rewrite(monkeypatch, *bug)
-    handlers = {kind: getattr(StoreNode, one.__name__) for kind, one in node._HANDLERS.items()}
-    monkeypatch.setattr(node, "_HANDLERS", handlers)
     assert search(SCENES[scene]).steps

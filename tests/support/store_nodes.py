@@ -123,7 +123,7 @@ class Client:
             if name in answers and not isinstance(answers[name], Exception):
                 self.health.answered(name, ROUND_S)
             elif name in self.nodes.down:
-                self.health.failed(name, answers[name])
+                self.health.failed(name)
             elif name in self.nodes.refusing:
                 self.health.refused_write(name)
         return answers

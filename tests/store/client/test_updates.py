@@ -260,13 +260,13 @@ def test_clients_of_a_strict_store_take_turns() -> None:
     nodes = Nodes()
     one, other = nodes.client(1), nodes.client(2)
     key = RecordKey(nodes.map.partition(K), K)
-    turn = one.run(update_queue.take(one.registers._context.begin(one.until()), key))
+    turn = one.run(update_queue.take(one.registers.begin(one.until()), key))
     asked = len(nodes.asked)
     with pytest.raises(Unavailable, match="nothing was written, since other clients kept changing the key"):
-        other.run(update_queue.take(other.registers._context.begin(nodes.now_s + 0.5), key))
+        other.run(update_queue.take(other.registers.begin(nodes.now_s + 0.5), key))
     assert len(nodes.asked) - asked < 60, "it does not ask all the time"
     one.run(update_queue.end(turn))
-    assert other.run(update_queue.take(other.registers._context.begin(other.until()), key)).node == turn.node
+    assert other.run(update_queue.take(other.registers.begin(other.until()), key)).node == turn.node
     assert add(one, 1) == 1, "a turn whose client has died ends by itself"
 
 

@@ -7,7 +7,7 @@ from copy import deepcopy
 
 import pytest
 
-from holdfast.errors import Misuse, Unavailable
+from holdfast.errors import Misuse
 from holdfast.store.data.map import StoreMap
 from holdfast.store.data.marker import BEHIND, EMPTY, SERVING
 from holdfast.store.data.requests import KeepBeats, NodeRequest, ProbeNode, ScanRecords, SumRecords, WriteRecords
@@ -89,7 +89,7 @@ def test_a_node_that_writes_skipped_is_caught_up_though_no_node_is_spare(writer_
     fleet = Fleet()
     writer = fleet.accesses[0] if writer_stays else MemoryAccess(fleet.nodes, MAP, 99)
     registers = RegisterProtocol(MAP, writer.health, wall_ms=fleet.nodes.now_ms, random=writer.random)
-    writer.health.failed("c", Unavailable("no route"))
+    writer.health.failed("c")
     fleet.nodes.run(registers.set_many([WriteItem(key.encode(), b"new") for key in KEYS], writer.now() + 5))
     assert (fleet.values("c"), fleet.states()[2]) == ({b"old"}, BEHIND)
     fleet.run(10)

@@ -85,7 +85,7 @@ def test_a_drained_node_keeps_nothing_and_stays_on_the_list(nodes: Nodes) -> Non
     before = founded(nodes)
     for key in KEYS:
         put(nodes, before, key, b"x", 1)
-    map, _ = change_to(nodes, before, changes.drain(before.nodes, "c"))
+    map, _ = change_to(nodes, before, changes.set_weight(before.nodes, "c", 0))
     assert "c" in map.nodes
     assert all_there(nodes, map)
     back, _ = change_to(nodes, map, changes.set_weight(map.nodes, "c", 1))
@@ -317,7 +317,7 @@ def test_a_move_that_does_not_get_on_says_why_and_is_gone_on_with_later(nodes: N
         (lambda servers: changes.add_node(servers, "a", Server("redis://z")), "already"),
         (lambda servers: changes.remove_node(servers, "z"), "no node 'z'"),
         (lambda servers: changes.set_weight(servers, "z", 2), "no node 'z'"),
-        (lambda servers: changes.drain(servers, "z"), "no node 'z'"),
+        (lambda servers: changes.set_weight(servers, "z", 0), "no node 'z'"),
     ],
 )
 def test_a_change_that_makes_no_sense_is_refused(nodes: Nodes, made: object, told: str) -> None:

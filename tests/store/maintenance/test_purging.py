@@ -97,7 +97,7 @@ def test_a_new_counter_in_a_cache_wins_against_a_tombstone_on_a_silent_node() ->
     now_ms = store.nodes.now_ms()
     put(store.nodes, store.map, "k", None, now_ms * 1000 - 1, store.first, expires_ms=now_ms)
     store.nodes.down = {store.first}
-    store.program.health.failed(store.first, Unavailable("connection refused"))
+    store.program.health.failed(store.first)
     assert [store.program.call("incr", 1, None) for _ in range(2)] == [1, 2]
     store.nodes.down = set()
     store.repair()
@@ -511,7 +511,7 @@ def test_a_new_counter_in_a_cache_wins_against_a_value_that_has_just_expired_on_
     put(store.nodes, store.map, "k", b"7", now_ms * 1000, store.first, expires_ms=now_ms + 1000)
     store.nodes.now_s += 5  # Redis would have purged the other copy by now
     store.nodes.down = {store.first}
-    store.program.health.failed(store.first, Unavailable("connection refused"))
+    store.program.health.failed(store.first)
     assert store.program.call("incr", 1, None) == 1
     store.nodes.down = set()
     store.repair()
@@ -613,7 +613,7 @@ def test_a_client_neither_follows_nor_disturbs_the_seeded_generator_of_the_progr
             random.seed(42)
             seeded = random.getstate()
             client = StoreClientState(map, DEFAULTS, asynchronous=False)
-            drawn |= {client.random(), client.registers._context.new_writer()}  # pyright: ignore[reportPrivateUsage]
+            drawn |= {client.random(), client.registers.new_writer()}
             assert random.getstate() == seeded
     finally:
         random.setstate(before)

@@ -503,7 +503,7 @@ def test_what_is_for_a_node_that_is_away_goes_to_the_next_one_as_a_hint() -> Non
     client = nodes.client()
     first = nodes.map.sets(nodes.map.partition(K))[0][0]
     spare = nodes.map.spares(nodes.map.partition(K))[0]
-    client.health.failed(first, Unavailable("refused"))
+    client.health.failed(first)
     assert client.health.is_away(first)
     client.run(client.registers.set(WriteItem(K, b"v"), client.until()))
     assert any(name == spare and isinstance(order, StoreHints) and order.node == first for name, order in nodes.asked)
@@ -520,7 +520,7 @@ def test_nodes_that_failed_recently_get_a_write_at_once_if_its_quorum_needs_them
     client = nodes.client()
     failed = nodes.map.sets(nodes.map.partition(K))[0][:away]
     for name in failed:
-        client.health.failed(name, Unavailable("refused"))
+        client.health.failed(name)
     client.run(client.registers.set(WriteItem(K, b"v"), client.until()))
     assert nodes.rounds == 1
     assert [nodes.writes_to(name) for name in failed] == [is_needed] * away

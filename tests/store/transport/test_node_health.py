@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from holdfast.errors import Misuse, Unavailable
+from holdfast.errors import Misuse
 from holdfast.store.data.requests import RequestOrigin, Round, WriteRecords
 from holdfast.store.transport.node_health import (
     FAILURES,
@@ -20,7 +20,6 @@ from holdfast.store.transport.node_health import (
 from holdfast.store.transport.round_progress import RoundProgress
 
 FIVE = ("a", "b", "c", "d", "e")
-TROUBLE = Unavailable("refused")
 
 
 class Clock:
@@ -44,16 +43,14 @@ def health(clock: Clock) -> NodeHealth:
 def test_a_node_that_refuses_a_connection_is_spared_at_once_and_tried_by_one_request_later(
     health: NodeHealth, clock: Clock
 ) -> None:
-    health.failed("a", TROUBLE)
+    health.failed("a")
     assert health.is_away("a")
     assert health.order(FIVE) == ["b", "c", "d", "e", "a"]
-    assert health.trouble("a") is TROUBLE
     clock.now_s += 0.11
     assert not health.is_away("a"), "its rest is over: this one may try"
     assert health.is_away("a"), "and no other does before that one was answered"
     health.answered("a", 0.001)
     assert not health.is_away("a")
-    assert health.trouble("a") is None
     assert health.order(FIVE) == ["b", "c", "d", "e", "a"], "nobody knows yet what it missed: it is read last"
     clock.now_s += 3.1
     assert list(health.order(FIVE)) == list(FIVE)
@@ -62,7 +59,7 @@ def test_a_node_that_refuses_a_connection_is_spared_at_once_and_tried_by_one_req
 def test_a_node_that_stays_away_is_tried_ever_more_seldom_up_to_a_bound(health: NodeHealth, clock: Clock) -> None:
     rests = []
     for _ in range(10):
-        health.failed("a", TROUBLE)
+        health.failed("a")
         failed_at = clock.now_s
         while health.is_away("a"):
             clock.now_s += 0.01
@@ -100,7 +97,7 @@ def test_never_more_than_a_share_is_spared_and_never_the_last(
     names = FIVE[:nodes]
     health = NodeHealth(names, now=clock.now, random=lambda: 1.0, max_ejected=share)
     for name in names:
-        health.failed(name, TROUBLE)
+        health.failed(name)
     assert sum(health.is_away(name) for name in names) == away
 
 
@@ -161,11 +158,11 @@ def test_a_node_that_is_being_filled_is_read_behind_the_others_and_soon_looked_a
 
 
 def test_what_was_learned_of_nodes_that_stay_outlives_a_change_of_the_map(health: NodeHealth) -> None:
-    health.failed("a", TROUBLE)
+    health.failed("a")
     health.update(("a", "b", "f"))
     assert health.is_away("a")
     assert not health.is_away("f")
-    health.failed("c", TROUBLE)
+    health.failed("c")
     assert not health.is_away("c"), "it is no node any more"
 
 

@@ -157,9 +157,7 @@ class StoreAdmin:
             after = changes.add_node(after, name, server)
         for name in remove:
             after = changes.remove_node(after, name)
-        for name in drain:
-            after = changes.drain(after, name)
-        for name, weight in (weights or {}).items():
+        for name, weight in {**dict.fromkeys(drain, 0), **(weights or {})}.items():
             after = changes.set_weight(after, name, weight)
         return PlannedChange(map, after, changes.plan(map, after))
 

@@ -22,12 +22,8 @@ def remove_node(servers: Servers, name: str) -> Servers:
     return {other: server for other, server in servers.items() if other != name}
 
 
-def drain(servers: Servers, name: str) -> Servers:
-    """Return ``servers`` with the weight 0 for ``name``, so that all its data moves to the others."""
-    return {**servers, name: _known(servers, name)._replace(weight=0)}
-
-
 def set_weight(servers: Servers, name: str, weight: float) -> Servers:
+    """Return ``servers`` with another weight for ``name``. With 0, all its data moves to the others."""
     return {**servers, name: _known(servers, name)._replace(weight=weight)}
 
 

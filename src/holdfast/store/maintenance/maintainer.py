@@ -59,6 +59,19 @@ TROUBLE = (Unavailable, OutcomeUnknown, MapOutdated)
 AT_ONCE = (JOIN, FOUND, FORGOT, PUT_BACK, AGED, MISSED, REFRESH_MAP)
 """The quick steps, which need no turn."""
 
+_LOSES_VOTE = {
+    FORGOT: (
+        RETURNED,
+        "lost its data and was mistaken for a new node; its data will be copied back from the others automatically",
+    ),
+    AGED: (
+        STALE,
+        "was out of touch with the other nodes for too long, so its data will be discarded and copied from them again",
+    ),
+    PUT_BACK: (RETURNED, "was put back from a snapshot; it serves again once the other nodes have filled it"),
+}
+"""The needs that make a node start out empty, each with the reason for its marker and the one for the log."""
+
 
 class _Rest(NamedTuple):
     """A pause after work that did not help. The client keeps its turn, so that the pause holds for all clients."""
@@ -220,29 +233,10 @@ class StoreMaintainer(NodeSurvey):
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
             log.info("store %s: initialized as a new store on servers that had no data", store)
-        elif need.what == FORGOT:
-            await begin_again(access, map, name, incarnation, RETURNED)
-            log.warning(
-                "store %s: node %s lost its data and was mistaken for a new node; its data will be copied "
-                "back from the other nodes automatically",
-                store,
-                name,
-            )
-        elif need.what == AGED:
-            await begin_again(access, map, name, incarnation, STALE)
-            log.warning(
-                "store %s: node %s was out of touch with the other nodes for too long, so its data will be "
-                "discarded and copied from them again",
-                store,
-                name,
-            )
-        elif need.what == PUT_BACK:
-            await begin_again(access, map, name, incarnation, RETURNED)
-            log.warning(
-                "store %s: node %s was put back from a snapshot; it serves again once the other nodes have filled it",
-                store,
-                name,
-            )
+        elif need.what in _LOSES_VOTE:
+            began_as, why = _LOSES_VOTE[need.what]
+            await begin_again(access, map, name, incarnation, began_as)
+            log.warning("store %s: node %s %s", store, name, why)
         else:
             await fall_behind(access, map, name, incarnation)
 

@@ -7,14 +7,17 @@ checks that the two implementations agree.
 from __future__ import annotations
 
 import hashlib
+import re
 import struct
 from collections.abc import Callable, Iterable, Sequence
+from functools import cache
 from typing import Any, Protocol
 
 from ..data import beat as beats
 from ..data import floor as floors
 from ..data import marker as markers
 from ..data import record as records
+from ..data import requests
 from ..data.floor import NodeFloor
 from ..data.marker import SERVING, SYNCED, NodeMarker
 from ..data.record import (
@@ -30,42 +33,7 @@ from ..data.record import (
     record_key,
     stored_key,
 )
-from ..data.requests import (
-    BELOW_FLOOR,
-    CLIENT_OUTDATED,
-    FOREIGN,
-    MOST_HINTS,
-    MOST_TURNS,
-    UNKNOWN_NODE,
-    ChangeState,
-    DropHints,
-    DropRecords,
-    EndTurn,
-    FenceReply,
-    JoinStore,
-    KeepBeats,
-    NodeRefusal,
-    NodeRequest,
-    ProbeNode,
-    ProbeReply,
-    PurgeRecords,
-    RaiseFence,
-    RaiseFloor,
-    ReadHints,
-    ReadRecords,
-    ReadValues,
-    RecordsReply,
-    RequestOrigin,
-    ScanRecords,
-    ScanReply,
-    StoreHints,
-    SumRecords,
-    SumReply,
-    TakeTurn,
-    ValuesReply,
-    WriteRecords,
-    WriteReply,
-)
+from ..data.requests import NodeRefusal
 
 RECORDS, EXPIRING, ITSELF, BEATS, TURNS, HINTS = "records", "expiring", "node", "beats", "turns", "hints:"
 """The spaces of a node's storage:
@@ -129,13 +97,13 @@ class StoreNode:
         self._now_ms = now_ms
         self._freed_to = 0
 
-    def do(self, request: NodeRequest) -> Any:
+    def do(self, request: requests.NodeRequest) -> Any:
         """Execute a request, and return the reply. Raise `Misuse` for data of another layout."""
-        handler, origin = _HANDLERS[type(request)], getattr(request, "origin", None)
-        if origin is None or isinstance(request, ProbeNode | JoinStore):
-            return handler(self, request)
+        handler, origin = getattr(self, _method_for(type(request).__name__)), getattr(request, "origin", None)
+        if origin is None or isinstance(request, requests.ProbeNode | requests.JoinStore):
+            return handler(request)
         marker = self._admit(origin)
-        return marker if isinstance(marker, NodeRefusal) else handler(self, request, marker)
+        return marker if isinstance(marker, NodeRefusal) else handler(request, marker)
 
     def free_expired(self, most: int = 250) -> None:
         """Look at the next ``most`` large values that expire, and replace those that are due by tombstones."""
@@ -148,26 +116,26 @@ class StoreNode:
             if len(data) > SMALL_BYTES and record.value is not None and record.value_at(now_ms) is None:
                 storage.put(RECORDS, name, record._replace(value=None).pack(), storage.until_ms(RECORDS, name))
 
-    def _read_records(self, request: ReadRecords) -> RecordsReply | NodeRefusal:
+    def _read_records(self, request: requests.ReadRecords) -> requests.RecordsReply | NodeRefusal:
         marker = self._storage.get(ITSELF, _MARKER)
         if marker is not None and markers.unpack(marker).run_id != self.run_id:
-            return NodeRefusal(UNKNOWN_NODE)
+            return NodeRefusal(requests.UNKNOWN_NODE)
         size = HEAD_BYTES if request.heads else None
         found = [self._storage.get(RECORDS, stored_key(key)) for key in request.keys]
-        return RecordsReply(marker, [records.unpack(data and data[:size]) for data in found], self._floor())
+        return requests.RecordsReply(marker, [records.unpack(data and data[:size]) for data in found], self._floor())
 
-    def _read_values(self, request: ReadValues) -> ValuesReply | NodeRefusal:
-        reply = self._read_records(ReadRecords(()))
+    def _read_values(self, request: requests.ReadValues) -> requests.ValuesReply | NodeRefusal:
+        reply = self._read_records(requests.ReadRecords(()))
         if isinstance(reply, NodeRefusal):
             return reply
         found = [self._storage.get(RECORDS, stored_key(RecordKey(*key))) for key in request.keys]
-        return ValuesReply(reply.marker, found)
+        return requests.ValuesReply(reply.marker, found)
 
-    def _write_records(self, request: WriteRecords, marker: NodeMarker) -> WriteReply | NodeRefusal:
+    def _write_records(self, request: requests.WriteRecords, marker: NodeMarker) -> requests.WriteReply | NodeRefusal:
         if not request.records:
             self._adopt(request.generation)
         elif not request.is_cache and request.generation < self._floor().least:
-            return NodeRefusal(BELOW_FLOOR)
+            return NodeRefusal(requests.BELOW_FLOOR)
         outcomes: list[str] = []
         highest: list[WriteStamp | None] = []
         for key, new in request.records:
@@ -177,27 +145,27 @@ class StoreNode:
                 self._write(key, record, request.now_ms, is_cache=request.is_cache)
             outcomes.append(outcome)
             highest.append(None if outcome == KEPT else record.highest)
-        return WriteReply(marker.state, outcomes, highest)
+        return requests.WriteReply(marker.state, outcomes, highest)
 
-    def _raise_fence(self, request: RaiseFence, marker: NodeMarker) -> FenceReply:
+    def _raise_fence(self, request: requests.RaiseFence, marker: NodeMarker) -> requests.FenceReply:
         old = self._record(request.key)
         outcome, record = records.promise(old, request.fence)
         if record is not old:
             self._write(request.key, record)
         elif outcome == FENCED:
             record = record.without_value()
-        return FenceReply(marker.state, outcome, record, self._adopt(request.generation))
+        return requests.FenceReply(marker.state, outcome, record, self._adopt(request.generation))
 
-    def _take_turn(self, request: TakeTurn) -> int:
+    def _take_turn(self, request: requests.TakeTurn) -> int:
         client, now_ms = request.client, self._now_ms()
         queue = {one: ends for one, ends in self._queue(request.key).items() if one == client or ends > now_ms}
         ahead = list(queue).index(client) if client in queue else len(queue)
-        if ahead < MOST_TURNS:
+        if ahead < requests.MOST_TURNS:
             queue[client] = now_ms + (request.wait_ms if ahead else request.for_ms)
             self._keep_queue(request.key, queue)
         return ahead
 
-    def _end_turn(self, request: EndTurn) -> bool:
+    def _end_turn(self, request: requests.EndTurn) -> bool:
         queue = self._queue(request.key)
         if request.client not in queue:
             return False
@@ -218,9 +186,9 @@ class StoreNode:
         else:
             self._storage.drop(TURNS, stored_key(key))
 
-    def _store_hints(self, request: StoreHints, _: NodeMarker) -> int:
+    def _store_hints(self, request: requests.StoreHints, _: NodeMarker) -> int:
         space, kept = HINTS + request.node, 0
-        room = MOST_HINTS - self._storage.count(space)
+        room = requests.MOST_HINTS - self._storage.count(space)
         for key, new in request.records:
             data = self._storage.get(space, stored_key(key))
             if records.unpack(data).stamp < new.stamp and (data is not None or room > 0):
@@ -229,16 +197,16 @@ class StoreNode:
                 kept += 1
         return kept
 
-    def _probe(self, request: ProbeNode) -> ProbeReply:
+    def _probe_node(self, request: requests.ProbeNode) -> requests.ProbeReply:
         hinted = sorted(space.removeprefix(HINTS) for space in self._storage.spaces() if space.startswith(HINTS))
         _, rows = self._storage.scan(BEATS, 0, self._storage.count(BEATS) + 1)
         kept = {node.decode(): beats.unpack(data) for node, data in rows}
         marker = self._storage.get(ITSELF, _MARKER)
-        return ProbeReply(
+        return requests.ProbeReply(
             marker, hinted, self._now_ms(), self.run_id, process=self.process, beats=kept, floor=self._floor()
         )
 
-    def _keep_beats(self, request: KeepBeats, _: NodeMarker) -> bool:
+    def _keep_beats(self, request: requests.KeepBeats, _: NodeMarker) -> bool:
         for node, beat in request.beats.items():
             data = self._storage.get(BEATS, node.encode())
             stored_ms = 0 if data is None else beats.unpack(data).at_ms
@@ -248,7 +216,7 @@ class StoreNode:
                 self._storage.put(BEATS, node.encode(), beat.pack(), 0)
         return True
 
-    def _join(self, request: JoinStore) -> bytes:
+    def _join_store(self, request: requests.JoinStore) -> bytes:
         data, compared_ms = self._storage.get(ITSELF, _MARKER), self._now_ms()
         store, epoch = request.origin
         if data is not None:
@@ -262,7 +230,7 @@ class StoreNode:
             NodeMarker(store, epoch, request.state, request.incarnation, self.run_id, compared_ms)
         )
 
-    def _change_state(self, request: ChangeState, marker: NodeMarker) -> bool:
+    def _change_state(self, request: requests.ChangeState, marker: NodeMarker) -> bool:
         if marker.incarnation != request.incarnation:
             return False
         incarnation = request.new_incarnation or request.incarnation
@@ -272,20 +240,20 @@ class StoreNode:
             self._adopt(1)
         return True
 
-    def _raise_floor(self, request: RaiseFloor, marker: NodeMarker) -> bool:
+    def _raise_floor(self, request: requests.RaiseFloor, marker: NodeMarker) -> bool:
         if (marker.incarnation, self._floor()) != (request.incarnation, request.present):
             return False
         self._storage.put(ITSELF, _FLOOR, request.raised.pack(), 0)
         return True
 
-    def _scan_records(self, request: ScanRecords) -> ScanReply:
+    def _scan_records(self, request: requests.ScanRecords) -> requests.ScanReply:
         page = self._page(RECORDS, request.cursor, request.limit, HEAD_BYTES if request.heads else None)
         found = [(key, record) for key, record in page.records if key.key.startswith(request.prefix)]
         if request.ended_ms:
             found = [(key, record) for key, record in found if record.has_ended(request.ended_ms)]
-        return ScanReply(page.cursor, found)
+        return requests.ScanReply(page.cursor, found)
 
-    def _sum_records(self, request: SumRecords) -> SumReply:
+    def _sum_records(self, request: requests.SumRecords) -> requests.SumReply:
         storage, overdue_ms = self._storage, self._now_ms() - GRACE_MS
         cursor, found = storage.scan(RECORDS, request.cursor, request.limit)
         sums: dict[int, int] = {}
@@ -297,18 +265,18 @@ class StoreNode:
                 storage.drop(RECORDS, name)
             elif head.stamp != NONE:
                 sums[partition] = (sums.get(partition, 0) + summand(key, head.stamp)) % (1 << _SUM_BITS)
-        return SumReply(cursor, sums)
+        return requests.SumReply(cursor, sums)
 
-    def _read_hints(self, request: ReadHints) -> ScanReply:
+    def _read_hints(self, request: requests.ReadHints) -> requests.ScanReply:
         return self._page(HINTS + request.node, request.cursor, request.limit, None)
 
-    def _drop_hints(self, request: DropHints) -> int:
+    def _drop_hints(self, request: requests.DropHints) -> int:
         return self._drop(HINTS + request.node, request.records)
 
-    def _drop_records(self, request: DropRecords, marker: NodeMarker) -> int:
+    def _drop_records(self, request: requests.DropRecords, marker: NodeMarker) -> int:
         return self._drop(RECORDS, request.records if request.incarnation in ("", marker.incarnation) else ())
 
-    def _purge_records(self, request: PurgeRecords, _: NodeMarker) -> int:
+    def _purge_records(self, request: requests.PurgeRecords, _: NodeMarker) -> int:
         purged = 0
         for key, stamp, highest in request.records if request.generation == self._floor().generation else ():
             record = self._record(key)
@@ -320,18 +288,18 @@ class StoreNode:
                     self._write(key, Record(NONE, None, 0, highest))
         return purged
 
-    def _admit(self, origin: RequestOrigin) -> NodeMarker | NodeRefusal:
+    def _admit(self, origin: requests.RequestOrigin) -> NodeMarker | NodeRefusal:
         """Return the marker, or refuse another store's request, an earlier epoch's, or any after a loss of data."""
         data = self._storage.get(ITSELF, _MARKER)
         if data is None:
-            return NodeRefusal(UNKNOWN_NODE)
+            return NodeRefusal(requests.UNKNOWN_NODE)
         marker = markers.unpack(data)
         if marker.store != origin.store:
-            return NodeRefusal(FOREIGN, marker.store)
+            return NodeRefusal(requests.FOREIGN, marker.store)
         if marker.run_id != self.run_id:
-            return NodeRefusal(UNKNOWN_NODE)
+            return NodeRefusal(requests.UNKNOWN_NODE)
         if marker.epoch > origin.epoch:
-            return NodeRefusal(CLIENT_OUTDATED, str(marker.epoch))
+            return NodeRefusal(requests.CLIENT_OUTDATED, str(marker.epoch))
         if marker.epoch < origin.epoch:
             marker = marker._replace(epoch=origin.epoch)
             self._write_marker(marker)
@@ -365,9 +333,9 @@ class StoreNode:
         if is_listed:
             self._storage.put(EXPIRING, name, b"%d" % record.freed_at_ms(now_ms, sent_ms), until_ms)
 
-    def _page(self, space: str, cursor: int, limit: int, size: int | None) -> ScanReply:
+    def _page(self, space: str, cursor: int, limit: int, size: int | None) -> requests.ScanReply:
         cursor, found = self._storage.scan(space, cursor, limit)
-        return ScanReply(cursor, [(record_key(key), records.unpack(data[:size])) for key, data in found])
+        return requests.ScanReply(cursor, [(record_key(key), records.unpack(data[:size])) for key, data in found])
 
     def _drop(self, space: str, stamps: Sequence[tuple[RecordKey, WriteStamp]]) -> int:
         dropped = 0
@@ -379,26 +347,10 @@ class StoreNode:
         return dropped
 
 
-_HANDLERS: dict[type[NodeRequest], Callable[..., Any]] = {
-    ReadRecords: StoreNode._read_records,  # pyright: ignore[reportPrivateUsage]
-    ReadValues: StoreNode._read_values,  # pyright: ignore[reportPrivateUsage]
-    WriteRecords: StoreNode._write_records,  # pyright: ignore[reportPrivateUsage]
-    RaiseFence: StoreNode._raise_fence,  # pyright: ignore[reportPrivateUsage]
-    TakeTurn: StoreNode._take_turn,  # pyright: ignore[reportPrivateUsage]
-    EndTurn: StoreNode._end_turn,  # pyright: ignore[reportPrivateUsage]
-    StoreHints: StoreNode._store_hints,  # pyright: ignore[reportPrivateUsage]
-    ProbeNode: StoreNode._probe,  # pyright: ignore[reportPrivateUsage]
-    KeepBeats: StoreNode._keep_beats,  # pyright: ignore[reportPrivateUsage]
-    JoinStore: StoreNode._join,  # pyright: ignore[reportPrivateUsage]
-    ChangeState: StoreNode._change_state,  # pyright: ignore[reportPrivateUsage]
-    RaiseFloor: StoreNode._raise_floor,  # pyright: ignore[reportPrivateUsage]
-    PurgeRecords: StoreNode._purge_records,  # pyright: ignore[reportPrivateUsage]
-    ScanRecords: StoreNode._scan_records,  # pyright: ignore[reportPrivateUsage]
-    SumRecords: StoreNode._sum_records,  # pyright: ignore[reportPrivateUsage]
-    ReadHints: StoreNode._read_hints,  # pyright: ignore[reportPrivateUsage]
-    DropHints: StoreNode._drop_hints,  # pyright: ignore[reportPrivateUsage]
-    DropRecords: StoreNode._drop_records,  # pyright: ignore[reportPrivateUsage]
-}
+@cache
+def _method_for(request: str) -> str:
+    """Return the name of the method for a class of requests, such as ``_read_records`` for `ReadRecords`."""
+    return re.sub("[A-Z]", r"_\g<0>", request).lower()
 
 
 def summand(key: bytes, stamp: WriteStamp) -> int:

@@ -11,15 +11,13 @@ Any other store is a *cache*. A read asks only one node, and a write takes its s
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple
 
 from ...errors import OutcomeUnknown, Unavailable, Unsupported
-from ..data.map import StoreMap
 from ..data.record import NONE, Record, RecordKey, WriteStamp, highest_stamp, newest_of
 from ..data.requests import Operation
-from ..transport.node_health import NodeHealth
 from . import cache_updates, caspaxos, update_queue
 from . import copies as copies_of
 from .copies import CopyRules
@@ -38,45 +36,21 @@ class WriteItem(NamedTuple):
     expires_ms: int = 0
 
 
-class RegisterProtocol:
+class RegisterProtocol(OperationContext):
     """The quorum operations of one client.
 
     Their ``until`` is a deadline on the clock ``health.now``. ``wall_ms`` returns the nodes' Unix time.
     """
 
-    def __init__(
-        self,
-        map: StoreMap,
-        health: NodeHealth,
-        *,
-        wall_ms: Callable[[], int],
-        random: Callable[[], float],
-        fail_fast: bool = False,
-    ) -> None:
-        self._context = OperationContext(map, health, wall_ms=wall_ms, random=random, fail_fast=fail_fast)
-        self.wall_ms = wall_ms
-        # The last counter that this client took from the clock. The next one has to be higher.
-        self._last_counter = 0
-
-    @property
-    def map(self) -> StoreMap:
-        return self._context.map
-
-    @map.setter
-    def map(self, map: StoreMap) -> None:
-        self._context.map = map
-
-    @property
-    def given_up(self) -> Container[str]:
-        """The nodes that operations do not wait long for."""
-        return self._context.given_up
+    _last_counter = 0
+    """The last counter that this client took from the clock. The next one has to be higher."""
 
     def get(self, key: bytes, until: float, *, spread: bool = False) -> Operation[Record]:
         return (yield from self.get_many((key,), until, spread=spread))[0]
 
     def get_many(self, keys: Sequence[bytes], until: float, *, spread: bool = False) -> Operation[list[Record]]:
         """Return the newest record of each key."""
-        record_keys, run = self._record_keys(keys), self._context.begin(until)
+        record_keys, run = self._record_keys(keys), self.begin(until)
         found = yield from run.read(record_keys, spread=spread)
         may_write = self.map.read >= self.map.write and run.generation >= run.floor.least
         if self.map.strict and not may_write and not all(map(_agree, found)):
@@ -111,7 +85,7 @@ class RegisterProtocol:
     def check_quorums(self, until: float) -> Operation[None]:
         """Raise `Unavailable` unless every key can be read, by one read for each distinct set of nodes."""
         keys = {self.map.sets(partition): RecordKey(partition, b"") for partition in range(self.map.partitions)}
-        yield from self._context.begin(until).read(list(keys.values()), heads=True)
+        yield from self.begin(until).read(list(keys.values()), heads=True)
 
     def set(self, item: WriteItem, until: float) -> Operation[WriteStamp]:
         """Write one value, and return its stamp."""
@@ -125,10 +99,10 @@ class RegisterProtocol:
         """
         if not self.map.strict or (self.map.replicas == 1 and not self.map.moving):
             return (yield from self._set_by_clock(items, until))
-        keys, run = self._record_keys([item.key for item in items]), self._context.begin(until)
+        keys, run = self._record_keys([item.key for item in items]), self.begin(until)
         found = yield from run.read(keys, heads=True, precedes_write=True)
         records = [
-            self._record(item, self._context.next_stamp(highest_stamp(heads.values())))
+            self._record(item, self.next_stamp(highest_stamp(heads.values())))
             for item, heads in zip(items, found, strict=True)
         ]
         counts = yield from run.write(list(zip(keys, records, strict=True)))
@@ -143,7 +117,7 @@ class RegisterProtocol:
         """Write under a token. Raise `StaleToken` if a later holder has already read or written the key."""
         key, run = self._begin_strict(item.key, until, "put with a token")
         (heads,) = yield from run.read([key], heads=True, precedes_write=True)
-        stamp = self._context.next_stamp(highest_stamp(heads.values()), token)
+        stamp = self.next_stamp(highest_stamp(heads.values()), token)
         record = self._record(item, stamp)._replace(fence=stamp)
         (votes,) = yield from run.write([(key, record)])
         return (yield from self._ensure(run, key, record, votes, run.generation, token))
@@ -190,9 +164,7 @@ class RegisterProtocol:
             return item and self._record(item, stamp)
 
         return (
-            yield from cache_updates.update(
-                self._context.begin(until), RecordKey(self.map.partition(key), key), next_record
-            )
+            yield from cache_updates.update(self.begin(until), RecordKey(self.map.partition(key), key), next_record)
         )
 
     def _update_strictly(
@@ -205,7 +177,7 @@ class RegisterProtocol:
             return item is not None
 
         write = caspaxos.ConditionalWrite(None, 0, expects=expects)
-        record_key, run = RecordKey(self.map.partition(key), key), self._context.begin(until)
+        record_key, run = RecordKey(self.map.partition(key), key), self.begin(until)
         turn = yield from update_queue.take(run, record_key)
         try:
             record = yield from caspaxos.write(run, record_key, write, highest)
@@ -221,7 +193,7 @@ class RegisterProtocol:
         """Import ``(key, value, expires_ms)`` tuples, and return their outcomes (see `copies`)."""
         keys = self._record_keys([key for key, _, _ in copies])
         items = [(key, value, expires_ms) for key, (_, value, expires_ms) in zip(keys, copies, strict=True)]
-        return (yield from copies_of.copy_in(self._context.begin(until), items, rules))
+        return (yield from copies_of.copy_in(self.begin(until), items, rules))
 
     def _live(self, record: Record) -> Record | None:
         return None if record.value_at(self.wall_ms()) is None else record
@@ -242,9 +214,9 @@ class RegisterProtocol:
         return (yield from caspaxos.write(run, key, change, votes.highest)).stamp
 
     def _set_by_clock(self, items: Sequence[WriteItem], until: float) -> Operation[list[WriteStamp]]:
-        keys, run = self._record_keys([item.key for item in items]), self._context.begin(until)
+        keys, run = self._record_keys([item.key for item in items]), self.begin(until)
         records = [self._record(item, self._clock_stamp(NONE)) for item in items]
-        rest, map, shown = list(range(len(items))), self.map, self._context.health.generations
+        rest, map, shown = list(range(len(items))), self.map, self.health.generations
         if map.strict:
             run.generation = min((shown.get(map.sets(key.partition)[0][0], 0) for key in keys), default=0)
         while True:
@@ -274,7 +246,7 @@ class RegisterProtocol:
 
     def _clock_stamp(self, above: WriteStamp) -> WriteStamp:
         self._last_counter = max(self.wall_ms() * 1000, self._last_counter + 1, above.counter + 1)
-        return WriteStamp(above.token, self._last_counter, self._context.new_writer())
+        return WriteStamp(above.token, self._last_counter, self.new_writer())
 
     def _record(self, item: WriteItem, stamp: WriteStamp) -> Record:
         expires_ms = self.wall_ms() if item.value is None else item.expires_ms
@@ -292,7 +264,7 @@ class RegisterProtocol:
                 f"quorums need not overlap (replicas={map.replicas}, write={map.write}, read={map.read}); use "
                 "a store with read + write > replicas and 2 * write > replicas"
             )
-        return RecordKey(map.partition(key), key), self._context.begin(until)
+        return RecordKey(map.partition(key), key), self.begin(until)
 
 
 def _agree(records: Mapping[str, Record]) -> bool:

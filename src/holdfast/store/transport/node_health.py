@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from ...core.groups.failure_detector import THRESHOLD, FailureDetector
 from ...errors import Misuse
@@ -50,40 +51,24 @@ PROBE_S = 1.0
 """The approximate interval between probes."""
 
 
+@dataclass(slots=True)
 class NodeVitals:
     """What a client knows about the speed and the failures of one server."""
 
-    __slots__ = (
-        "answered_at",
-        "aside_until",
-        "detector",
-        "deviation_s",
-        "error",
-        "failures",
-        "is_hinted",
-        "is_on_trial",
-        "mean_s",
-        "missed_at",
-        "openings",
-        "probed_at",
-        "suspect_at",
-        "try_again_at",
-    )
-
-    def __init__(self) -> None:
-        self.failures = self.openings = 0  # both in a row
-        self.error: Exception | None = None
-        self.try_again_at = 0.0
-        self.is_on_trial = False
-        self.mean_s = FIRST_S
-        self.deviation_s = FIRST_S / 2
-        self.answered_at = -math.inf
-        self.is_hinted = False
-        self.detector = FailureDetector(PROBE_S)
-        self.probed_at: float | None = None
-        self.suspect_at = math.inf
-        self.aside_until = -math.inf
-        self.missed_at = -math.inf
+    # Both count those in a row.
+    failures: int = 0
+    openings: int = 0
+    try_again_at: float = 0.0
+    is_on_trial: bool = False
+    mean_s: float = FIRST_S
+    deviation_s: float = FIRST_S / 2
+    answered_at: float = -math.inf
+    is_hinted: bool = False
+    detector: FailureDetector = field(default_factory=lambda: FailureDetector(PROBE_S))
+    probed_at: float | None = None
+    suspect_at: float = math.inf
+    aside_until: float = -math.inf
+    missed_at: float = -math.inf
 
 
 class NodeHealth:
@@ -163,7 +148,7 @@ class NodeHealth:
                 # It got no writes while it rested, so let it catch up.
                 self.set_aside(name, 3 * PROBE_S)
             vitals.failures = vitals.openings = 0
-            vitals.is_hinted, vitals.is_on_trial, vitals.error = False, False, None
+            vitals.is_hinted = vitals.is_on_trial = False
             self._down.pop(name, None)
 
     def probe_answered(self, name: str) -> None:
@@ -180,19 +165,18 @@ class NodeHealth:
         self._suspect_from = min(one.suspect_at for one in self._all.values())
 
     def timed_out(self, name: str) -> None:
-        self._count_failure(name, FAILURES, None)
+        self._count_failure(name, FAILURES)
 
-    def failed(self, name: str, error: Exception) -> None:
+    def failed(self, name: str) -> None:
         """Record that the connection to a server broke, or could not be opened."""
-        self._count_failure(name, 1, error)
+        self._count_failure(name, 1)
 
-    def _count_failure(self, name: str, tolerated: int, error: Exception | None) -> None:
+    def _count_failure(self, name: str, tolerated: int) -> None:
         """Count a failure. A rest begins after ``tolerated`` failures in a row."""
         vitals = self._all.get(name)
         if vitals is None:
             return
         vitals.failures += 1
-        vitals.error = error or vitals.error
         now = self.now()
         if vitals.failures < tolerated or (not vitals.is_on_trial and now < vitals.try_again_at):
             return
@@ -202,11 +186,9 @@ class NodeHealth:
         self._down[name] = vitals
 
     def refused_write(self, name: str) -> None:
-        vitals = self._all.get(name)
-        if vitals is not None:
-            vitals.missed_at = self.now()
-            if name not in self.refusing:
-                self.refusing |= {name}
+        self.missed_write(name)
+        if name in self._all and name not in self.refusing:
+            self.refusing |= {name}
 
     def missed_write(self, name: str) -> None:
         """Record that a server did not acknowledge a write."""
@@ -271,11 +253,6 @@ class NodeHealth:
         """Return how many seconds ago a server last missed or refused a write (infinity for never)."""
         vitals = self._all.get(name)
         return math.inf if vitals is None else self.now() - vitals.missed_at
-
-    def trouble(self, name: str) -> Exception | None:
-        """Return the last error of a server, or None if it has answered since."""
-        vitals = self._all.get(name)
-        return vitals.error if vitals is not None else None
 
     @property
     def all_well(self) -> bool:

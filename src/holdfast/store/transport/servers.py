@@ -90,7 +90,7 @@ class NodeServers(NodeGroup[str]):
         self.identities[node] = identity
 
     def connect_failed(self, node: str, error: HoldfastError) -> None:
-        self.health.failed(node, Unavailable(f"node {node}: {error}"))
+        self.health.failed(node)
 
     def connection_lost(self, node: str, generation: int, error: HoldfastError, unanswered: Sequence[Any]) -> None:
         """Note a broken connection, and any write that it left ``unanswered``.
@@ -99,7 +99,7 @@ class NodeServers(NodeGroup[str]):
         """
         if self.generations[node] == generation:
             self.generations[node] = generation + 1
-            self.health.failed(node, error)
+            self.health.failed(node)
         if any(getattr(request, "script", None) is scripts.WRITE_RECORDS for request in unanswered):
             self.health.missed_write(node)
 
