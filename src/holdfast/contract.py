@@ -253,12 +253,6 @@ class Engine(Protocol):
         """Build a request for the claims of a turnstile."""
         ...
 
-    def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
-        """Build a request for all turnstiles whose address starts with ``prefix``, sorted. Use `page` for
-        long lists.
-        """
-        ...
-
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         """Build a request for one page of the turnstiles. Both ``inv`` and ``lock:inv`` match the lock "invoice".
 

@@ -29,7 +29,9 @@ def hf(url: str) -> Iterator[Client]:
 
 def status(client: Client) -> list[str]:
     session = client.session
-    return [turnstile.address for turnstile in drive(session.call(session.engine.list("")))]
+    page = drive(session.call(session.engine.page("")))
+    assert not page.next
+    return sorted(one.turnstile.address for one in page.found)
 
 
 # -- nothing held is lost

@@ -11,6 +11,7 @@ import pytest
 from holdfast import AcquireTimeout, LeaseLost, Misuse, OutcomeUnknown, Unavailable
 from holdfast.core import barrier
 from holdfast.core import cell as cells
+from holdfast.model import Page
 from tests.support.apis import Api, go
 
 TTL_S = 600.0
@@ -63,7 +64,7 @@ async def test_parties_beyond_the_number_wait_for_the_next_round(hf: Any) -> Non
     assert await asyncio.gather(await arrive(hf, 3), await arrive(hf, 3)) == [3, 3]
     await asyncio.gather(*waits)
     assert await hf.barrier("b", 3).drop()
-    assert not await hf.session.call(hf.session.engine.list(""))
+    assert await hf.session.call(hf.session.engine.page("")) == Page(())
 
 
 @on_tasks

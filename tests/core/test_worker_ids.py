@@ -12,6 +12,7 @@ import pytest
 import holdfast
 from holdfast import AcquireTimeout
 from holdfast.core import worker_ids
+from holdfast.model import Page
 from tests.support.apis import Api, go
 
 
@@ -75,6 +76,6 @@ def test_a_number_that_ends_before_its_first_use_is_neither_returned_nor_kept(ho
             taking.cancel()
         with pytest.raises(AcquireTimeout if how == "lost" else asyncio.CancelledError):
             await taking
-        assert not await hf.session.call(hf.session.engine.list(""))
+        assert await hf.session.call(hf.session.engine.page("")) == Page(())
 
     Api("aio").run(scenario)

@@ -23,14 +23,17 @@ def play(request: pytest.FixtureRequest, url: str) -> Callable[[Scenario], None]
     """Runs a scenario with two clients on one engine. Nothing of theirs may be left after it: in one of three runs, as
     clients that close do not wait for an engine that is too busy to answer."""
 
+    async def is_in_use(hf: aio.Client, start: str = "") -> bool:
+        page = await hf.session.call(hf.session.engine.page("", start))
+        return bool(page.found or (page.next and await is_in_use(hf, page.next)))
+
     async def main(scenario: Scenario) -> bool:
         with anyio.fail_after(120):
             async with aio.connect(url) as hf, aio.connect(url) as other:
                 await scenario(hf, other)
             async with aio.connect(url) as later:
-                listing = later.session.engine.list("")
-                left = await later.session.call(listing)
-                while await later.session.call(listing):  # noqa: ASYNC110
+                left = await is_in_use(later)
+                while await is_in_use(later):  # noqa: ASYNC110
                     await anyio.sleep(0.05)
                 return not left
 

@@ -61,9 +61,6 @@ class MemoryEngine(MemoryState):
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         return Request("look", lambda: self._look(turnstile), _same)
 
-    def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
-        return Request("list", lambda: self._list(prefix), _same)
-
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         return Request("list", lambda: self._page(prefix, start), _same)
 

@@ -132,16 +132,17 @@ class MemoryState:
 
     def _renew(self, turnstile: Turnstile, claim: Claim) -> ClaimStatus:
         if not claim.inbox and len(self.queues) > self._sweep_at:  # detached claims' names may never be used again
-            self._sweep_at = 2 * len(self._list("")) + 64
+            self._sweep()
         return self._change(turnstile, lambda change: change.renew(claim))
 
     def _look(self, turnstile: Turnstile) -> Snapshot:
         return self._change(turnstile, lambda change: change.look())
 
-    def _list(self, prefix: str) -> Sequence[Turnstile]:
+    def _sweep(self) -> None:
+        """Remove the queues whose claims have all expired."""
         for queue in list(self.queues.values()):
             self._look(queue.turnstile)
-        return [queue.turnstile for address, queue in sorted(self.queues.items()) if address.startswith(prefix)]
+        self._sweep_at = 2 * len(self.queues) + 64
 
     def _page(self, prefix: str, start: str) -> Page:
         after = (address for address in list(self.queues) if address > start and is_named(address, prefix))

@@ -312,7 +312,7 @@ def test_a_listing_has_the_names_in_its_range_that_have_a_live_claim(database: D
         queue(database, ids, name)
     database.run(queue(database, "a", "l-released").leave("a"))
     database.advance(10.0 - TICK_S)
-    found = database.main.call(database.engine.list("lock:l"))
+    found = [one.turnstile for one in database.main.call(database.engine.page("lock:l")).found]
     assert [(one.name, one.capacity, one.announces) for one in found] == [("l", 1, False), ("l-queue", 1, False)]
 
 

@@ -296,13 +296,13 @@ def test_a_client_keeps_the_tokens_of_leases_that_it_renews(quorum: Quorum, monk
 
 def test_a_listing_does_not_wait_for_a_silent_node(quorum: Quorum) -> None:
     quorum.silent = [2]
-    assert quorum.call(quorum.engine.list("")) == [LOCK]
+    assert [one.turnstile for one in quorum.call(quorum.engine.page("")).found] == [LOCK]
 
 
 def test_a_listing_fails_if_most_nodes_fail_before_its_end(quorum: Quorum) -> None:
     for database in quorum.databases:
         database.execute(pack("MSET", *(f"other {number // 2}" for number in range(10_000))), 1)
-    listing = quorum.engine.list("").body.start(quorum.nodes)
+    listing = quorum.engine.page("").body.start(quorum.nodes)
     quorum.away = [0]
     second = listing.send(quorum.exchange(next(listing)))
     quorum.away = [0, 1]

@@ -17,7 +17,7 @@ def row(number: int) -> list[list[Any]]:
 
 
 def test_a_holders_token_is_what_a_majority_has_though_the_first_to_answer_have_another() -> None:
-    talk = listing.look(5, Turnstile("lock", "x", 1), None)
+    talk = listing.look(5, Turnstile("lock", "x", 1), b"")
     asked = next(talk)
     heard: list[Any] = [row(3), row(3), row(2), None, None]  # a minority was given back to, and asked again
     assert not asked.enough(heard)
@@ -29,7 +29,7 @@ def test_a_holders_token_is_what_a_majority_has_though_the_first_to_answer_have_
 
 
 def test_who_holds_is_known_once_a_majority_has_one_number() -> None:
-    asked = next(listing.look(5, Turnstile("lock", "x", 1), None))
+    asked = next(listing.look(5, Turnstile("lock", "x", 1), b""))
     assert asked.enough([row(2), row(2), row(2), None, None])
 
 

@@ -15,7 +15,7 @@ from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence,
 from ..common.batches import by_turnstile
 from .cells import check_size
 from .links import AsyncEtcdLink, EtcdLink
-from .listing import list_page, list_turnstiles, look
+from .listing import list_page, look
 from .queue import space_of
 from .replies import checked
 from .requests import txn
@@ -104,9 +104,6 @@ class EtcdEngine:
 
     def drop(self, cell: str) -> Request[bool]:
         return _request("drop", lambda link: link.cells.drop(cell))
-
-    def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
-        return _request("list", lambda link: list_turnstiles(link.state, prefix))
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         return _request("list", lambda link: list_page(link.state, prefix, start))

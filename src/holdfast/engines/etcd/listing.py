@@ -45,28 +45,6 @@ def _view(claim: QueuedClaim, admitted: bool, lease_remaining_s: int) -> ClaimVi
     return ClaimView(details["id"], claim.token, claim.weight, admitted, details["owner"], payload, *times_s)
 
 
-def list_turnstiles(state: LinkState, prefix: str) -> Operation[Sequence[Turnstile]]:
-    """Return the turnstiles that have claims and whose address starts with ``prefix``, sorted by address."""
-    base = b"%bt/" % state.space
-    start, end = base, after(base)
-    found: dict[str, Turnstile] = {}
-    while True:
-        page = [get(KeyRange(start, end), keys_only=True, limit=PAGE)]
-        (reply,) = yield [txn([], page, reads=True)]
-        keys = [kv.key for kv in checked(reply).responses[0].kvs]
-        for key in keys:
-            quoted_address, _, rest = key[len(base) :].decode().partition("/")
-            address = unquote(quoted_address)
-            if rest.startswith("c/") and address.startswith(prefix) and address not in found:
-                capacity = int(rest[2:].partition("/")[0])
-                announces = rest.split("!")[-2] == "a"
-                kind, _, name = address.partition(":")
-                found[address] = Turnstile(kind, name, capacity, announces)
-        if len(keys) < PAGE:
-            return [found[address] for address in sorted(found)]
-        start = keys[-1] + b"\0"
-
-
 def list_page(state: LinkState, prefix: str, start: str) -> Operation[Page]:
     """Return a page of the turnstiles whose name or address starts with ``prefix``.
 

@@ -170,12 +170,6 @@ class PostgresEngine:
     def drop(self, cell: str) -> Request[bool]:
         return Request("drop", (sql.DROP, (self._key(cell),)), _is_true)
 
-    # Below this line, `list` in an annotation would mean the method.
-
-    def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
-        start = self._key(prefix)
-        return Request("list", (sql.LIST, (start, start + b"\xff")), self._parse_list)
-
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         some = self._key(start), self._key("") + b"\xff", b"%d" % PAGE
         return Request("list", (sql.PAGE, some), lambda rows: self._parse_page(rows, prefix))
@@ -190,13 +184,6 @@ class PostgresEngine:
                 turnstile = Turnstile(kind, name, row.number_at(1), row.truth(2))
                 found.append(Listed(turnstile, row.number_at(3), row.number_at(4)))
         return Page(tuple(found), address if len(rows) == PAGE else "")
-
-    def _parse_list(self, rows: Sequence[BinaryRow]) -> Sequence[Turnstile]:
-        found: list[Turnstile] = []
-        for row in rows:
-            kind, _, name = row.octets(0).decode()[len(self._space) :].partition(":")
-            found.append(Turnstile(kind, name, row.number_at(1), row.truth(2)))
-        return found
 
 
 def _bool(value: bool) -> bytes:

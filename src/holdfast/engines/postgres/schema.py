@@ -66,7 +66,6 @@ LOOK = Statement(
     "look", (BYTEA,), rows=True, sql="SELECT l.*, now - age - token FROM @schema@.now_us() now, @schema@.look($1) l"
 )
 """The last column is how long a claim waited: see `note_admission` in admission.sql."""
-LIST = Statement("list", (BYTEA, BYTEA), rows=True)
 PAGE = Statement(
     "page",
     (BYTEA, BYTEA, INT8),

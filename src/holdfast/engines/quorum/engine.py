@@ -189,8 +189,7 @@ class QuorumEngine:
         return _request("renew", start, claim_id=claim.id)
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
-        body = ScriptCall(scripts.LOOK, 6, bulk("5") + NODE_KEYS + self._base_keys(turnstile))
-        return _request("look", lambda nodes: listing.look(nodes.size, turnstile, body))
+        return _request("look", lambda nodes: listing.look(nodes.size, turnstile, self._base_keys(turnstile)))
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         choice = cell_openings.ChosenCopy()
@@ -228,15 +227,9 @@ class QuorumEngine:
     def _shard(self, turnstile: Turnstile) -> bytes:
         return bulk(b"%d" % (zlib.crc32(f"{self._namespace}:{turnstile.address}".encode()) % SHARDS))
 
-    # Below this line, `list` in an annotation would mean the method.
-
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         space = f"{CHANNELS}quorum:{listing.quote(self._namespace)}:"
         return _request("list", lambda nodes: listing.list_page(nodes, space, prefix, start, self._base_keys))
-
-    def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
-        space = f"{CHANNELS}quorum:{listing.quote(self._namespace)}:"
-        return _request("list", lambda nodes: listing.list_all(nodes.size, space, prefix, self._base_keys))
 
 
 class _ClaimAttempt:

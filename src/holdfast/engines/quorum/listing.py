@@ -43,8 +43,8 @@ def _is_complete(replies: Replies) -> bool:
     return None not in replies
 
 
-def look(size: int, turnstile: Turnstile, body: Any) -> Operation[Snapshot]:
-    """Send ``body`` to all nodes, and return the claims that a majority reports."""
+def look(size: int, turnstile: Turnstile, keys: bytes) -> Operation[Snapshot]:
+    """Return the claims that a majority reports of the lock with these encoded ``keys``."""
 
     def enough(replies: Replies) -> bool:
         if count_answers(replies) < majority(size):
@@ -58,6 +58,7 @@ def look(size: int, turnstile: Turnstile, body: Any) -> Operation[Snapshot]:
             for claim, count in counts.items()
         )
 
+    body = ScriptCall(scripts.LOOK, 6, bulk("5") + NODE_KEYS + keys)
     replies = yield QuorumRound(everywhere(size, body), enough)
     check_majority("look", replies)
     seen: dict[tuple[bytes, int], list[list[Any]]] = {}
@@ -76,35 +77,26 @@ def _view(rows: Sequence[Sequence[Any]]) -> ClaimView:
     return ClaimView(id.decode(), number, 1, admitted == 1, owner.decode(), payload, *times_s)
 
 
-def list_all(
-    size: int, space: str, prefix: str, keys_of: Callable[[Turnstile], bytes]
-) -> Operation[Sequence[Turnstile]]:
-    """Return the locks in use whose address starts with ``prefix``, sorted by it.
-
-    ``space`` is the prefix of the namespace's keys, and ``keys_of`` returns a lock's encoded keys.
-    """
-    names = yield from _names(size, space, prefix)
-    found = yield from _status(size, names, keys_of)
-    return [one.turnstile for one in found]
-
-
 def list_page(
     nodes: QuorumNodes, space: str, prefix: str, start: str, keys_of: Callable[[Turnstile], bytes]
 ) -> Operation[Page]:
-    """Return one page of what `list_all` returns. ``start`` is '' or the ``next`` of the previous page."""
+    """Return one page of the locks in use. ``start`` is '' or the ``next`` of the previous page.
+
+    ``space`` is the prefix of the namespace's keys, and ``keys_of`` returns a lock's encoded keys.
+    """
     # `nodes.listed` caches all names from page to page, and a concurrent listing may replace it.
     names = nodes.listed
     if not start or not names:
-        names = yield from _names(nodes.size, space, "")
+        names = yield from _names(nodes.size, space)
     some, next_start = names_after(names, start, PAGE)
     nodes.listed = names if next_start else []
     found = yield from _status(nodes.size, [name for name in some if is_named(name, prefix)], keys_of)
     return Page(tuple(found), next_start)
 
 
-def _names(size: int, space: str, prefix: str) -> Operation[list[str]]:
+def _names(size: int, space: str) -> Operation[list[str]]:
     """Return the names of the locks on a majority of the nodes, sorted. Each lock in use is on one of these nodes."""
-    pattern = bulk("".join(f"\\{letter}" if letter in "*?[]^\\" else letter for letter in space + quote(prefix)) + "*")
+    pattern = bulk("".join(f"\\{letter}" if letter in "*?[]^\\" else letter for letter in space) + "*")
     cursors: dict[int, bytes] = dict.fromkeys(range(size), b"0")
     names: set[str] = set()
     needed = majority(size)  # how many more nodes must reach their end
@@ -136,8 +128,7 @@ def _status(size: int, names: Sequence[str], keys_of: Callable[[Turnstile], byte
     for name in names:
         kind, _, rest = name.partition(":")
         turnstile = Turnstile(kind, rest, 1)
-        body = ScriptCall(scripts.LOOK, 6, bulk("5") + NODE_KEYS + keys_of(turnstile))
-        snapshot = yield from look(size, turnstile, body)
+        snapshot = yield from look(size, turnstile, keys_of(turnstile))
         if snapshot.claims:
             found.append(Listed(turnstile, len(snapshot.admitted), len(snapshot.waiting)))
     return found

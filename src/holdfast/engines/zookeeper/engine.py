@@ -21,7 +21,7 @@ from ..common.batches import by_turnstile
 from .async_links import AsyncZooKeeperLink
 from .cells import check_size
 from .links import ClaimOperation, ZooKeeperLink
-from .listing import list_page, list_turnstiles, look
+from .listing import list_page, look
 from .queue import node_name
 from .state import Operation, SessionState
 from .target import MIN_TTL_S, target_at, target_of
@@ -114,9 +114,6 @@ class ZooKeeperEngine:
 
     def drop(self, cell: str) -> Request[bool]:
         return _request("drop", lambda link: link.cells.drop(cell))
-
-    def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
-        return _request("list", lambda link: list_turnstiles(link.state, prefix))
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         return _request("list", lambda link: list_page(link.state, prefix, start))

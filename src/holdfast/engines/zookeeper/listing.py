@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -50,17 +49,6 @@ def _view(claim: QueuedClaim, admitted: bool, content: Any, now: float) -> Claim
     return ClaimView(claim.id, stat.czxid, claim.weight, admitted, details["owner"], payload, age_s, details["ttl_s"])
 
 
-def list_turnstiles(state: SessionState, prefix: str) -> Operation[Sequence[Turnstile]]:
-    """Return the turnstiles that have claims and whose address starts with ``prefix``, sorted by address."""
-    all_addresses = yield from _read_addresses(state)
-    addresses = [address for address in all_addresses if address.startswith(prefix)]
-    found: list[Turnstile] = []
-    for start in range(0, len(addresses), PAGE):
-        queues = yield from _read_queues(state, addresses[start : start + PAGE])
-        found += [_turnstile(address, queue) for address, queue in queues]
-    return found
-
-
 def list_page(state: SessionState, prefix: str, start: str) -> Operation[Page]:
     """Return a page of the turnstiles whose name or address starts with ``prefix``.
 
@@ -69,29 +57,20 @@ def list_page(state: SessionState, prefix: str, start: str) -> Operation[Page]:
     # A concurrent call may replace `state.addresses`.
     addresses = state.addresses
     if not start or not addresses:
-        addresses = yield from _read_addresses(state)
+        synced, names = yield [state.sync, GetChildren(f"{state.space}/t", None)]
+        state.checked(synced, wrote=False)
+        addresses = sorted(map(unquote, state.checked(names, wrote=False)))
     page, next_start = names_after(addresses, start, PAGE)
     # ZooKeeper can only return all names at once, so they are cached until the last page.
     state.addresses = addresses if next_start else []
-    queues = yield from _read_queues(state, [address for address in page if is_named(address, prefix)])
+    named = [address for address in page if is_named(address, prefix)]
+    replies = (yield [GetChildren(state.turnstile_path(address), None) for address in named]) if named else []
     found = [
-        Listed(_turnstile(address, queue), queue.admitted, len(queue) - queue.admitted) for address, queue in queues
+        Listed(_turnstile(address, queue), queue.admitted, len(queue) - queue.admitted)
+        for address, reply in zip(named, replies, strict=True)
+        if len(queue := queue_of(reply, state))
     ]
     return Page(tuple(found), next_start)
-
-
-def _read_addresses(state: SessionState) -> Operation[list[str]]:
-    synced, names = yield [state.sync, GetChildren(f"{state.space}/t", None)]
-    state.checked(synced, wrote=False)
-    return sorted(map(unquote, state.checked(names, wrote=False)))
-
-
-def _read_queues(state: SessionState, addresses: Sequence[str]) -> Operation[list[tuple[str, ClaimQueue]]]:
-    if not addresses:
-        return []
-    replies = yield [GetChildren(state.turnstile_path(address), None) for address in addresses]
-    queues = [(address, queue_of(reply, state)) for address, reply in zip(addresses, replies, strict=True)]
-    return [(address, queue) for address, queue in queues if len(queue)]
 
 
 def _turnstile(address: str, queue: ClaimQueue) -> Turnstile:

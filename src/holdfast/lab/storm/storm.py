@@ -192,7 +192,10 @@ def _record_final_state(
 
 def _claims(client: Client) -> dict[str, list[int]]:
     session = client.session
-    found = drive(session.call(session.engine.list("")))
+    pages = [drive(session.call(session.engine.page("")))]
+    while pages[-1].next:
+        pages.append(drive(session.call(session.engine.page("", pages[-1].next))))
+    found = [one.turnstile for page in pages for one in page.found]
     snapshots = [drive(session.call(session.engine.look(turnstile))) for turnstile in found]
     return {f"{one.kind}:{one.name}": [claim.token for claim in one.claims] for one in snapshots if one.claims}
 

@@ -135,7 +135,9 @@ class Seat:
         return [claim.id for claim in self.look(turnstile).waiting]
 
     def list(self, prefix: str = "") -> Sequence[Turnstile]:
-        return self.call(self.engine.list(prefix))
+        """Return the turnstiles of all pages whose address starts with ``prefix``, sorted by it."""
+        found = {one.turnstile.address: one.turnstile for page in self.pages(prefix) for one in page.found}
+        return [found[address] for address in sorted(found) if address.startswith(prefix)]
 
     def pages(self, prefix: str = "") -> Iterator[Page]:
         """Yield the pages of the listing under ``prefix``."""
