@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
+import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 from ..._transport.redis.nodes.async_connections import AsyncNodeConnections
-from ..._transport.redis.target import RedisTarget
-from ...continuity import Continuity
+from ..._transport.redis.nodes.async_subscribers import AsyncNodeSubscribers
 from ...contract import LISTEN_S, Deliver, Request
-from ...errors import Misuse, Unsupported
+from ...errors import Misuse
 from ...model import Turnstile
 from .async_calls import AsyncQuorumCalls
-from .nodes import QuorumNodes
-from .signals import AsyncQuorumSubscribers
+from .links import QuorumLinkBase
+from .signals import QuorumSubscription
 
 T = TypeVar("T")
 
@@ -49,22 +48,16 @@ class _AsyncioTasks:
         return asyncio.gather(*coroutines)
 
 
-class AsyncQuorumLink:
-    """The link to a quorum for an event loop."""
-
-    lifeline = None
-
-    def __init__(self, targets: list[RedisTarget], continuity: Continuity) -> None:
-        self._targets = targets
-        self._continuity = continuity
-        self._start()
+class AsyncQuorumLink(QuorumLinkBase):
+    """The link to a quorum for an event loop. A task for each node receives its signals."""
 
     def _start(self) -> None:
-        self.inbox = secrets.token_hex(8)
-        self._nodes = QuorumNodes(self._targets, continuity=self._continuity)
+        super()._start()
         self._connections = AsyncNodeConnections(self._nodes)
         self._calls = AsyncQuorumCalls(self._nodes, self._connections, _AsyncioTasks())
-        self._subscribers = AsyncQuorumSubscribers(self._targets, self.inbox)
+        self._changed = asyncio.Event()
+        self._subscription = QuorumSubscription(self._nodes.size, self.inbox, self._changed.set)
+        self._subscribers = AsyncNodeSubscribers(self._nodes.targets, self._subscription)
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         return await self._calls.call(request, timeout_s)
@@ -75,13 +68,14 @@ class AsyncQuorumLink:
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._calls.closed:
             raise Misuse("this client is closed")
-        return await self._subscribers.listen(deliver, resync, timeout_s)
-
-    async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
-        raise Unsupported(
-            "the quorum engine has no groups feature: to watch members join or leave a group, use another "
-            "engine, such as a single Redis server"
-        )
+        self._subscription.votes.deliver, self._subscription.resync = deliver, resync
+        self._subscribers.start()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while not self._subscription.is_decided():
+                    self._changed.clear()
+                    await self._changed.wait()
+        return self._subscription.begin()
 
     async def unwatch(self, turnstile: Turnstile) -> None:
         return

@@ -15,7 +15,7 @@ until it gets a copy of the newest content.
 from __future__ import annotations
 
 from ..._transport.redis.script import Script
-from .scripts import LAYOUT_LINE, NODE
+from .scripts import node_script
 
 _CELL = r"""
 if ARGV[#ARGV - 1] == '0' then return 'U' end
@@ -88,7 +88,7 @@ end
 
 
 def _script(body: str) -> Script:
-    return Script(LAYOUT_LINE, NODE, _CELL, body)
+    return node_script(_CELL, body)
 
 
 # Where a script takes a fence, that is its arguments 1-4: turnstile, token, claim and opening.

@@ -262,11 +262,7 @@ class _ClaimAttempt:
 
 
 def _request(op: str, start: Callable[[QuorumNodes], Operation[Any]], claim_id: str = "") -> Request[Any]:
-    return Request(op, QuorumOperation(start, claim_id), _same)
-
-
-def _same(outcome: T) -> T:
-    return outcome
+    return Request(op, QuorumOperation(start, claim_id), lambda outcome: outcome)
 
 
 def _milliseconds(seconds: float) -> bytes:

@@ -1,16 +1,19 @@
-"""The connections of one process to the nodes of a quorum, for its threads."""
+"""The link to a quorum for threads, and the base class that it shares with the one for asyncio."""
 
 from __future__ import annotations
 
 import secrets
+import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any, NoReturn, TypeVar
 
 from ..._transport.connection_pool import ConnectionPool
 from ..._transport.operations import run
 from ..._transport.redis.nodes.connections import NodeConnections
 from ..._transport.redis.nodes.group import PROGRESS
+from ..._transport.redis.nodes.subscribers import NodeSubscribers
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
 from ..._util.interruptions import raise_interruption
@@ -20,7 +23,7 @@ from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unsupported
 from ...model import Turnstile
 from .nodes import STILL_RUNNING, QuorumNodes, RoundReplies
 from .rounds import Operation, QuorumRound
-from .signals import QuorumSubscribers
+from .signals import QuorumSubscription
 
 T = TypeVar("T")
 
@@ -32,8 +35,8 @@ CLAIM_IN_USE_S = 0.001
 """How often a call looks whether an earlier one for its claim has ended. Two seldom meet."""
 
 
-class QuorumLink:
-    """The link to a quorum for threads."""
+class QuorumLinkBase:
+    """What both links to a quorum share."""
 
     lifeline = None
 
@@ -43,11 +46,28 @@ class QuorumLink:
         self._start()
 
     def _start(self) -> None:
+        """Start as a new client. A forked child process calls this too."""
         self.inbox = secrets.token_hex(8)
-        self._nodes = nodes = QuorumNodes(self._targets, continuity=self._continuity)
+        self._nodes = QuorumNodes(self._targets, continuity=self._continuity)
+
+    def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> NoReturn:
+        raise Unsupported(
+            "the quorum engine has no groups: with a quorum of Redis servers, holdfast cannot track which "
+            "processes join or leave a group; use another engine for that, such as a single Redis server"
+        )
+
+
+class QuorumLink(QuorumLinkBase):
+    """The link for threads. A thread for each node receives its signals."""
+
+    def _start(self) -> None:
+        super()._start()
+        nodes = self._nodes
         self._pool = ConnectionPool(MAX_CONNECTIONS, lambda timeout_s: NodeConnections(nodes), "the quorum's nodes")
         self._calls: list[tuple[str, object]] = []  # each with its claim's id, in the order of their coming
-        self._subscribers = QuorumSubscribers(self._targets, self.inbox)
+        self._changed = threading.Condition()
+        self._subscription = QuorumSubscription(nodes.size, self.inbox, partial(_notify, self._changed))
+        self._subscribers = NodeSubscribers(nodes.targets, self._subscription)
 
     def call(self, request: Request[T], timeout_s: float) -> T:
         return self._call(request, monotonic() + timeout_s)
@@ -128,13 +148,11 @@ class QuorumLink:
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._pool.closed:
             raise Misuse("this client is closed")
-        return self._subscribers.listen(deliver, resync, timeout_s)
-
-    def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
-        raise Unsupported(
-            "the quorum engine has no groups: with a quorum of Redis servers, holdfast cannot track which "
-            "processes join or leave a group; use another engine for that, such as a single Redis server"
-        )
+        self._subscription.votes.deliver, self._subscription.resync = deliver, resync
+        with self._changed:
+            self._subscribers.start()
+            self._changed.wait_for(self._subscription.is_decided, timeout_s)
+            return self._subscription.begin()
 
     def unwatch(self, turnstile: Turnstile) -> None:
         return
@@ -148,3 +166,8 @@ class QuorumLink:
             connections.abandon()
         self._subscribers.abandon()
         self._start()
+
+
+def _notify(changed: threading.Condition) -> None:
+    with changed:
+        changed.notify_all()

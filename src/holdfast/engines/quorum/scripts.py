@@ -184,16 +184,25 @@ local held = holder(h)
 local ours = held and held[1] == id
 """
 
+
+def node_script(*parts: str) -> Script:
+    """Return a script that runs only on a node with a vote."""
+    return Script(LAYOUT_LINE, NODE, *parts)
+
+
+def _lock_script(body: str) -> Script:
+    return node_script(_COMMON, body)
+
+
+def _claim_script(body: str) -> Script:
+    return node_script(_COMMON, _CLAIM, body)
+
+
 # `protocol.ClaimRequests` describes the replies.
 
 # The arguments of TAKE and UNDO are the claim's id, the number of the attempt, '1' to wait, the TTL in ms, the inbox's
 # channel, the owner, the payload, and the name of the lock's token counter.
-TAKE = Script(
-    LAYOUT_LINE,
-    NODE,
-    _COMMON,
-    _CLAIM,
-    r"""
+TAKE = _claim_script(r"""
 if call('EXISTS', KEYS[6]) == 1 then return 'B' end
 if ours then  -- keep the latest attempt, so that a delayed earlier one cannot undo the grant
   held[2], held[6] = math.max(held[2], attempt), now + ttl
@@ -212,45 +221,28 @@ forget(w, c, id)
 local wanted = call('ZCARD', w) > 0 and 1 or 0
 store(h, {id, attempt, number, ttl, now, now + ttl, channel, owner, payload, wanted, waited})
 return string.format('G %.0f %d', number, wanted)
-""",
-)
+""")
 
 # The arguments are those of TAKE, and the token that the client has settled on. A node that has given a higher number
 # refuses: its TAKE may have come late, after others had held the lock.
-MARK = Script(
-    LAYOUT_LINE,
-    NODE,
-    _COMMON,
-    _CLAIM,
-    r"""
+MARK = _claim_script(r"""
 if not ours or held[2] ~= attempt or held[3] > tonumber(ARGV[9]) then return 0 end
 held[3] = tonumber(ARGV[9])
 raise(shard, math.max(number_of(shard), held[3]))
 store(h, held)
 return 1
-""",
-)
+""")
 
-UNDO = Script(
-    LAYOUT_LINE,
-    NODE,
-    _COMMON,
-    _CLAIM,
-    r"""
+UNDO = _claim_script(r"""
 if not ours or held[2] ~= attempt or (held[12] or 0) > now then return 0 end
 call('DEL', h)
 nudge(w, c, false)
 if waits == '1' and call('EXISTS', KEYS[6]) == 0 then await(w, c, id, ttl, channel, owner, payload) end
 return publish(1)
-""",
-)
+""")
 
 # The arguments are the claim's id, whether to leave a tombstone, and for how many ms.
-LEAVE = Script(
-    LAYOUT_LINE,
-    NODE,
-    _COMMON,
-    r"""
+LEAVE = _lock_script(r"""
 local h, w, c, id, bury = KEYS[3], KEYS[4], KEYS[5], ARGV[1], ARGV[2]
 local left = call('GET', KEYS[6])
 if left then return tonumber(left) end
@@ -264,15 +256,10 @@ if ours then
 end
 if bury == '1' or there == 0 then call('SET', KEYS[6], there, 'PX', ARGV[3]) end
 return publish(there)
-""",
-)
+""")
 
 # Each claim has three arguments: its id, its TTL and its inbox's channel.
-RENEW = Script(
-    LAYOUT_LINE,
-    NODE,
-    _COMMON,
-    r"""
+RENEW = _lock_script(r"""
 local replies = {}
 for i = 1, (#ARGV - 2) / 3 do
   local id, ttl, channel = ARGV[3 * i - 2], tonumber(ARGV[3 * i - 1]), ARGV[3 * i]
@@ -294,17 +281,11 @@ for i = 1, (#ARGV - 2) / 3 do
   end
 end
 return table.concat(replies, ' ')
-""",
-)
+""")
 
 # This restores a claim on a node that has lost it, unless the node has issued a higher token. The arguments are those
 # of TAKE, the token, and '1' to also refuse a token below `floor`.
-REGRANT = Script(
-    LAYOUT_LINE,
-    NODE,
-    _COMMON,
-    _CLAIM,
-    r"""
+REGRANT = _claim_script(r"""
 if call('EXISTS', KEYS[6]) == 1 then return 0 end
 local token, strict = tonumber(ARGV[9]), ARGV[10]
 local last = tonumber(call('HGET', KEYS[2], shard)) or 0
@@ -319,14 +300,9 @@ end
 raise(shard, math.max(last, token))
 store_renewed(h, held)
 return 1
-""",
-)
+""")
 
-LOOK = Script(
-    LAYOUT_LINE,
-    NODE,
-    _COMMON,
-    r"""
+LOOK = _lock_script(r"""
 local held = holder(KEYS[3])
 local reply = {}
 if held then
@@ -341,19 +317,14 @@ for _, id in ipairs(call('ZRANGE', KEYS[4], 0, -1)) do
   end
 end
 return reply
-""",
-)
+""")
 
 # The argument is a TTL in ms, which is kept if it is the longest.
-ANNOUNCE = Script(
-    LAYOUT_LINE,
-    NODE,
-    r"""
+ANNOUNCE = node_script(r"""
 local longest = tonumber(call('HGET', KEYS[1], 'longest')) or 0
 if tonumber(ARGV[1]) > longest then call('HSET', KEYS[1], 'longest', ARGV[1]) end
 return 1
-""",
-)
+""")
 
 STATE = Script(
     LAYOUT_LINE,
@@ -400,4 +371,4 @@ return 1
 """,
 )
 
-SCAN = Script(LAYOUT_LINE, NODE, "return call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', 1000)")
+SCAN = node_script("return call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', 1000)")

@@ -6,16 +6,12 @@ only once a majority has signalled it.
 
 from __future__ import annotations
 
-import asyncio
-import threading
 from collections.abc import Callable, Generator, Sequence
 from typing import Any
 
 from ... import model
-from ..._transport.redis.nodes.async_subscribers import AsyncNodeSubscribers
-from ..._transport.redis.nodes.subscribers import NodeSubscribers, NodeSubscription
+from ..._transport.redis.nodes.subscribers import NodeSubscription
 from ..._transport.redis.protocol import CHANNELS, pack, parse_signals, reply_or_error
-from ..._transport.redis.target import RedisTarget
 from ...contract import Deliver
 from ...errors import Misuse, Unavailable
 from ...model import Signal
@@ -51,8 +47,8 @@ class QuorumSubscription(NodeSubscription[int]):
 
     def __init__(self, size: int, inbox: str, on_change: Callable[[], None]) -> None:
         self.refusal: Misuse | None = None
-        self.resync: Callable[[], None] = _do_nothing
-        self.votes = WakeupVotes(size, _drop)
+        self.resync: Callable[[], None] = lambda: None
+        self.votes = WakeupVotes(size, lambda signal: None)
         self._channel = f"{CHANNELS}{inbox}"
         self._on_change = on_change
         self._subscribed: set[int] = set()
@@ -63,7 +59,11 @@ class QuorumSubscription(NodeSubscription[int]):
     def is_ready(self) -> bool:
         return len(self._subscribed) >= self._majority
 
+    def is_decided(self) -> bool:
+        return self.is_ready or self.refusal is not None
+
     def begin(self) -> bool:
+        """Raise unless a majority has confirmed the subscription. Return True the first time."""
         if not self.is_ready:
             raise self.refusal or Unavailable(
                 "cannot subscribe to lock notifications: a majority of the quorum's nodes has not confirmed "
@@ -92,68 +92,3 @@ class QuorumSubscription(NodeSubscription[int]):
     def receive(self, node: int, message: Any) -> None:
         for signal in parse_signals(message[2], ""):
             self.votes.receive(node, signal)
-
-
-class QuorumSubscribers:
-    """The subscribers to a client's inbox, with one thread for each node."""
-
-    def __init__(self, targets: list[RedisTarget], inbox: str) -> None:
-        self._changed = threading.Condition()
-        self._subscription = QuorumSubscription(len(targets), inbox, self._notify)
-        self._subscribers = NodeSubscribers(dict(enumerate(targets)), self._subscription)
-
-    def _notify(self) -> None:
-        with self._changed:
-            self._changed.notify_all()
-
-    def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
-        """Wait until a majority has confirmed the subscription. Return True the first time."""
-        subscription = self._subscription
-        subscription.votes.deliver, subscription.resync = deliver, resync
-        with self._changed:
-            self._subscribers.start()
-            self._changed.wait_for(lambda: subscription.is_ready or subscription.refusal, timeout_s)
-            return subscription.begin()
-
-    def close(self) -> None:
-        self._subscribers.close()
-
-    def abandon(self) -> None:
-        self._subscribers.abandon()
-
-
-class AsyncQuorumSubscribers:
-    """The subscribers to a client's inbox, with one task for each node."""
-
-    def __init__(self, targets: list[RedisTarget], inbox: str) -> None:
-        self._changed = asyncio.Event()
-        self._subscription = QuorumSubscription(len(targets), inbox, self._changed.set)
-        self._subscribers = AsyncNodeSubscribers(dict(enumerate(targets)), self._subscription)
-
-    async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
-        """Wait until a majority has confirmed the subscription. Return True the first time."""
-        subscription = self._subscription
-        subscription.votes.deliver, subscription.resync = deliver, resync
-        self._subscribers.start()
-        try:
-            async with asyncio.timeout(timeout_s):
-                while not subscription.is_ready and subscription.refusal is None:
-                    self._changed.clear()
-                    await self._changed.wait()
-        except TimeoutError:
-            pass
-        return subscription.begin()
-
-    async def close(self) -> None:
-        await self._subscribers.close()
-
-    def abandon(self) -> None:
-        self._subscribers.abandon()
-
-
-def _do_nothing() -> None:
-    return
-
-
-def _drop(signal: Signal) -> None:
-    return
