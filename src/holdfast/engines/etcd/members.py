@@ -11,11 +11,12 @@ from ..._transport.tls import reason
 from ..._util.messages import get_logger
 from ...continuity import Continuity
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable, Unsupported
+from ..common.cluster_url import address_of
 from .cluster import JoinedCluster
 from .errors import NO_REPLY, LoginExpired, MemberRefused, MemberUnsure, NotJoined, PermissionDenied, too_old
 from .replies import TxnResponse, checked
 from .requests import MEMBERS, VERSION, EtcdRequest, authenticate
-from .target import EtcdTarget, address_of
+from .target import EtcdTarget
 
 log = get_logger("holdfast.etcd")
 

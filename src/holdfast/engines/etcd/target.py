@@ -8,12 +8,11 @@ import platform
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
-from urllib.parse import unquote
 
-from ..._transport.urls import is_host, is_port, parse_options
-from ...errors import Misuse, shown
+from ...errors import Misuse
+from ..common.cluster_url import TLS_OPTIONS, ClusterUrl, address_of
 
-OPTIONS = ("ca", "cert", "key", "key_password", "verify")
+OPTIONS = TLS_OPTIONS
 PORT = 2379
 
 
@@ -90,60 +89,10 @@ class EtcdTarget:
         return f"user {self.user}" if self.user else "anonymous users"
 
 
-def address_of(host: tuple[str, int]) -> str:
-    name, port = host
-    return f"[{name}]:{port}" if ":" in name else f"{name}:{port}"
-
-
 def target_at(url: str) -> EtcdTarget:
     """Parse a URL like ``etcd://[user:password@]host[:port],…[?option=…]``. ``etcds://`` means TLS."""
-    scheme, _, rest = url.partition("://")
-    rest, _, query = rest.partition("?")
-    if "@" in query:
-        # An @ after the ? suggests that the password contains a ?. What looks like a host may then be part of the
-        # password, so the error message must not quote it.
-        raise Misuse(
-            f"this {scheme}:// URL has an @ after its hosts: write it as %40; in a password, write / as %2F, "
-            "? as %3F and @ as %40"
-        )
-    login, at, rest = rest.rpartition("@")
-    hosts, _, path = rest.partition("/")
-    options = parse_options(query, may_be_empty=False)
-    if unknown := options.keys() - set(OPTIONS):
-        raise Misuse(f"{scheme}:// knows no option {', '.join(sorted(unknown))}; known options: {', '.join(OPTIONS)}")
-    if path:
-        raise Misuse(f"{scheme}:// takes no path after its hosts: use namespace= to separate applications")
-    user, colon, password = login.partition(":")
-    if at and not (user and colon):
-        raise Misuse(
-            f"{scheme}:// takes user:password before the @; in a password, write / as %2F, ? as %3F and @ as %40"
-        )
-    if scheme == "etcd" and options:
-        raise Misuse(f"the URL option {', '.join(sorted(options))} needs TLS: use etcds:// instead of etcd://")
-    tls = _tls(options) if scheme == "etcds" else None
-    return EtcdTarget(_hosts(hosts, scheme), unquote(user), unquote(password), tls)
-
-
-def _hosts(text: str, scheme: str) -> tuple[tuple[str, int], ...]:
-    hosts: list[tuple[str, int]] = []
-    for host in map(str.strip, text.split(",")):
-        name, colon, port = host.rpartition(":")
-        if not colon or host.endswith("]"):
-            name, port = host, str(PORT)
-        bare = name.removeprefix("[").removesuffix("]")
-        if not is_host(bare) or (":" in bare) != name.startswith("[") or not is_port(port):
-            raise Misuse(
-                f"{shown(host)} is not a host: write {scheme}://host1:port,host2:port (the ports are optional)"
-            )
-        if (bare, int(port)) not in hosts:
-            hosts.append((bare, int(port)))
-    return tuple(hosts)
-
-
-def _tls(options: dict[str, str]) -> TlsSettings:
-    verify = options.get("verify", "yes")
-    if verify not in ("yes", "no"):
-        raise Misuse(f"the URL option verify must be yes or no, not {verify!r}")
-    if "cert" not in options and options.keys() & {"key", "key_password"}:
+    given = ClusterUrl(url, OPTIONS, PORT, has_path=False)
+    if "cert" not in given.options and given.options.keys() & {"key", "key_password"}:
         raise Misuse("the URL options key= and key_password= need the certificate that they belong to: add cert=")
-    return TlsSettings(options)
+    tls = TlsSettings(given.options) if given.has_tls else None
+    return EtcdTarget(tuple(dict.fromkeys(given.hosts)), given.user, given.password, tls)

@@ -9,14 +9,16 @@ from importlib import import_module
 from typing import Any
 from urllib.parse import unquote
 
-from ..._transport.urls import is_host, is_port, parse_options
 from ...core.locks.options import DEFAULT_TTL_S
-from ...errors import Misuse, shown
+from ...errors import Misuse
+from ..common.cluster_url import TLS_OPTIONS, ClusterUrl, address_of
 from .connection import sasl_and_timeout_s
 
 security: Any = import_module("kazoo.security")
 
-OPTIONS = ("ttl_s", "session_timeout_s", "acl", "ca", "cert", "key", "key_password", "verify")
+OPTIONS = ("ttl_s", "session_timeout_s", "acl", *TLS_OPTIONS)
+
+PORT = 2181
 MIN_TTL_S = 0.1
 
 
@@ -88,38 +90,20 @@ def target_at(url: str) -> ZooKeeperTarget:
 
     ``zookeepers://`` means TLS.
     """
-    scheme, _, rest = url.partition("://")
-    rest, _, query = rest.partition("?")
-    before, _, path = rest.partition("/")
-    login, at, hosts = before.rpartition("@")
-    if "@" in path + query:
-        # An @ here probably means that a / or ? in the password was taken for a separator. Any part of the URL may then
-        # contain some of the password, so the error message quotes none of it.
-        raise Misuse(
-            f"this {scheme}:// URL has an @ after its hosts: write it as %40; in a password, write / as %2F, "
-            "? as %3F and @ as %40"
-        )
-    given = parse_options(query, may_be_empty=False)
-    if unknown := given.keys() - set(OPTIONS):
-        raise Misuse(f"{scheme}:// knows no option {', '.join(sorted(unknown))}; known options: {', '.join(OPTIONS)}")
+    given = ClusterUrl(url, OPTIONS, PORT, has_path=True)
     options: dict[str, Any] = {}
-    if at:
-        user, colon, password = login.partition(":")
-        if not (user and colon):
-            raise Misuse(
-                f"{scheme}:// takes user:password before the @; in a password, write / as %2F, ? as %3F and @ as %40"
-            )
-        options["auth_data"] = [("digest", f"{unquote(user)}:{unquote(password)}")]
-    if scheme == "zookeepers":
+    if given.user:
+        options["auth_data"] = [("digest", f"{given.user}:{given.password}")]
+    if given.has_tls:
         names = {"ca": "ca", "cert": "certfile", "key": "keyfile", "key_password": "keyfile_password"}
-        options |= {names[name]: value for name, value in given.items() if name in names}
-        verify = _choice(given, "verify", {"yes": True, "no": False}, "yes")
+        options |= {names[name]: value for name, value in given.options.items() if name in names}
+        verify = given.options.get("verify") != "no"
         options |= {"use_ssl": True, "verify_certs": verify, "check_hostname": verify}
-    elif tls := given.keys() & {"ca", "cert", "key", "key_password", "verify"}:
-        raise Misuse(f"the URL option {', '.join(sorted(tls))} needs TLS: use zookeepers:// instead of zookeeper://")
     acls = {"open": security.OPEN_ACL_UNSAFE, "creator": security.CREATOR_ALL_ACL}
-    acl = _choice(given, "acl", acls, "creator" if at else "open")
-    return ZooKeeperTarget(_hosts(hosts, scheme), _chroot(path), _session_timeout_s(given), acl, options)
+    if (acl := given.options.get("acl", "creator" if given.user else "open")) not in acls:
+        raise Misuse(f"acl must be open or creator, not {acl!r}")
+    hosts = ",".join(map(address_of, given.hosts))
+    return ZooKeeperTarget(hosts, _chroot(given.path), _session_timeout_s(given.options), acls[acl], options)
 
 
 def target_of(client: Any) -> ZooKeeperTarget:
@@ -128,24 +112,9 @@ def target_of(client: Any) -> ZooKeeperTarget:
     options = {name: getattr(client, name) for name in names}
     options |= {"auth_data": list(client.auth_data), "randomize_hosts": client.randomize_hosts}
     options["sasl_options"], timeout_s = sasl_and_timeout_s(client)
-    hosts = ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in client.hosts)
+    hosts = ",".join(map(address_of, client.hosts))
     acl = client.default_acl or security.OPEN_ACL_UNSAFE
     return ZooKeeperTarget(hosts, client.chroot, _checked_length(timeout_s), acl, options)
-
-
-def _hosts(text: str, scheme: str) -> str:
-    hosts = [host.strip() for host in text.split(",")]
-    for number, host in enumerate(hosts):
-        name, colon, port = host.rpartition(":")
-        if not colon or host.endswith("]"):
-            name, port = host, "2181"
-        bare = name.removeprefix("[").removesuffix("]")
-        if not is_host(bare) or (":" in bare) != name.startswith("[") or not is_port(port):
-            raise Misuse(
-                f"{shown(host)} is not a host: write {scheme}://host1:port,host2:port (the ports are optional)"
-            )
-        hosts[number] = f"{name}:{port}"
-    return ",".join(hosts)
 
 
 def _chroot(path: str) -> str:
@@ -189,10 +158,3 @@ def _seconds(options: dict[str, str], name: str) -> float:
     if not 0 < seconds < 86_400:
         raise Misuse(f"{name} must be a number of seconds, less than a day, not {options[name]!r}")
     return seconds
-
-
-def _choice(options: dict[str, str], name: str, choices: dict[str, Any], default: str) -> Any:
-    chosen = options.get(name, default)
-    if chosen not in choices:
-        raise Misuse(f"{name} must be {' or '.join(choices)}, not {chosen!r}")
-    return choices[chosen]
