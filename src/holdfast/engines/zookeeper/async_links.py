@@ -5,17 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 from ..._runtime.threads import refuse_subinterpreter
-from ..._transport.operations import operation_on, run_async
+from ..._util.clock import monotonic
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
-from ...errors import HoldfastError, Misuse
-from ...model import Signal, Turnstile
-from .links import ZooKeeperLinkBase, ZooKeeperOperations
-from .requests import writes
+from ...model import Turnstile
+from .links import ZooKeeperLinkBase
 from .target import ZooKeeperTarget
 
 T = TypeVar("T")
@@ -37,93 +35,33 @@ class AsyncZooKeeperLink(ZooKeeperLinkBase):
         return await self._link_for(request)._call(request, timeout_s)
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        links = self._by_link(requests)
-        if len(links) <= 1:
-            return await next(iter(links), self)._call_many(requests, timeout_s)
-        shares = [[requests[position] for position in positions] for positions in links.values()]
-        replies = await asyncio.gather(
-            *(link._call_many(share, timeout_s) for link, share in zip(links, shares, strict=True))
-        )
-        found = {
-            position: reply
-            for positions, share in zip(links.values(), replies, strict=True)
-            for position, reply in zip(positions, share, strict=True)
-        }
-        return [found[position] for position in range(len(requests))]
+        return await self._call_many(requests, timeout_s)
 
-    async def _call(self, request: Request[T], timeout_s: float) -> T:
-        until = self._loop.time() + timeout_s
-        if not self.session.ready.is_set() and (error := await self._connect(timeout_s)):
-            raise error
-        wrote = False
-
-        async def exchange(requests: Sequence[Any]) -> list[Any]:
-            nonlocal wrote
-            wrote = wrote or writes(requests)
-            replies = await self._exchange(requests, until)
-            if replies is None:
-                raise self._timeout_error(timeout_s, wrote)
-            return replies
-
-        result: T = await run_async(operation_on(self, request), exchange)
-        return result
-
-    async def _call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        if not requests:
-            return []
-        until = self._loop.time() + timeout_s
-        if not self.session.ready.is_set() and (error := await self._connect(timeout_s)):
-            return [error] * len(requests)
-        operations = ZooKeeperOperations(self, requests)
-        while operations.requests:
-            replies = await self._exchange(operations.requests, until)
-            if replies is None:
-                operations.fail(functools.partial(self._timeout_error, timeout_s))
-            else:
-                operations.receive(replies)
-        return operations.results
+    async def _side_by_side(self, calls: Sequence[Coroutine[Any, Any, None]]) -> None:
+        await asyncio.gather(*calls)
 
     async def _exchange(self, requests: Sequence[Any], until: float) -> list[Any] | None:
-        """Send several requests at once. Return their replies, or None if they do not all arrive in time."""
         received: asyncio.Future[list[Any] | None] = self._loop.create_future()
         self.session.exchange(requests, functools.partial(self._on_loop, _set_result, received))
-        timer = self._loop.call_at(until, _set_result, received, None)
+        timer = self._loop.call_later(until - monotonic(), _set_result, received, None)
         try:
-            replies = await received
+            return await received
         finally:
             timer.cancel()
-        if replies is None:
-            self.session.on_timeout()
-        return replies
 
-    async def _connect(self, timeout_s: float) -> HoldfastError | None:
-        """Wait until the ZooKeeper session is open. Return None, or an exception if that takes too long."""
+    async def _open_session(self, timeout_s: float) -> None:
         finished = asyncio.Event()
-
-        def on_finished() -> None:
-            self._on_loop(finished.set)
-
+        on_finished = functools.partial(self._on_loop, finished.set)
+        self.session.connect(on_finished)
         try:
-            self.session.connect(on_finished)
-        except Misuse as error:
-            return error
-        try:
-            async with asyncio.timeout(timeout_s):
-                await finished.wait()
-        except TimeoutError:
-            pass
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await finished.wait()
         finally:
             self.session.cancel_connect(on_finished)
-        if self.session.ready.is_set():
-            return None
-        self.session.on_timeout()
-        return self.session.connect_error(timeout_s)
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
-        def deliver_on_loop(signal: Signal) -> None:
-            self._on_loop(deliver, signal)
-
-        return self._listen(deliver_on_loop, lambda: self._on_loop(resync))
+        return self._listen(functools.partial(self._on_loop, deliver), functools.partial(self._on_loop, resync))
 
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         await self.call(self._watch(turnstile), timeout_s)

@@ -31,7 +31,6 @@ from .requests import (
     NotEmptyError,
     SetData,
     Transaction,
-    step_results,
 )
 from .state import Operation, SessionState
 
@@ -70,7 +69,7 @@ class CellOperations:
                 (written,) = yield [Create2(base, _pack(head), state.target.acl, 0)]
             else:
                 (written,) = yield [SetData(base, _pack(head), found[1].version)]
-            if self._is_done(written):
+            if state.has_succeeded(written, *_CHANGED_MEANWHILE):
                 return reply
         raise _changed_too_often(cell)
 
@@ -95,7 +94,7 @@ class CellOperations:
                 if value is not None:
                     steps += self._set(value_path, value, has_value)
                 (written,) = yield [Transaction(steps)]
-                if self._is_done(written):
+                if state.has_succeeded(written, *_CHANGED_MEANWHILE):
                     return done.reply
             elif done.reply.accepted or sync:
                 return done.reply
@@ -148,7 +147,7 @@ class CellOperations:
             paths = [*(f"{base}/{name}" for name in state.checked(children, wrote=False)), base]
             for batch in by_size(paths, lambda path: len(path.encode()), DELETED_AT_ONCE, DELETED_BYTES_AT_ONCE):
                 (deleted,) = yield [Transaction([Delete(path, -1) for path in batch])]
-                if not self._is_done(deleted):
+                if not state.has_succeeded(deleted, *_CHANGED_MEANWHILE):
                     break
             else:
                 return True
@@ -159,15 +158,6 @@ class CellOperations:
         if data is None:
             return [Delete(path, -1)] if exists else []
         return [SetData(path, data, -1) if exists else Create(path, data, self.state.target.acl, 0)]
-
-    def _is_done(self, reply: Any) -> bool:
-        """Return whether a write succeeded, or False if the cell changed since it was read. Other failures raise."""
-        results = step_results(reply)
-        if any(isinstance(result, _CHANGED_MEANWHILE) for result in results):
-            return False
-        for result in results:
-            self.state.checked(result)
-        return True
 
     def _head(self, reply: Any, value: bytes | None = None) -> CellHead | None:
         data = self._data(reply)

@@ -72,16 +72,12 @@ class ZooKeeperEngine:
         return _request("ping", lambda link: _ping(link.state))
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        def start(link: Any) -> Operation[ClaimStatus]:
-            return link.turnstiles.enter(turnstile, claim, nowait)  # type: ignore[no-any-return]
-
-        return _request("enter", ClaimOperation(start, turnstile, claim.id, claim.ttl_s))
+        body = ClaimOperation(lambda on: on.enter(turnstile, claim, nowait), turnstile, claim.id, claim.ttl_s)
+        return _request("enter", body)
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
-        def start(link: Any) -> Operation[bool]:
-            return link.turnstiles.leave(turnstile, claim_id, tombstone)  # type: ignore[no-any-return]
-
-        return _request("leave", ClaimOperation(start, turnstile, claim_id))
+        body = ClaimOperation(lambda on: on.leave(turnstile, claim_id, tombstone), turnstile, claim_id)
+        return _request("leave", body)
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
         for ttl_s in {claim.ttl_s for _, claim in items}:
@@ -90,11 +86,9 @@ class ZooKeeperEngine:
                 yield self._renew(batch)
 
     def _renew(self, batch: Sequence[tuple[Turnstile, Claim]]) -> Request[dict[str, ClaimStatus]]:
-        def start(link: Any) -> Operation[dict[str, ClaimStatus]]:
-            return link.turnstiles.renew(batch)  # type: ignore[no-any-return]
-
         turnstile, claim = batch[0]
-        return _request("renew", ClaimOperation(start, turnstile, claim.id, claim.ttl_s))
+        body = ClaimOperation(lambda on: on.renew(batch), turnstile, claim.id, claim.ttl_s)
+        return _request("renew", body)
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         return _request("look", lambda link: look(link.state, turnstile))

@@ -11,13 +11,6 @@ from .target import ZooKeeperTarget
 exceptions: Any = import_module("kazoo.exceptions")  # kazoo has no type annotations.
 
 
-def checked(reply: Any, target: ZooKeeperTarget, wrote: bool) -> Any:
-    """Return ``reply``, or raise the error that `refused` makes of it if it is an exception."""
-    if isinstance(reply, Exception):
-        raise refused(reply, target, wrote)
-    return reply
-
-
 def refused(error: Exception, target: ZooKeeperTarget, wrote: bool) -> HoldfastError:
     """Return holdfast's error for one of kazoo. ``wrote`` says whether the request may have changed something."""
     if isinstance(error, HoldfastError):

@@ -12,11 +12,14 @@ from __future__ import annotations
 import functools
 import math
 import threading
-from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, Self, TypeVar
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass
+from typing import Any, Self, TypeVar
 
-from ..._transport.operations import ParallelOperations, operation_on, run
+from ..._runtime.threads import drive
+from ..._transport.operations import ParallelOperations, operation_on, run_async
 from ..._util.clock import monotonic
+from ..._util.interruptions import raise_interruption
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
@@ -33,16 +36,17 @@ from .watcher import ClaimWatcher
 T = TypeVar("T")
 
 
-class ClaimOperation(NamedTuple):
+@dataclass(slots=True)
+class ClaimOperation:
     """An operation on a claim. It runs in the session for ``ttl_s``, or if that is 0, in the claim's own."""
 
-    start: Callable[[Any], Operation[Any]]
+    start: Callable[[TurnstileOperations], Operation[Any]]
     turnstile: Turnstile
     claim_id: str
     ttl_s: float = 0.0
 
     def __call__(self, link: ZooKeeperLinkBase) -> Operation[Any]:
-        return self.start(link)
+        return self.start(link.turnstiles)
 
 
 class ZooKeeperOperations(ParallelOperations):
@@ -65,7 +69,7 @@ class ZooKeeperOperations(ParallelOperations):
 
 
 class ZooKeeperLinkBase:
-    """What both links to ZooKeeper share."""
+    """What both links to ZooKeeper share. They differ in how they wait, and the blocking one never suspends."""
 
     lifeline = None
     session_type = ZooKeeperSession
@@ -117,11 +121,74 @@ class ZooKeeperLinkBase:
                     link._listen(self.state.deliver, self.watcher.resync)
             return link
 
-    def _by_link(self, requests: Sequence[Request[Any]]) -> dict[Self, list[int]]:
-        found: dict[Self, list[int]] = {}
-        for index, request in enumerate(requests):
-            found.setdefault(self._link_for(request), []).append(index)
-        return found
+    async def _call(self, request: Request[T], timeout_s: float) -> T:
+        until, wrote = monotonic() + timeout_s, False
+        if not self.session.ready.is_set():
+            await self._connect(timeout_s)
+
+        async def exchange(requests: Sequence[Any]) -> list[Any]:
+            nonlocal wrote
+            wrote = wrote or writes(requests)
+            replies = await self._exchange(requests, until)
+            if replies is None:
+                self.session.on_timeout()
+                raise self._timeout_error(timeout_s, wrote)
+            return replies
+
+        return await run_async(operation_on(self, request), exchange)
+
+    async def _call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+        links: dict[ZooKeeperLinkBase, list[int]] = {}
+        for position, request in enumerate(requests):
+            links.setdefault(self._link_for(request), []).append(position)
+        results: list[T | Exception] = [
+            Unavailable("no request was sent to ZooKeeper, because the sending thread failed unexpectedly: try again")
+        ] * len(requests)
+
+        async def call(link: ZooKeeperLinkBase, positions: list[int]) -> None:
+            replies = await link._call_together([requests[position] for position in positions], timeout_s)
+            for position, reply in zip(positions, replies, strict=True):
+                results[position] = reply
+
+        calls = [call(link, positions) for link, positions in links.items()]
+        # The sessions are served side by side, so that one broken connection does not delay the renewals of others.
+        await (calls[0] if len(calls) == 1 else self._side_by_side(calls))
+        return results
+
+    async def _call_together(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+        until = monotonic() + timeout_s
+        try:
+            if not self.session.ready.is_set():
+                await self._connect(timeout_s)
+        except HoldfastError as error:
+            raise_interruption(error)
+            return [error] * len(requests)
+        operations = ZooKeeperOperations(self, requests)
+        while operations.requests:
+            replies = await self._exchange(operations.requests, until)
+            if replies is None:
+                self.session.on_timeout()
+                operations.fail(functools.partial(self._timeout_error, timeout_s))
+            else:
+                operations.receive(replies)
+        return operations.results
+
+    async def _connect(self, timeout_s: float) -> None:
+        await self._open_session(timeout_s)
+        if not self.session.ready.is_set():
+            self.session.on_timeout()
+            raise self.session.connect_error(timeout_s)
+
+    async def _open_session(self, timeout_s: float) -> None:
+        """Wait until the session is open or cannot be opened, or for ``timeout_s``."""
+        raise NotImplementedError
+
+    async def _exchange(self, requests: Sequence[Any], until: float) -> list[Any] | None:
+        """Send several requests at once. Return their replies, or None if they do not all arrive in time."""
+        raise NotImplementedError
+
+    async def _side_by_side(self, calls: Sequence[Coroutine[Any, Any, None]]) -> None:
+        raise NotImplementedError
 
     def _end_sessions(self) -> None:
         with self.state.lock:
@@ -176,29 +243,24 @@ class ZooKeeperLink(ZooKeeperLinkBase):
     """The connections of one client to a ZooKeeper ensemble, shared by all threads."""
 
     def call(self, request: Request[T], timeout_s: float) -> T:
-        return self._link_for(request)._call(request, timeout_s)
+        link = self._link_for(request)
+        if link.session.is_read_by(threading.current_thread()):
+            raise Misuse(
+                "a finalizer (such as __del__) cannot wait for ZooKeeper, because it is running in the "
+                "thread that reads ZooKeeper's replies: release locks in finalizers if you need to, but "
+                "acquire them elsewhere"
+            )
+        return drive(link._call(request, timeout_s))
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        links = self._by_link(requests)
-        if len(links) <= 1:
-            return next(iter(links), self)._call_many(requests, timeout_s)
-        results: list[T | Exception] = [
-            Unavailable("no request was sent to ZooKeeper, because the sending thread failed unexpectedly: try again")
-            for _ in requests
-        ]
+        return drive(self._call_many(requests, timeout_s))
 
-        def call(link: ZooKeeperLink, positions: list[int]) -> None:
-            replies = link._call_many([requests[position] for position in positions], timeout_s)
-            for position, reply in zip(positions, replies, strict=True):
-                results[position] = reply
-
-        # Each session gets a thread, so that one broken connection does not delay the renewals of other sessions.
-        threads = [threading.Thread(target=call, args=share, daemon=True) for share in links.items()]
+    async def _side_by_side(self, calls: Sequence[Coroutine[Any, Any, None]]) -> None:
+        threads = [threading.Thread(target=drive, args=(call,), daemon=True) for call in calls]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
-        return results
 
     def receives_replies(self) -> bool:
         """Return whether the caller is running in a ZooKeeper I/O thread. Waiting for a reply in
@@ -207,46 +269,7 @@ class ZooKeeperLink(ZooKeeperLinkBase):
         thread = threading.current_thread()
         return self.session.is_read_by(thread) or any(link.receives_replies() for link in list(self._others.values()))
 
-    def _call(self, request: Request[T], timeout_s: float) -> T:
-        if self.session.is_read_by(threading.current_thread()):
-            raise Misuse(
-                "a finalizer (such as __del__) cannot wait for ZooKeeper, because it is running in the "
-                "thread that reads ZooKeeper's replies: release locks in finalizers if you need to, but "
-                "acquire them elsewhere"
-            )
-        until = monotonic() + timeout_s
-        if not self.session.ready.is_set() and (error := self._connect(timeout_s)):
-            raise error
-        wrote = False
-
-        def exchange(requests: Sequence[Any]) -> list[Any]:
-            nonlocal wrote
-            wrote = wrote or writes(requests)
-            replies = self._exchange(requests, until)
-            if replies is None:
-                raise self._timeout_error(timeout_s, wrote)
-            return replies
-
-        result: T = run(operation_on(self, request), exchange)
-        return result
-
-    def _call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        if not requests:
-            return []
-        until = monotonic() + timeout_s
-        if not self.session.ready.is_set() and (error := self._connect(timeout_s)):
-            return [error] * len(requests)
-        operations = ZooKeeperOperations(self, requests)
-        while operations.requests:
-            replies = self._exchange(operations.requests, until)
-            if replies is None:
-                operations.fail(functools.partial(self._timeout_error, timeout_s))
-            else:
-                operations.receive(replies)
-        return operations.results
-
-    def _exchange(self, requests: Sequence[Any], until: float) -> list[Any] | None:
-        """Send several requests at once. Return their replies, or None if they do not all arrive in time."""
+    async def _exchange(self, requests: Sequence[Any], until: float) -> list[Any] | None:
         arrived = threading.Lock()
         arrived.acquire()
         received: list[list[Any]] = []
@@ -256,26 +279,15 @@ class ZooKeeperLink(ZooKeeperLinkBase):
             arrived.release()
 
         self.session.exchange(requests, done)
-        if arrived.acquire(timeout=max(0.001, until - monotonic())):
-            return received[0]
-        self.session.on_timeout()
-        return None
+        return received[0] if arrived.acquire(timeout=max(0.001, until - monotonic())) else None
 
-    def _connect(self, timeout_s: float) -> HoldfastError | None:
-        """Wait until the ZooKeeper session is open. Return None, or an exception if that takes too long."""
+    async def _open_session(self, timeout_s: float) -> None:
         finished = threading.Event()
-        try:
-            in_own_thread(functools.partial(self.session.connect, finished.set))
-        except Misuse as error:
-            return error
+        in_own_thread(functools.partial(self.session.connect, finished.set))
         try:
             finished.wait(timeout_s)
         finally:
             self.session.cancel_connect(finished.set)
-        if self.session.ready.is_set():
-            return None
-        self.session.on_timeout()
-        return self.session.connect_error(timeout_s)
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         return self._listen(deliver, resync)

@@ -15,7 +15,7 @@ from ..._util.clock import monotonic
 from ...contract import TOMBSTONE_S, Deliver
 from ...errors import Unavailable
 from ...model import Signal, Turnstile
-from .errors import checked, exceptions
+from .errors import exceptions, refused
 from .queue import QueuedClaim, claim_id_of, is_unordered, node_name
 from .requests import CheckVersion, Confirm, Delete, NoAuthError, NoNodeError, Sync, step_results
 from .target import ZooKeeperTarget
@@ -109,9 +109,20 @@ class SessionState:
 
     def checked(self, reply: Any, wrote: bool = True) -> Any:
         """Return ``reply``, or raise holdfast's error for it. If ``wrote``, a broken connection is `OutcomeUnknown`."""
+        if not isinstance(reply, Exception):
+            return reply
         if isinstance(reply, exceptions.ThrottledOpError):
             self.on_overload()
-        return checked(reply, self.target, wrote)
+        raise refused(reply, self.target, wrote)
+
+    def has_succeeded(self, reply: Any, *conflicts: type[Exception]) -> bool:
+        """Return False if a write or transaction has failed with one of the ``conflicts``. Other failures raise."""
+        results = step_results(reply)
+        if any(isinstance(result, conflicts) for result in results):
+            return False
+        for result in results:
+            self.checked(result)
+        return True
 
     def check_confirmed(self, reply: Any) -> None:
         """Raise unless the reply to ``confirm`` shows that a majority of the servers still has the session.

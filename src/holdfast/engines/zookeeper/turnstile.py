@@ -47,7 +47,6 @@ from .requests import (
     Transaction,
     UnimplementedError,
     ignore,
-    step_results,
 )
 from .session import ZooKeeperSession
 from .state import Operation, OwnClaim, SessionState
@@ -127,19 +126,10 @@ class TurnstileOperations:
         must then try again.
         """
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
-        acl = state.target.acl
+        data = _data(claim.owner, claim.ttl_s, claim.payload)
         state.unanswered.add((turnstile.address, claim.id))
-        node = Create2(
-            f"{parent}/{claim_prefix(turnstile, claim)}",
-            _data(claim.owner, claim.ttl_s, claim.payload),
-            acl,
-            EPHEMERAL | SEQUENTIAL,
-        )
-        requests = [node, GetChildren(parent, None)]
-        if not state.knows_parent(parent):
-            requests.insert(0, CreateContainer(parent, b"", acl, CONTAINER))
-        *container, created, children = yield requests
-        self._check_container(container)
+        node = Create2(f"{parent}/{claim_prefix(turnstile, claim)}", data, state.target.acl, EPHEMERAL | SEQUENTIAL)
+        *container, created, children = yield from self._in_parent(parent, node, GetChildren(parent, None))
         if isinstance(created, NoNodeError):
             state.parents.discard(parent)
             state.unanswered.discard((turnstile.address, claim.id))
@@ -168,16 +158,16 @@ class TurnstileOperations:
         # was not made anew meanwhile, with a counter that would put later claims ahead.
         steps = [SetData(parent, b"", stat.version), Delete(f"{parent}/{queued.name}", -1)]
         steps.append(Create(f"{parent}/{renumbered(queued.name, stat.version)}", data, state.target.acl, EPHEMERAL))
-        results = step_results((yield [Transaction(steps)])[0])
-        if not any(isinstance(result, (BadVersionError, NoNodeError)) for result in results):
-            for result in results:
-                state.checked(result)
+        state.has_succeeded((yield [Transaction(steps)])[0], BadVersionError, NoNodeError)
 
-    def _check_container(self, replies: list[Any]) -> None:
-        """Raise `Unsupported` if the server is too old for container znodes."""
-        for reply in replies:
-            if isinstance(reply, UnimplementedError):
-                self.state.checked(reply)
+    def _in_parent(self, parent: str, *requests: Any) -> Operation[list[Any]]:
+        """Send ``requests``, after one that creates ``parent`` unless it is known. Return the replies to all."""
+        if self.state.knows_parent(parent):
+            return (yield [*requests])
+        replies = yield [CreateContainer(parent, b"", self.state.target.acl, CONTAINER), *requests]
+        if isinstance(replies[0], UnimplementedError):  # the server is too old for container znodes
+            self.state.checked(replies[0])
+        return replies
 
     def _entered(self, own: OwnClaim, queue: ClaimQueue, nowait: bool) -> Operation[ClaimStatus | None]:
         if queue.tombstone(own.id) is not None:
@@ -226,8 +216,7 @@ class TurnstileOperations:
         admitted = queue.admitted
         if admitted and not queue.is_marked(last := queue.claim(admitted - 1)):
             (reply,) = yield [Create2(f"{parent}/{wanted_name(last)}", b"", self.state.target.acl, EPHEMERAL)]
-            if not isinstance(reply, (NodeExistsError, NoNodeError)):
-                self.state.checked(reply)
+            self.state.has_succeeded(reply, NodeExistsError, NoNodeError)
         self._delete_orphans(parent, queue)
 
     def _delete_orphans(self, parent: str, queue: ClaimQueue) -> None:
@@ -252,9 +241,8 @@ class TurnstileOperations:
             if queued is not None and own is None and not tombstone:
                 # This is an eviction. With a tombstone, the evicted client's release would wrongly report success.
                 (reply,) = yield [Delete(f"{parent}/{queued.name}", -1)]
-                if isinstance(reply, NoNodeError):
+                if not state.has_succeeded(reply, NoNodeError):
                     continue
-                state.checked(reply)
                 state.unanswered.discard((turnstile.address, claim_id))
                 return True
             existed = existed or queued is not None
@@ -276,14 +264,10 @@ class TurnstileOperations:
         request = self._delete_request(own)
         # ZooKeeper refuses to delete the parent if it has other children.
         reply, *_ = yield [request, Delete(own.parent, -1)] if own.deletes_parent else [request]
-        results = step_results(reply)
-        gone = isinstance(results[0], NoNodeError)
-        if not gone:
-            for result in results:
-                self.state.checked(result)
+        existed = self.state.has_succeeded(reply, NoNodeError)
         self.state.remove(own)
         # An earlier attempt, whose reply was lost, may have deleted it.
-        return tried or not gone
+        return tried or existed
 
     def _delete_request(self, own: OwnClaim) -> Any:
         # If others may be waiting, write to the znode just before deleting it. The write tells the next waiter that it
@@ -301,17 +285,10 @@ class TurnstileOperations:
         steps: list[Any] = [Create(tombstone, b"", state.target.acl, EPHEMERAL)]
         if queued is not None:
             steps.append(Delete(f"{parent}/{queued.name}", -1))
-        requests = [Transaction(steps)]
-        if not state.knows_parent(parent):
-            requests.insert(0, CreateContainer(parent, b"", state.target.acl, CONTAINER))
-        *container, reply = yield requests
-        self._check_container(container)
-        results = step_results(reply)
-        if any(isinstance(result, (NoNodeError, NodeExistsError)) for result in results):
+        *_, reply = yield from self._in_parent(parent, Transaction(steps))
+        if not state.has_succeeded(reply, NoNodeError, NodeExistsError):
             state.parents.discard(parent)
             return False
-        for result in results:
-            state.checked(result)
         if expired := state.add_tombstone(tombstone):
             self._session.exchange(expired, ignore)
         return True
