@@ -7,6 +7,9 @@ from __future__ import annotations
 
 import functools
 
+from .replies import read_varint
+from .requests import varint
+
 _STATUS = (b"200", b"204", b"206", b"304", b"400", b"404", b"500")
 _LENGTHS = (
     "=GLLLLLLLHNLLNLLLLLLLLNLLLLLLLLL6::<=68;::8;8666555666666678?6<:=67777777777777777777777878=C=>6?565"
@@ -19,22 +22,14 @@ The Huffman code is canonical, so the codes themselves can be computed from thei
 """
 
 
-def _encode_size(value: int, prefix: int, flags: int) -> bytes:
-    """Encode an integer that starts in the low ``prefix`` bits of a byte whose other bits are ``flags``."""
-    most = (1 << prefix) - 1
-    if value < most:
-        return bytes((flags | value,))
-    out, value = bytearray((flags | most,)), value - most
-    while value > 127:
-        out.append(value & 127 | 128)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
+def _encode_size(size: int) -> bytes:
+    # What does not fit into the first byte follows in the same form as an integer of protocol buffers.
+    return bytes((size,)) if size < 127 else b"\x7f" + varint(size - 127)
 
 
 def literal(name: bytes, value: bytes) -> bytes:
     """Encode one HTTP/2 header field without compression."""
-    return b"\0" + _encode_size(len(name), 7, 0) + name + _encode_size(len(value), 7, 0) + value
+    return b"\0" + _encode_size(len(name)) + name + _encode_size(len(value)) + value
 
 
 def header_fields(block: bytes) -> list[tuple[bytes, bytes]]:
@@ -67,17 +62,10 @@ def _decode_size(block: bytes, at: int, prefix: int) -> tuple[int, int]:
     """Return the integer that starts in the low ``prefix`` bits of ``block[at]``, and the index after it."""
     most = (1 << prefix) - 1
     value = block[at] & most
-    at += 1
     if value < most:
-        return value, at
-    shift = 0
-    while True:
-        byte = block[at]
-        at += 1
-        value += (byte & 127) << shift
-        shift += 7
-        if byte < 128:
-            return value, at
+        return value, at + 1
+    more, at = read_varint(block, at + 1)
+    return value + more, at
 
 
 def _decode_text(block: bytes, at: int) -> tuple[bytes, int]:

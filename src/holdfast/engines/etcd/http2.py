@@ -22,7 +22,7 @@ from collections import deque
 from .grpc_call import Http2Call, grpc_status
 from .hpack import literal
 
-_DATA, _HEADERS, _RST, _SETTINGS, _PUSH, _PING, _GOAWAY, _WINDOW, _CONTINUATION = 0, 1, 3, 4, 5, 6, 7, 8, 9
+_DATA, _HEADERS, _RST, _SETTINGS, _PING, _GOAWAY, _WINDOW, _CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9
 _END_STREAM, _ACK, _END_HEADERS, _PADDED, _PRIORITY = 1, 1, 4, 8, 32
 _PACK_HEAD = struct.Struct(">BHBBI").pack
 _UNPACK_HEAD = struct.Struct(">HBBBI").unpack_from

@@ -6,8 +6,8 @@ import asyncio
 import functools
 import secrets
 import threading
-from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
 
 from ..._transport.operations import ParallelOperations, in_batches, operation_on, run, run_async
 from ..._util.clock import monotonic
@@ -19,7 +19,7 @@ from ..common.own_thread import in_own_thread
 from .calls import AsyncEtcdCalls, EtcdCalls
 from .cells import CellOperations
 from .members import ClusterMembers
-from .state import LinkState
+from .state import LinkState, Operation
 from .target import EtcdTarget
 from .turnstile import TurnstileOperations
 from .watcher import ClaimWatcher
@@ -31,6 +31,7 @@ class EtcdLinkBase:
     """What both links to etcd share."""
 
     lifeline = None
+    _calls: Any
 
     def __init__(self, target: EtcdTarget, space: bytes, continuity: Continuity) -> None:
         self._target, self._space, self._continuity = target, space, continuity
@@ -50,43 +51,55 @@ class EtcdLinkBase:
     def _set_watcher(self, watcher: ClaimWatcher | None) -> None:
         self.watcher = self.turnstiles.watcher = watcher
 
+    def _all_of(self, requests: Sequence[Request[T]]) -> Operation[list[T | Exception]]:
+        """Run the operations of ``requests`` side by side, and return a result or an exception for each."""
+        results: list[T | Exception] = []
+        # Renewals are sent all at once. They need no new etcd lease, and beside a crowd each round trip is long.
+        for batch in [requests] if all(request.op == "renew" for request in requests) else in_batches(requests):
+            operations = ParallelOperations(operation_on(self, request) for request in batch)
+            while operations.requests:
+                operations.receive((yield operations.requests))
+            results += operations.results
+        return results
+
+    def _is_listening(self, deliver: Deliver) -> bool:
+        """Return whether there is a watcher already, whose signals then go to ``deliver``."""
+        if self._closed:
+            raise Misuse("this client is closed")
+        if self.watcher is None:
+            return False
+        self.state.deliver = deliver
+        return True
+
+    def abandon(self) -> None:
+        self._calls.abandon()
+        if self.watcher is not None:
+            self.watcher.abandon()
+        self._start()
+
 
 class EtcdLink(EtcdLinkBase):
     """The link for threads. A separate thread runs the watches and delivers the signals."""
 
     def _start(self) -> None:
         super()._start()
-        self._calls = EtcdCalls(self._members)
+        self._calls: EtcdCalls = EtcdCalls(self._members)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._lock = threading.Lock()
 
     def call(self, request: Request[T], timeout_s: float) -> T:
-        exchange = functools.partial(self._calls.exchange, until=monotonic() + timeout_s)
-        result: T = run(operation_on(self, request), exchange)
-        return result
+        return run(operation_on(self, request), functools.partial(self._calls.exchange, until=monotonic() + timeout_s))
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        until = monotonic() + timeout_s
-        results: list[T | Exception] = []
-        for batch in _batches(requests):
-            operations = ParallelOperations(operation_on(self, request) for request in batch)
-            while operations.requests:
-                operations.receive(self._calls.exchange(operations.requests, until, waits=False))
-            results += operations.results
-        return results
+        exchange = functools.partial(self._calls.exchange, until=monotonic() + timeout_s, waits=False)
+        return run(self._all_of(requests), exchange)
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
-        if self.watcher is not None:
-            self.state.deliver = deliver
-            return False
-        return in_own_thread(functools.partial(self._listen, deliver))
+        return not self._is_listening(deliver) and in_own_thread(functools.partial(self._listen, deliver))
 
     def _listen(self, deliver: Deliver) -> bool:
         with self._lock:
-            if self._closed:
-                raise Misuse("this client is closed")
-            if self.watcher is not None:
-                self.state.deliver = deliver
+            if self._is_listening(deliver):
                 return False
             self._loop = asyncio.new_event_loop()
             watcher = ClaimWatcher(self.state, AsyncEtcdCalls(self._members), self._loop, deliver)
@@ -121,17 +134,6 @@ class EtcdLink(EtcdLinkBase):
                 asyncio.run_coroutine_threadsafe(watcher.close(), self._loop).result(5)
                 self._loop.call_soon_threadsafe(self._loop.stop)
 
-    def abandon(self) -> None:
-        self._calls.abandon()
-        if self.watcher is not None:
-            self.watcher.abandon()
-        self._start()
-
-
-def _batches(requests: Sequence[Request[T]]) -> Iterable[Sequence[Request[T]]]:
-    """Send renewals all at once. They need no new etcd lease, and beside a crowd each round trip is long."""
-    return [requests] if all(request.op == "renew" for request in requests) else in_batches(requests)
-
 
 def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
     asyncio.set_event_loop(loop)
@@ -144,28 +146,18 @@ class AsyncEtcdLink(EtcdLinkBase):
 
     def _start(self) -> None:
         super()._start()
-        self._calls = AsyncEtcdCalls(self._members)
+        self._calls: AsyncEtcdCalls = AsyncEtcdCalls(self._members)
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         exchange = functools.partial(self._calls.exchange, until=monotonic() + timeout_s)
-        result: T = await run_async(operation_on(self, request), exchange)
-        return result
+        return await run_async(operation_on(self, request), exchange)
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        until = monotonic() + timeout_s
-        results: list[T | Exception] = []
-        for batch in _batches(requests):
-            operations = ParallelOperations(operation_on(self, request) for request in batch)
-            while operations.requests:
-                operations.receive(await self._calls.exchange(operations.requests, until))
-            results += operations.results
-        return results
+        exchange = functools.partial(self._calls.exchange, until=monotonic() + timeout_s)
+        return await run_async(self._all_of(requests), exchange)
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
-        if self._closed:
-            raise Misuse("this client is closed")
-        if self.watcher is not None:
-            self.state.deliver = deliver
+        if self._is_listening(deliver):
             return False
         self._set_watcher(ClaimWatcher(self.state, self._calls, asyncio.get_running_loop(), deliver))
         return True
@@ -187,9 +179,3 @@ class AsyncEtcdLink(EtcdLinkBase):
             await watcher.close()
         else:
             await self._calls.close()
-
-    def abandon(self) -> None:
-        self._calls.abandon()
-        if self.watcher is not None:
-            self.watcher.abandon()
-        self._start()

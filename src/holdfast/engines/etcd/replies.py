@@ -16,11 +16,11 @@ def fields(message: bytes) -> list[tuple[int, Any]]:
         tag = message[at]
         at += 1
         if tag > 127:
-            tag, at = _long(message, at - 1)
+            tag, at = read_varint(message, at - 1)
         value = message[at]
         at += 1
         if value > 127:
-            value, at = _long(message, at - 1)
+            value, at = read_varint(message, at - 1)
         if tag & 7 == 2:
             found.append((tag >> 3, message[at : at + value]))
             at += value
@@ -31,7 +31,8 @@ def fields(message: bytes) -> list[tuple[int, Any]]:
     return found
 
 
-def _long(message: bytes, at: int) -> tuple[int, int]:
+def read_varint(message: bytes, at: int) -> tuple[int, int]:
+    """Return the integer that starts at ``at``, and the index after it."""
     value = shift = 0
     while True:
         byte = message[at]

@@ -88,6 +88,10 @@ def on_lease(keys: KeyRange, lease: int) -> bytes:
     return _compare(keys, _EQUAL, _LEASE, lease)
 
 
+def _range(keys: KeyRange) -> bytes:
+    return data(1, keys.key) + data(2, keys.end) if keys.end else data(1, keys.key)
+
+
 def get(
     keys: KeyRange,
     *,
@@ -101,9 +105,7 @@ def get(
 
     Keys that were created after the revision ``created_until`` are left out.
     """
-    parts = [data(1, keys.key)]
-    if keys.end:
-        parts.append(data(2, keys.end))
+    parts = [_range(keys)]
     if limit:
         parts.append(number(3, limit))
     if revision:
@@ -128,7 +130,7 @@ def move(key: bytes, lease: int) -> bytes:
 
 
 def delete(keys: KeyRange) -> bytes:
-    return data(3, data(1, keys.key) + (data(2, keys.end) if keys.end else b""))
+    return data(3, _range(keys))
 
 
 def _txn(conditions: Sequence[bytes], success: Sequence[bytes], failure: Sequence[bytes]) -> bytes:
@@ -214,9 +216,7 @@ WATCH = b"/etcdserverpb.Watch/Watch"
 
 def watch(id: int, keys: KeyRange, revision: int, deletes_only: bool) -> bytes:
     """Return the message that starts a watch from ``revision`` on, or from now on if that is 0."""
-    parts = [data(1, keys.key)]
-    if keys.end:
-        parts.append(data(2, keys.end))
+    parts = [_range(keys)]
     if revision:
         parts.append(number(3, revision))
     if deletes_only:

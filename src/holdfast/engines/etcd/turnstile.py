@@ -337,8 +337,7 @@ class TurnstileOperations:
             return ClaimStatus(admitted, queued.token, queue.is_wanted(queued))
         if own is None or own.changed != queued.changed:
             own = yield from self._adopt(keys, queued, claim)
-            return ClaimStatus(State.GONE) if own is None else self._status(own, queued, queue, renewed=True)
-        return self._status(own, queued, queue, renewed=True)
+        return ClaimStatus(State.GONE) if own is None else self._status(own, queued, queue, renewed=True)
 
 
 def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen: int | None) -> EtcdRequest:

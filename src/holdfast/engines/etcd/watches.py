@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any
 
 from ..._util.chance import chance
@@ -40,29 +41,22 @@ restored. The watch may then have missed changes at any revision.
 """
 
 
+@dataclass(eq=False, slots=True)
 class KeyWatch:
     """A watch on a range of keys in etcd."""
 
-    __slots__ = ("_first", "_starts", "callback", "complete_from", "deletes_only", "id", "keys", "revision", "started")
+    id: int
+    keys: KeyRange
+    revision: int  # the first etcd revision to report, or 0 to start from now on
+    callback: WatchCallback
+    deletes_only: bool
+    started: asyncio.Future[None]
+    complete_from: int = field(init=False)  # every change after this etcd revision has been or will be reported
+    _first: int = field(init=False)
+    _starts: int = 0
 
-    def __init__(
-        self,
-        id: int,
-        keys: KeyRange,
-        revision: int,
-        callback: WatchCallback,
-        deletes_only: bool,
-        started: asyncio.Future[None],
-    ) -> None:
-        self.id = id
-        self.keys = keys
-        self.revision = revision  # the first etcd revision to report, or 0 to start from now on
-        self._first = revision
-        self.complete_from = revision - 1  # every change after this etcd revision has been or will be reported
-        self.callback = callback
-        self.deletes_only = deletes_only
-        self.started = started
-        self._starts = 0
+    def __post_init__(self) -> None:
+        self._first, self.complete_from = self.revision, self.revision - 1
 
     def start_request(self) -> bytes:
         self._starts += 1
