@@ -13,39 +13,25 @@ from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
 from ..common.connector import Connector
-from .cleanup import TIMEOUT_S, RowCleanup
+from .cleanup import TIMEOUT_S
 from .connection import Call, abandon
-from .links import connect_for_calls
-from .replies import ATTEMPTS, PostgresReplies
+from .links import PostgresLinkBase, connect_for_calls
+from .replies import ATTEMPTS
 from .schema import NOTIFY
 from .shared_connection import SharedPostgresConnection
-from .signals import SignalSource
-from .system import System
-from .target import Postgres
 
 T = TypeVar("T")
 
 
-class AsyncPostgresLink:
+class AsyncPostgresLink(PostgresLinkBase):
     """A link on which all tasks share one connection. A thread receives signals on a second one."""
 
-    lifeline = None
-
-    def __init__(self, target: Postgres, system: System, channel_of: Callable[[Turnstile], str]) -> None:
-        refuse_subinterpreter()
-        self._target = target
-        self._system = system
-        self._channel_of = channel_of
-        self._start()
-
     def _start(self) -> None:
-        self.inbox = self._system.new_inbox()
-        self._replies = PostgresReplies()
+        refuse_subinterpreter()
+        super()._start()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._connection: SharedPostgresConnection | None = None
         self._connector = Connector[SharedPostgresConnection]("PostgreSQL")
-        self._signals = SignalSource(self._target, self._system, self.inbox, self._probe)
-        self._cleanup = RowCleanup(self._system)
         self._cleaning: asyncio.Task[None] | None = None
         # Only one task at a time opens the connection for signals, because each attempt occupies a thread.
         self._connecting_signals = asyncio.Lock()
@@ -142,7 +128,7 @@ class AsyncPostgresLink:
             )
             raise Unavailable(why) from None
         try:
-            return await asyncio.to_thread(connect, max(0.001, until - self._system.monotonic()))
+            return await asyncio.to_thread(connect, self._left_s(until))
         finally:
             self._connecting_signals.release()
 
@@ -154,7 +140,7 @@ class AsyncPostgresLink:
         self._signals.unwatch(self._channel_of(turnstile))
 
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
-        """Implement `listener.Probe`. This waits for the event loop, so do not call it from the loop's thread."""
+        """This waits for the event loop, so do not call it from the loop's thread."""
 
         async def probe() -> bool:
             shared = await self._connected(timeout_s)

@@ -36,7 +36,7 @@ from .schema import (
 from .system import System
 from .target import Postgres
 
-ERROR, ABORTED, SYNC = pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.PIPELINE_ABORTED, pq.ExecStatus.PIPELINE_SYNC
+ERROR, SYNC = pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.PIPELINE_SYNC
 
 SQLSTATE = pq.DiagnosticField.SQLSTATE
 
@@ -141,14 +141,8 @@ class PostgresConnection:
             raise errors.read_only(self.where, "it is a standby")
         if read_only == b"on":
             raise errors.read_only(self.where, "default_transaction_read_only is on")
-        if self.pooled:
-            try:
-                self.query("BEGIN", until)
-                self.query("ROLLBACK", until)
-            except HoldfastError as error:
-                if "statement pooling" in str(error):
-                    raise errors.statement_pooling(self.where) from None
-                raise
+        if self.pooled and not self.allows_transactions(until):
+            raise errors.statement_pooling(self.where)
         if exists != b"t":
             self._create_schema(until)
         state = self._row(history.STATE.replace("@schema@", f'"{schema}"'), until)
@@ -159,6 +153,17 @@ class PostgresConnection:
             self.query(extension(schema), until)
             self.has_turns &= self._row(f"SELECT {has_turns(schema)}", until) == [b"t"]
         self.target.avoided = avoided
+
+    def allows_transactions(self, until: float) -> bool:
+        """Return False behind a pooler in statement mode, which may also close the connection."""
+        try:
+            self.query("BEGIN", until)
+            self.query("ROLLBACK", until)
+        except HoldfastError as error:
+            if "statement pooling" not in str(error):
+                raise
+            return False
+        return True
 
     def _lineage(self, until: float) -> list[bytes]:
         try:

@@ -9,8 +9,10 @@ standby. Even if a failover loses commits, tokens keep rising, provided the new 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import partial
+from operator import itemgetter
 from typing import Any
 from urllib.parse import quote
 
@@ -103,7 +105,7 @@ class PostgresEngine:
         return f"holdfast_{hashlib.sha256(key).hexdigest()[:32]}"
 
     def ping(self) -> Request[None]:
-        return Request("ping", (sql.PING, ()), _none)
+        return Request("ping", (sql.PING, ()), lambda reply: None)
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         values = (
@@ -126,7 +128,7 @@ class PostgresEngine:
         return Request("leave", (sql.LEAVE, values), _is_true)
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
-        ordered = sorted(((self._key(turnstile.address), claim) for turnstile, claim in items), key=_first)
+        ordered = sorted(((self._key(turnstile.address), claim) for turnstile, claim in items), key=itemgetter(0))
         for start in range(0, len(ordered), RENEW_BATCH):
             batch = ordered[start : start + RENEW_BATCH]
             values = (
@@ -135,7 +137,7 @@ class PostgresEngine:
                 sql.int8s([round(claim.ttl_s * 1e6) for _, claim in batch]),
                 sql.array(TEXT, [claim.inbox.encode() for _, claim in batch]),
             )
-            yield Request("renew", (sql.RENEW, values), _renew_parser([claim.id for _, claim in batch]))
+            yield Request("renew", (sql.RENEW, values), partial(_parse_renew, [claim.id for _, claim in batch]))
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         def parse(rows: Sequence[BinaryRow]) -> Snapshot:
@@ -198,14 +200,6 @@ def _fence(fence: Fence) -> tuple[bytes, bytes, bytes, bytes]:
     return fence.turnstile.encode(), b"%d" % fence.token, fence.claim.encode(), b"%d" % fence.opening
 
 
-def _first(pair: tuple[bytes, Claim]) -> bytes:
-    return pair[0]
-
-
-def _none(reply: Any) -> None:
-    return None
-
-
 def _is_true(reply: bytes) -> bool:
     return reply == _TRUE
 
@@ -218,13 +212,9 @@ def _parse_enter(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
     return _status(*reply.split()[:4])
 
 
-def _renew_parser(ids: Sequence[str]) -> Callable[[bytes], dict[str, ClaimStatus]]:
-
-    def parse(reply: bytes) -> dict[str, ClaimStatus]:
-        words = reply.split()
-        return {id: _status(*words[4 * number : 4 * number + 4]) for number, id in enumerate(ids)}
-
-    return parse
+def _parse_renew(ids: Sequence[str], reply: bytes) -> dict[str, ClaimStatus]:
+    words = reply.split()
+    return {id: _status(*words[4 * number : 4 * number + 4]) for number, id in enumerate(ids)}
 
 
 def _status(state: bytes, token: bytes, wanted: bytes, look_in: bytes) -> ClaimStatus:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ..._util.clock import monotonic
-from ...errors import HoldfastError, Misuse
+from ...errors import Misuse
 from ..common.facts import ClockOffset, EngineFacts, NodeFacts, ServerAccess, clock_offset, measure, unwrap
 from .connection import ERROR, PostgresConnection
 from .engine import PostgresEngine
@@ -80,7 +80,11 @@ def read_facts(engine: PostgresEngine, timeout_s: float, measure_s: float) -> En
         clock = clock_offset(lambda: float(queries.rows("SELECT extract(epoch FROM clock_timestamp())")[0][0]))
         trips_s = measure(lambda: queries.rows("SELECT 1"), measure_s / 2)
         # This comes late, because a pooler that forbids transactions may close the connection at its BEGIN.
-        says["pooler"] = _pooler(queries, pid)
+        if pid == queries.connection.pg.backend_pid:  # behind a pooler, libpq is told another one
+            says["pooler"] = "none"
+        else:
+            allows = queries.connection.allows_transactions(monotonic() + timeout_s)
+            says["pooler"] = "transaction or session" if allows else "statement"
         if says["pooler"] == "statement":
             unread["a lock's calls"] = "the pooler allows no transactions"
         elif says["schema"] == "stands" and not says["lacks"]:
@@ -107,20 +111,6 @@ def access_of(pg: Any) -> ServerAccess | None:
         encrypted=pg.ssl_in_use,
         verified=pg.ssl_in_use and options.get(b"sslmode") == b"verify-full",
     )
-
-
-def _pooler(queries: _HealthQueries, pid: int) -> str:
-    """Return the pooler's mode. ``pid`` is ``pg_backend_pid()``, which differs from libpq's behind a pooler."""
-    if pid == queries.connection.pg.backend_pid:
-        return "none"
-    try:
-        queries.rows("BEGIN")
-        queries.rows("ROLLBACK")
-    except HoldfastError as error:
-        if "statement pooling" not in str(error):
-            raise
-        return "statement"
-    return "transaction or session"
 
 
 def _schema(queries: _HealthQueries, schema: str, says: dict[str, str]) -> None:

@@ -1,4 +1,4 @@
-"""The link to PostgreSQL for threads."""
+"""The link to PostgreSQL for threads, and the base class that it shares with the one for asyncio."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from .turn_locks import TurnWait, TurnWaits, passing_on
 T = TypeVar("T")
 
 
-class PostgresLink:
-    """A link with a pool of connections for requests, and one connection for signals."""
+class PostgresLinkBase:
+    """What both links to PostgreSQL share."""
 
     lifeline = None
 
@@ -36,13 +36,28 @@ class PostgresLink:
         self._start()
 
     def _start(self) -> None:
-        system, server = self._system, f"PostgreSQL at {self._target.where}"
-        self.inbox = system.new_inbox()
+        """Start as a new client. A forked child process calls this too."""
+        self.inbox = self._system.new_inbox()
         self._replies = PostgresReplies()
-        self._pool = PostgresPool(self._target.max_connections - 1, self._connect, server, system)
-        self._turns = self.reading = TurnWaits(self._pool, system)
-        self._signals = SignalSource(self._target, system, self.inbox, self._probe)
-        self._cleanup = RowCleanup(system)
+        self._signals = SignalSource(self._target, self._system, self.inbox, self._probe)
+        self._cleanup = RowCleanup(self._system)
+
+    def _probe(self, channel: str | None, timeout_s: float) -> bool:
+        """Implement `listener.Probe`."""
+        raise NotImplementedError
+
+    def _left_s(self, until: float) -> float:
+        return max(0.001, until - self._system.monotonic())
+
+
+class PostgresLink(PostgresLinkBase):
+    """A link with a pool of connections for requests, and one connection for signals."""
+
+    def _start(self) -> None:
+        super()._start()
+        server = f"PostgreSQL at {self._target.where}"
+        self._pool = PostgresPool(self._target.max_connections - 1, self._connect, server, self._system)
+        self._turns = self.reading = TurnWaits(self._pool, self._system)
 
     def _connect(self, timeout_s: float) -> PostgresConnection:
         connection = connect_for_calls(self._target, self._system, self._system.monotonic() + timeout_s)
@@ -121,9 +136,6 @@ class PostgresLink:
         self._clean_up(connection)
         return outcome
 
-    def _left_s(self, until: float) -> float:
-        return max(0.001, until - self._system.monotonic())
-
     def _clean_up(self, connection: PostgresConnection) -> None:
         call = self._cleanup.due()
         if call is not None and not connection.closed:
@@ -142,7 +154,6 @@ class PostgresLink:
         self._signals.unwatch(self._channel_of(turnstile))
 
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
-        """Implement `listener.Probe`."""
         until = self._system.monotonic() + timeout_s
         if channel is None and (known := next(iter(self._pool), None)) is not None:
             return known.pooled

@@ -117,12 +117,12 @@ class PostgresListener:
 
     def _connect(self, until: float) -> None:
         target = self.target.listener
-        made = target.make() if target.make is not None and not target.is_asynchronous else None
         if target.is_asynchronous:
             raise Unsupported(
                 "holdfast cannot receive PostgreSQL notifications through an async connection function: also "
                 "pass the server's URL as listen_url=, or connect with a URL, a pool or a non-async function"
             )
+        made = None if target.make is None else target.make()
         connection = PostgresConnection(target, self._system, max(0.05, until - self._system.monotonic()), made)
         try:
             if self.target.ends_with_connection:
