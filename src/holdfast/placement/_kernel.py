@@ -16,7 +16,7 @@ from sys import byteorder
 from typing import Any, Protocol, Self, cast
 
 from ..errors import Misuse
-from .hashing import Hasher, Key, key_bytes, xxh64
+from .hashing import MASK, Hasher, Key, key_bytes, xxh64
 
 __all__ = [
     "NAME",
@@ -34,7 +34,6 @@ __all__ = [
 ]
 
 NAME = "python"
-_MASK = (1 << 64) - 1
 
 
 def hash_key(key: Key) -> int:
@@ -49,8 +48,8 @@ def hash_key(key: Key) -> int:
 
 def mix(value: int) -> int:
     """Return the finalizer of SplitMix64. Each bit depends on all bits of ``value``, and no two values collide."""
-    value = ((value ^ value >> 30) * 0xBF58476D1CE4E5B9) & _MASK
-    value = ((value ^ value >> 27) * 0x94D049BB133111EB) & _MASK
+    value = ((value ^ value >> 30) * 0xBF58476D1CE4E5B9) & MASK
+    value = ((value ^ value >> 27) * 0x94D049BB133111EB) & MASK
     return value ^ value >> 31
 
 

@@ -28,12 +28,10 @@ from typing import Any, ClassVar, cast
 from ..errors import Misuse, shown
 from ._kernel import Finder, Table, mix, native
 from .base import Placement, SlotChange
-from .hashing import DEFAULT_HASH, is_whole
+from .hashing import DEFAULT_HASH, GOLDEN, MASK, is_whole
 from .node import Node
 
-GOLDEN = 0x9E3779B97F4A7C15
 MAX_CAPACITY = 1 << 24
-_MASK = (1 << 64) - 1
 
 
 class AnchorBuckets:
@@ -75,7 +73,7 @@ class AnchorBuckets:
         a, k = self._a, self._k
         bucket = mix(key_hash) % len(a)
         while left := a[bucket]:
-            after = mix((key_hash + (bucket + 1) * GOLDEN) & _MASK) % left
+            after = mix((key_hash + (bucket + 1) * GOLDEN) & MASK) % left
             while a[after] >= left:
                 after = k[after]
             bucket = after

@@ -27,9 +27,9 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Iterator, Mapping
-from typing import ClassVar, cast
+from typing import ClassVar
 
-from ._kernel import Finder, Table, native
+from ._kernel import Finder, native
 from .base import Placement
 from .jump import jump, walk
 from .node import Node
@@ -68,6 +68,3 @@ class Choose(Placement):
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         return OccupiedSlots(names)
-
-    def _order(self, table: Table, key_hash: int) -> Iterator[str]:
-        return (cast(str, table.names[slot]) for slot in cast(OccupiedSlots, table.finder).walk(key_hash))

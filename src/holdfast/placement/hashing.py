@@ -23,7 +23,9 @@ Hasher = Callable[[bytes], int]
 
 REDIS_SLOTS = 1 << 14
 _WORD = (1 << 32) - 1
-_MASK = (1 << 64) - 1
+MASK = (1 << 64) - 1
+GOLDEN = 0x9E3779B97F4A7C15
+"""The step of SplitMix64, by which one hash gives many."""
 _P1 = 0x9E3779B185EBCA87
 _P2 = 0xC2B2AE3D27D4EB4F
 _P3 = 0x165667B19E3779F9
@@ -35,40 +37,40 @@ _LANES = [struct.Struct(f"<{count}Q").unpack_from for count in range(4)]
 # The functions below do not mask a bit rotation to 64 bits. Each rotation feeds into a product or sum, and
 # masking that result is enough.
 def _round(acc: int, lane: int) -> int:
-    acc = (acc + lane * _P2) & _MASK
-    return ((acc << 31 | acc >> 33) * _P1) & _MASK
+    acc = (acc + lane * _P2) & MASK
+    return ((acc << 31 | acc >> 33) * _P1) & MASK
 
 
 def xxh64_python(data: bytes, seed: int = 0) -> int:
     """Return the XXH64 hash of ``data``, computed in plain Python. ``seed`` is taken modulo 2**64."""
     size = len(data)
     stripes = size & ~31
-    seed &= _MASK
+    seed &= MASK
     if stripes:
         a, b, c, d = seed + _P1 + _P2, seed + _P2, seed, seed - _P1
         for w, x, y, z in struct.iter_unpack("<4Q", data[:stripes]):
             a, b, c, d = _round(a, w), _round(b, x), _round(c, y), _round(d, z)
         h = (a << 1 | a >> 63) + (b << 7 | b >> 57) + (c << 12 | c >> 52) + (d << 18 | d >> 46)
         for acc in (a, b, c, d):
-            h = ((h ^ _round(0, acc)) * _P1 + _P4) & _MASK
+            h = ((h ^ _round(0, acc)) * _P1 + _P4) & MASK
     else:
         h = seed + _P5
-    h = (h + size) & _MASK
+    h = (h + size) & MASK
     for lane in _LANES[(size & 31) >> 3](data, stripes):
-        lane = (lane * _P2) & _MASK
+        lane = (lane * _P2) & MASK
         # These lines repeat `_round`, because a function call would be slow for short keys.
-        h ^= ((lane << 31 | lane >> 33) * _P1) & _MASK
-        h = ((h << 27 | h >> 37) * _P1 + _P4) & _MASK
+        h ^= ((lane << 31 | lane >> 33) * _P1) & MASK
+        h = ((h << 27 | h >> 37) * _P1 + _P4) & MASK
     tail = size & ~7
     if size & 4:
-        h ^= (int.from_bytes(data[tail : tail + 4], "little") * _P1) & _MASK
-        h = ((h << 23 | h >> 41) * _P2 + _P3) & _MASK
+        h ^= (int.from_bytes(data[tail : tail + 4], "little") * _P1) & MASK
+        h = ((h << 23 | h >> 41) * _P2 + _P3) & MASK
         tail += 4
     for byte in data[tail:]:
-        h ^= (byte * _P5) & _MASK
-        h = ((h << 11 | h >> 53) * _P1) & _MASK
-    h = ((h ^ h >> 33) * _P2) & _MASK
-    h = ((h ^ h >> 29) * _P3) & _MASK
+        h ^= (byte * _P5) & MASK
+        h = ((h << 11 | h >> 53) * _P1) & MASK
+    h = ((h ^ h >> 33) * _P2) & MASK
+    h = ((h ^ h >> 29) * _P3) & MASK
     return h ^ h >> 32
 
 
@@ -97,7 +99,7 @@ def _digest(name: str) -> Hasher:
 def _fnv1a_64(data: bytes) -> int:
     value = 0xCBF29CE484222325
     for byte in data:
-        value = ((value ^ byte) * 0x100000001B3) & _MASK
+        value = ((value ^ byte) * 0x100000001B3) & MASK
     return value
 
 

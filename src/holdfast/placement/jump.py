@@ -16,15 +16,13 @@ the rest keep their order.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import ClassVar, cast
+from typing import ClassVar
 
 from ..errors import Misuse
-from ._kernel import Finder, Table, mix, native
+from ._kernel import Finder, mix, native
 from .base import Placement
+from .hashing import GOLDEN, MASK
 from .node import Node
-
-GOLDEN = 0x9E3779B97F4A7C15
-_MASK = (1 << 64) - 1
 
 
 def jump(value: int, buckets: int) -> int:
@@ -32,7 +30,7 @@ def jump(value: int, buckets: int) -> int:
     bucket, after = 0, 0
     while after < buckets:
         bucket = after
-        value = (value * 2862933555777941757 + 1) & _MASK
+        value = (value * 2862933555777941757 + 1) & MASK
         after = int((bucket + 1) * (2147483648.0 / ((value >> 33) + 1)))
     return bucket
 
@@ -45,10 +43,10 @@ def walk(key_hash: int, slots: int) -> Iterator[int]:
     begin, end = 0, min(4, slots)
     while begin < slots:
         for index in range(begin, end):
-            value, bucket = mix((key_hash + index * GOLDEN) & _MASK) if index else key_hash, 0
+            value, bucket = mix((key_hash + index * GOLDEN) & MASK) if index else key_hash, 0
             while bucket < slots - index:
                 inserted.setdefault(bucket + index, index)
-                value = (value * 2862933555777941757 + 1) & _MASK
+                value = (value * 2862933555777941757 + 1) & MASK
                 bucket = int((bucket + 1) * (2147483648.0 / ((value >> 33) + 1)))
         order: list[int] = []
         for slot in sorted(inserted):
@@ -68,6 +66,9 @@ class JumpFinder:
 
     def find(self, key_hash: int) -> int:
         return jump(key_hash, self._slots)
+
+    def walk(self, key_hash: int) -> Iterator[int]:
+        return walk(key_hash, self._slots)
 
     def native(self) -> Finder | None:
         return native("jump", self._slots)
@@ -92,6 +93,3 @@ class Jump(Placement):
                 "remove other nodes, use holdfast's Choose class instead of Jump"
             )
         return JumpFinder(len(names))
-
-    def _order(self, table: Table, key_hash: int) -> Iterator[str]:
-        return (cast(str, table.names[slot]) for slot in walk(key_hash, len(table.names)))

@@ -19,12 +19,10 @@ from typing import ClassVar, cast
 from ..errors import Misuse, shown
 from ._kernel import Finder, Ring, Table, mix, native, xxh64
 from .base import Placement, SlotChange
-from .hashing import DEFAULT_HASH, is_whole
+from .hashing import DEFAULT_HASH, GOLDEN, MASK, is_whole
 from .node import Node
 
-GOLDEN = 0x9E3779B97F4A7C15
 MAX_PROBES = 1000
-_MASK = (1 << 64) - 1
 
 Point = tuple[int, str, int]
 """A position on the ring, and the name and the slot of the node that it belongs to."""
@@ -37,18 +35,18 @@ class ProbePoints:
 
     def __init__(self, points: list[Point], probes: int) -> None:
         self.points = points
-        self._probes = [index * GOLDEN & _MASK for index in range(probes)]
+        self._probes = [index * GOLDEN & MASK for index in range(probes)]
         self._places = [point for point, _, _ in points]
         self._slots = [slot for _, _, slot in points]
         # A ring has no end, so the first point comes again after the last one.
-        self._places.append(self._places[0] + _MASK + 1)
+        self._places.append(self._places[0] + MASK + 1)
         self._slots.append(self._slots[0])
 
     def find(self, key_hash: int) -> int:
         places = self._places
-        nearest, found = _MASK + 1, 0
+        nearest, found = MASK + 1, 0
         for step in self._probes:
-            probe = mix((key_hash + step) & _MASK)
+            probe = mix((key_hash + step) & MASK)
             index = bisect_left(places, probe)
             if places[index] - probe < nearest:
                 nearest, found = places[index] - probe, index
@@ -67,7 +65,7 @@ class ProbePoints:
         # A heap of (distance, probe number, index of the node), for the node that comes soonest after any probe.
         nearest: list[tuple[int, int, int]] = []
         for number, step in enumerate(self._probes):
-            probe = mix((key_hash + step) & _MASK)
+            probe = mix((key_hash + step) & MASK)
             index = bisect_left(points, probe)
             nearest.append((points[index] - probe, number, index % size))
         heapify(nearest)
@@ -112,9 +110,6 @@ class MultiProbe(Placement):
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         points = sorted(_point(name, slot) for slot, name in enumerate(names) if name is not None)
         return ProbePoints(points, self._probes)
-
-    def _order(self, table: Table, key_hash: int) -> Iterator[str]:
-        return (cast(str, table.names[slot]) for slot in cast(ProbePoints, table.finder).walk(key_hash))
 
     def _next(self, names: tuple[str | None, ...], nodes: Mapping[str, Node], old: Table, change: SlotChange) -> Finder:
         points, point = cast(ProbePoints, old.finder).points.copy(), _point(change.name, change.slot)

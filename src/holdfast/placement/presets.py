@@ -10,7 +10,6 @@ import math
 import struct
 from array import array
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import chain
 from typing import Any, ClassVar, Self, cast
 
 from ..errors import Misuse, Unsupported, shown
@@ -52,14 +51,9 @@ class _Circle(WholeWeights):
             owners.append(slot)
         return Ring(points, owners, names)
 
-    def _order(self, table: Table, key_hash: int) -> Iterator[str]:
-        seen: set[int] = set()
-        # Some nodes may have no points on the ring, so walking the ring misses them. They come last, ordered by their
-        # rendezvous hashing scores.
-        for slot in chain(cast(Ring, table.finder).walk(key_hash), self._scores(table).walk(key_hash)):
-            if slot not in seen:
-                seen.add(slot)
-                yield cast(str, table.names[slot])
+    def _walk(self, table: Table, key_hash: int) -> Iterator[int]:
+        # Some nodes may have no points on the ring, so walking the ring misses them. They come last.
+        return self._then_by_scores(table, key_hash, super()._walk(table, key_hash))
 
 
 class Ketama(_Circle):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from typing import ClassVar, cast
 
 from ._kernel import Finder, Table
@@ -27,12 +27,6 @@ class Rendezvous(Placement):
 
     def _next(self, names: tuple[str | None, ...], nodes: Mapping[str, Node], old: Table, change: SlotChange) -> Finder:
         return scores_of(names, nodes, cast(Scores, old.finder).seeds)
-
-    def _scores(self, table: Table) -> Scores:
-        return cast(Scores, table.finder)
-
-    def _order(self, table: Table, key_hash: int) -> Iterator[str]:
-        return (cast(str, table.names[slot]) for slot in self._scores(table).walk(key_hash))
 
     def _shares(self, nodes: Mapping[str, Node]) -> Iterable[object]:
         # Equal weights place alike whatever they are, so they get one fingerprint.

@@ -13,7 +13,7 @@ on other nodes. So when a node changes, keys move only to it or away from it.
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import ClassVar, cast
 
@@ -129,10 +129,6 @@ class HashRing(Placement):
         if hasher is None:
             return points_of(raw, start, stop)
         return array("Q", (hasher(raw + index.to_bytes(4, "little")) for index in range(start, stop)))
-
-    def _order(self, table: Table, key_hash: int) -> Iterator[str]:
-        names = table.names
-        return (cast(str, names[slot]) for slot in cast(Ring, table.finder).walk(key_hash))
 
     def _share(self, node: Node) -> int:
         return max(1, round(self._points * node.weight))

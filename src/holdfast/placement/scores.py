@@ -22,6 +22,7 @@ from heapq import heapify, heappop
 from types import MappingProxyType
 
 from ._kernel import Finder, native, xxh64
+from .hashing import MASK
 from .node import Node
 
 BITS = 47
@@ -35,7 +36,6 @@ LINES = 10
 
 Within an interval, the logarithm is interpolated linearly. The result is at most 2e-7 too low.
 """
-_MASK = (1 << 64) - 1
 # Logarithms are interpolated between the entries of a lookup table, using this many fraction bits. More would
 # overflow a 64-bit multiplication.
 _INTERPOLATION_BITS = BITS - LINES - 11
@@ -109,8 +109,8 @@ class Scores:
         for value in self._seeds:
             # These lines repeat the function `mix`, because a call would double the time.
             value ^= key_hash
-            value = ((value ^ value >> 30) * 0xBF58476D1CE4E5B9) & _MASK
-            value = ((value ^ value >> 27) * 0x94D049BB133111EB) & _MASK
+            value = ((value ^ value >> 30) * 0xBF58476D1CE4E5B9) & MASK
+            value = ((value ^ value >> 27) * 0x94D049BB133111EB) & MASK
             add(value ^ value >> 31)
         return numbers
 

@@ -120,13 +120,24 @@ class PlacementView(Lookup):
         return self._order(table, table.hash(key))
 
     def _order(self, table: Table, key_hash: int) -> Iterator[str]:
-        # Each key has its own order after its first node, so a failed node's keys spread evenly over the rest.
+        return cast("Iterator[str]", map(table.names.__getitem__, self._walk(table, key_hash)))
+
+    def _walk(self, table: Table, key_hash: int) -> Iterator[int]:
+        """Yield the slots of all nodes in a key's order. A finder that has an order of its own has a ``walk``."""
+        if walk := getattr(table.finder, "walk", None):
+            return cast("Iterator[int]", walk(key_hash))
         assert table.finder is not None
-        primary = table.finder.find(key_hash)
-        yield cast(str, table.names[primary])
+        return self._then_by_scores(table, key_hash, (table.finder.find(key_hash),))
+
+    def _then_by_scores(self, table: Table, key_hash: int, first: Iterable[int]) -> Iterator[int]:
+        # Each key has its own order after the ``first`` slots, so a failed node's keys spread evenly over the rest.
+        seen: set[int] = set()
+        for slot in first:
+            seen.add(slot)
+            yield slot
         for slot in self._scores(table).walk(key_hash):
-            if slot != primary:
-                yield cast(str, table.names[slot])
+            if slot not in seen:
+                yield slot
 
     def _scores(self, table: Table) -> Scores:
         state: PlacementState = table.state
