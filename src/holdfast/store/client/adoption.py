@@ -11,7 +11,7 @@ from collections import Counter
 from dataclasses import replace
 
 from ...errors import Misuse, Unavailable
-from ..data.map import StoreMap
+from ..data.map import StoreMap, static_id
 from ..data.marker import unpack
 from ..data.requests import ScanRecords, ScanReply
 from ..maintenance.probing import probe_all
@@ -43,7 +43,7 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
         )
     epoch = max(marker.epoch for marker in markers.values())
     found = replace(map, store=next(iter(stores)), epoch=epoch, in_cell=True)
-    if replace(found, in_cell=False).is_static and found.store != _static_id(map):
+    if replace(found, in_cell=False).is_static and found.store != static_id(map):
         raise Misuse(
             "the existing store was created with different settings from those you gave: run `holdfast store "
             "create --adopt` with its original node names, weights, zones, replicas, quorum sizes and "
@@ -58,17 +58,6 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     for name in markers:
         await _check_records(access, found, name)
     return found
-
-
-def _static_id(map: StoreMap) -> str:
-    return StoreMap.static(
-        map.nodes,
-        name=map.name,
-        replicas=map.replicas,
-        write=map.write,
-        read=map.read,
-        partitions=map.partitions,
-    ).store
 
 
 async def _check_records(access: RunningStore, map: StoreMap, name: str) -> None:

@@ -20,7 +20,7 @@ from .bulk import Restored, StoredItem
 from .fill_lock import async_fill_lock
 from .operations import Entry, KeepTtl, StoreOperations, Version
 from .scan import KeyScan
-from .state import DEFAULTS, StoreOptions
+from .state import DEFAULTS, StoreClientState, StoreOptions
 from .wrong_calls import explained
 
 T = TypeVar("T")
@@ -211,7 +211,7 @@ class ShardedStore(AsyncStoreBase):
         """
         return self._scan(prefix_of(prefix))
 
-    async def _open_for_scan(self) -> bulk.BulkAccess:
+    async def _open_for_scan(self) -> StoreClientState:
         """With ``fail_fast``, raise `Unavailable` at once, so that the scan does not wait for each silent
         node in turn.
         """

@@ -21,7 +21,7 @@ from .fill_lock import fill_lock
 from .lifetime import StoreBase
 from .operations import Entry, KeepTtl, StoreOperations, Version
 from .scan import KeyScan
-from .state import DEFAULTS, StoreOptions
+from .state import DEFAULTS, StoreClientState, StoreOptions
 from .wrong_calls import explained
 
 T = TypeVar("T")
@@ -212,7 +212,7 @@ class ShardedStore(StoreBase):
         """
         return self._scan(prefix_of(prefix))
 
-    def _open_for_scan(self) -> bulk.BulkAccess:
+    def _open_for_scan(self) -> StoreClientState:
         """With ``fail_fast``, raise `Unavailable` at once, so that the scan does not wait for each silent
         node in turn.
         """

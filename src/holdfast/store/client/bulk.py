@@ -5,20 +5,18 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import AsyncIterable, Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol, TypeGuard
+from typing import Any, NamedTuple, TypeGuard
 
 from ...errors import Misuse, OutcomeUnknown, Unavailable, shown
 from ..data import validation
-from ..data.cache import ValueCache
 from ..data.requests import ScanRecords, ScanReply
-from ..maintenance.access import StoreAccess
 from ..maintenance.purging import make_room
 from ..maintenance.repair import FIRST_VALUES, next_count
 from ..maintenance.sending import MapOutdated, checked
 from ..protocol.copies import KEPT, SAME, WRITTEN, CopyRules
-from ..protocol.register import RegisterProtocol, WriteItem
-from .node_time import NodeTime
+from ..protocol.register import WriteItem
 from .scan import PAGE, KeyScan, ask
+from .state import StoreClientState
 
 STEP_S = 10.0
 """The timeout for one batch."""
@@ -66,15 +64,7 @@ def added(one: Restored, other: Restored) -> Restored:
     return Restored(*map(sum, zip(one, other, strict=True)))
 
 
-class BulkAccess(StoreAccess, Protocol):
-    """What bulk operations need from a client."""
-
-    registers: RegisterProtocol
-    time: NodeTime
-    cache: ValueCache | None
-
-
-async def list_keys(store: BulkAccess, prefix: bytes) -> list[bytes]:
+async def list_keys(store: StoreClientState, prefix: bytes) -> list[bytes]:
     """Return the keys that begin with ``prefix``, sorted."""
     found: set[bytes] = set()
     scan = KeyScan(store, prefix)
@@ -83,7 +73,7 @@ async def list_keys(store: BulkAccess, prefix: bytes) -> list[bytes]:
     return sorted(found)
 
 
-async def count_keys(store: BulkAccess, prefix: bytes) -> int:
+async def count_keys(store: StoreClientState, prefix: bytes) -> int:
     counts: Counter[int] = Counter()
     scan = KeyScan(store, prefix)
     while not scan.done:
@@ -94,7 +84,7 @@ async def count_keys(store: BulkAccess, prefix: bytes) -> int:
     return counts.total()
 
 
-async def delete_all(store: BulkAccess) -> None:
+async def delete_all(store: StoreClientState) -> None:
     """Delete each key that any node lists. Raise `Unavailable` if so many are silent that a key could be missed."""
     silent: list[Unavailable] = []
     for name in store.map.servers:
@@ -121,7 +111,7 @@ async def delete_all(store: BulkAccess) -> None:
 class Export:
     """An export in progress."""
 
-    def __init__(self, store: BulkAccess, prefix: bytes) -> None:
+    def __init__(self, store: StoreClientState, prefix: bytes) -> None:
         self._store, self._scan = store, KeyScan(store, prefix)
         self._keys: list[bytes] = []
         self._count = FIRST_VALUES
@@ -153,7 +143,7 @@ def restorable(expires_at: float) -> float:
     return expires_at if expires_at < MILLISECONDS[0] else LATEST_MS / 1000
 
 
-async def restore(store: BulkAccess, items: Items, rules: CopyRules) -> Restored:
+async def restore(store: StoreClientState, items: Items, rules: CopyRules) -> Restored:
     """Write exported items in batches. ``rules`` says which existing values may be overwritten."""
     if not isinstance(items, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"restore() takes the items that export() returned, as an iterable, not {shown(items)}")
@@ -163,7 +153,7 @@ async def restore(store: BulkAccess, items: Items, rules: CopyRules) -> Restored
     return await writer.flush()
 
 
-async def async_restore(store: BulkAccess, items: AsyncItems, rules: CopyRules) -> Restored:
+async def async_restore(store: StoreClientState, items: AsyncItems, rules: CopyRules) -> Restored:
     """Do the same as `restore`, also for an asynchronous iterator."""
     if not isinstance(items, AsyncIterable):
         return await restore(store, items, rules)
@@ -174,7 +164,7 @@ async def async_restore(store: BulkAccess, items: AsyncItems, rules: CopyRules) 
 
 
 class _BatchWriter:
-    def __init__(self, store: BulkAccess, rules: CopyRules) -> None:
+    def __init__(self, store: StoreClientState, rules: CopyRules) -> None:
         self._store, self._rules = store, rules
         self._batch: dict[bytes, StoredItem] = {}
         self._size = 0
@@ -202,7 +192,9 @@ class _BatchWriter:
         return self._total
 
 
-async def _copy_in(store: BulkAccess, copies: Sequence[tuple[bytes, bytes | None, int]], rules: CopyRules) -> list[str]:
+async def _copy_in(
+    store: StoreClientState, copies: Sequence[tuple[bytes, bytes | None, int]], rules: CopyRules
+) -> list[str]:
     if not copies:
         return []
     tries = 0
@@ -221,7 +213,7 @@ async def _copy_in(store: BulkAccess, copies: Sequence[tuple[bytes, bytes | None
 
 
 async def delete_copies(
-    store: BulkAccess, prefix: bytes, gone: Callable[[Sequence[bytes]], Sequence[bytes]], *, dry: bool
+    store: StoreClientState, prefix: bytes, gone: Callable[[Sequence[bytes]], Sequence[bytes]], *, dry: bool
 ) -> int:
     """Delete the imported keys under ``prefix`` that their source no longer has, and return their number.
 

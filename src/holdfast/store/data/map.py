@@ -135,10 +135,8 @@ class StoreMap:
         All clients of the store must pass the same arguments. A hash of these serves as the store's ID, and nodes
         refuse clients with a different ID.
         """
-        servers = servers_of(nodes)
-        map = cls(name, "", servers, replicas, write, read, partitions)
-        text = repr((name, placement_of(servers).fingerprint(), replicas, write, read, partitions))
-        return replace(map, store=f"{_STATIC}{xxh64(text.encode(errors='surrogatepass'), 0):016x}")
+        map = cls(name, "", servers_of(nodes), replicas, write, read, partitions)
+        return replace(map, store=static_id(map))
 
     @property
     def is_static(self) -> bool:
@@ -303,6 +301,12 @@ def servers_of(nodes: Iterable[str] | Mapping[str, str | Server]) -> dict[str, S
             )
         servers[name] = Server(url)
     return servers
+
+
+def static_id(map: StoreMap) -> str:
+    """Return the ID that a store with these nodes and settings has if they are a list in code."""
+    text = repr((map.name, placement_of(map.nodes).fingerprint(), map.replicas, map.write, map.read, map.partitions))
+    return f"{_STATIC}{xxh64(text.encode(errors='surrogatepass'), 0):016x}"
 
 
 def placement_of(servers: Servers) -> Rendezvous:

@@ -29,20 +29,6 @@ KeyedRecord = tuple[RecordKey, Record]
 class VoteCount:
     """The votes on a request about one key. It is won when ``needed`` nodes of each of the ``sets`` accept it."""
 
-    __slots__ = (
-        "_may_have",
-        "_sent_once",
-        "highest",
-        "lost",
-        "names",
-        "needed",
-        "no",
-        "overtaken",
-        "sets",
-        "won",
-        "yes",
-    )
-
     def __init__(self, sets: Sets, needed: int) -> None:
         self.highest: WriteStamp = NONE
         """The highest stamp that a node has reported, which a retry must exceed. A node that stores a write reports

@@ -23,8 +23,6 @@ T = TypeVar("T")
 class AsyncRoundProgress(RoundProgress):
     """A round's progress that a task can wait for."""
 
-    __slots__ = ("_event", "_loop")
-
     def __init__(self, round: Round, servers: NodeServers, until: float) -> None:
         super().__init__(round, servers.health, until)
         self._loop = asyncio.get_running_loop()

@@ -38,22 +38,6 @@ BYTES_PER_S = 10e6
 class RoundProgress:
     """Which nodes have answered in one round, and how long to wait for the others."""
 
-    __slots__ = (
-        "_connect_until",
-        "_has_error",
-        "_health",
-        "_hedge",
-        "_hedge_at",
-        "_late_writes",
-        "_must_send",
-        "_round",
-        "_transferring",
-        "_until",
-        "answers",
-        "pending",
-        "until",
-    )
-
     def __init__(self, round: Round, health: NodeHealth, until: float) -> None:
         self.answers: dict[str, Any] = {}
         # The nodes that have not replied yet, each with the time of sending.
