@@ -622,3 +622,33 @@ def test_a_value_that_expired_is_none_and_its_stamp_still_counts() -> None:
     assert not done, "its time is over, so nobody has it to write over"
     done, _ = client.run(client.registers.cas(WriteItem(K, b"w"), None, client.until()))
     assert done
+
+
+def test_a_compare_and_set_whose_refused_write_wins_after_a_conflict_reports_success() -> None:
+    nodes = Nodes()
+    client = nodes.client()
+    version = client.run(client.registers.set(WriteItem(K, b"old", nodes.wall_ms() + 500), client.until()))
+    attempts: list[WriteStamp] = []
+
+    def interfere(name: str, order: NodeRequest) -> None:
+        if (
+            isinstance(order, WriteRecords)
+            and len(attempts) < 2
+            and (stamp := order.records[0][1].stamp) not in attempts
+        ):
+            attempts.append(stamp)
+            for other in "bc":  # a rival raises the fence, and writes nothing
+                fence = stamp._replace(counter=stamp.counter + 1)
+                nodes.shelves[other].do(RaiseFence(nodes.map.origin, place_in(nodes), fence))
+        elif isinstance(order, ReadRecords) and len(attempts) == 1:
+            # Only "a" has the new value. The second attempt does not reach it, and finds that the old one has expired.
+            nodes.deaf.add("a")
+            nodes.now_s += 1
+        elif isinstance(order, ReadRecords):
+            nodes.deaf.clear()
+
+    nodes.before = interfere
+    written, _ = client.run(client.registers.cas(WriteItem(K, b"new"), version, client.until(10)))
+    assert len(attempts) == 2
+    assert client.run(client.registers.get(K, client.until())).value == b"new"
+    assert written

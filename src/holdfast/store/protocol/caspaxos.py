@@ -63,6 +63,8 @@ class ConditionalWrite:
         Raise `OutcomeUnknown` if an earlier attempt's outcome cannot be determined.
         """
         if newest.stamp in self._tried:
+            # An attempt in between may have found a conflict, but no quorum has confirmed what it found.
+            self.conflict = False
             return False
         if self._tried and newest.stamp > self._tried[-1]:
             raise OutcomeUnknown(
