@@ -34,7 +34,8 @@ NUMBERS = (
 )
 
 # Redis can only expire a whole key, but a record's header has to stay as a tombstone. So probes, and the writes of
-# values that expire, cut off the values that are due.
+# values that expire, cut off the values that are due. That keeps the stamp and the fence, so the record still outranks
+# the same older ones. A script is atomic, so no reader sees the key between its DEL and its SET.
 EXPIRING = r"""
 local function cut_off(key, now, least)
   local call = redis.call

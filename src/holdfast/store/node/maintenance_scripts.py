@@ -59,6 +59,7 @@ return 1
 """)
 
 # KEYS: the marker. ARGV: the fields of `JoinStore`.
+# A marker of the present run is left alone, so a late or repeated request cannot empty a node that has been filled.
 JOIN = script(r"""
 local data, epoch, compared = call('GET', KEYS[1]), ARGV[2], string.format('%.0f', milliseconds())
 if data then
@@ -84,6 +85,7 @@ return 1
 """)
 
 # KEYS: the marker. ARGV: the fields of `RaiseFloor`.
+# The client has merged the numbers with those that it read, so the floor cannot fall as long as they are unchanged.
 RAISE_FLOOR = admitting_script(r"""
 if incarnation ~= ARGV[3] or adopt(0) ~= ARGV[4] then return 0 end
 write_floor(ARGV[5])
@@ -151,6 +153,7 @@ return reply
 """)
 
 # ARGV: pairs of a key and the stamp that was delivered.
+# The marker is not checked, since a hint is no vote. One that was replaced meanwhile has a higher stamp, and stays.
 DROP_HINTS = script(r"""
 local dropped = 0
 for i = 1, #ARGV - 1, 2 do

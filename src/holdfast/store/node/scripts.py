@@ -6,7 +6,9 @@ from ..._transport.redis.script import Script
 from .lua import ADMIT, BASE, EXPIRING, NUMBERS, admitting_script, script
 
 # A plain write of one value comes before the helper functions, because defining those takes longer than the write.
-# Its reply is only the node's state.
+# Its reply is only the node's state, by which the client leaves out the vote of an empty node.
+# It decides only where `record.accept` would say KEPT and the marker needs no change: neither record has a fence, the
+# tokens are equal and the counter is higher. In any other case it has written nothing, and the whole script runs.
 _PLAIN_WRITE = r"""
 if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
   local call, unpack, new = redis.call, struct.unpack, ARGV[3]

@@ -104,6 +104,7 @@ def read(
             newest, agreed = tally.newest
             # A key without a value is written again in any case, so that it remembers the token for a whole grace.
             is_live = newest.value_at(context.wall_ms()) is not None
+            # A write quorum has this record already, so no later read can return an older one.
             if agreed and (token is None or (token == newest.stamp.token and is_live)):
                 return newest
             if not keeps_version or newest.stamp.version == seen.version:
@@ -157,6 +158,8 @@ def _write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest:
             newest, agreed = tally.newest
             if change.may_replace(newest, tally.floor.least):
                 record = Record(fence, change.value, change.expires_ms, fence)
+            # A failed condition is a read. It needs no write if a quorum has that record, and if no refused attempt is
+            # left that a later operation could pick up.
             elif change.conflict and agreed and not change.may_be_stored:
                 return newest
             else:

@@ -297,6 +297,7 @@ class OperationRun:
                     self._give_up(tally, map)
                     return
             tries += 1
+            # Replies under different maps must not add up to a quorum, so the count starts again.
             if not is_sound or context.map is not map:
                 map = context.map
                 if not (yield from self._begin(tally, map)):
@@ -305,6 +306,7 @@ class OperationRun:
 
     def _give_up(self, tally: QuorumTally, map: StoreMap) -> None:
         self.context.give_up()
+        # The caller looks only at `settled`, which may rest on a reply that no longer counts.
         tally.begin(map)
 
     def _hedge(self, tally: QuorumTally, _: Answers) -> NodeRequests:

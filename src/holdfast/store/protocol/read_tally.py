@@ -231,6 +231,8 @@ class ReadTally(QuorumTally):
         marker = self._marker(name, reply) if isinstance(reply, RecordsReply) else None
         if marker is None or (self._incarnations and not self._is_known(name, marker)):
             self._poor.add(name)
+        # This node still accepts writes under the old map, which the other quorums would miss. The retry tells it the
+        # epoch before it reads.
         elif marker.epoch < self._map.epoch:
             self._outdated.add(name)
         elif marker.state != EMPTY and not self._is_witness(name, reply.floor):

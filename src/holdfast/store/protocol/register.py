@@ -52,6 +52,7 @@ class RegisterProtocol(OperationContext):
         """Return the newest record of each key."""
         record_keys, run = self._record_keys(keys), self.begin(until)
         found = yield from run.read(record_keys, spread=spread)
+        # A read repair is a write, so it must rest on as many nodes, and as recent a generation, as any other.
         may_write = self.map.read >= self.map.write and run.generation >= run.floor.least
         if self.map.strict and not may_write and not all(map(_agree, found)):
             found = yield from run.read(record_keys, precedes_write=True)
@@ -97,6 +98,7 @@ class RegisterProtocol(OperationContext):
         Raise `Unavailable` if certainly no value was written, and `OutcomeUnknown` if some values may have been
         written.
         """
+        # A single replica needs no read first: it sees every write, and says so if it has a higher stamp.
         if not self.map.strict or (self.map.replicas == 1 and not self.map.moving):
             return (yield from self._set_by_clock(items, until))
         keys, run = self._record_keys([item.key for item in items]), self.begin(until)
@@ -118,6 +120,8 @@ class RegisterProtocol(OperationContext):
         key, run = self._begin_strict(item.key, until, "put with a token")
         (heads,) = yield from run.read([key], heads=True, precedes_write=True)
         stamp = self.next_stamp(highest_stamp(heads.values()), token)
+        # No promise is needed. Stamps are compared by token first, and the write raises the fence wherever it lands. If
+        # a later holder has come since the read, its quorum refuses this write, or has a newer record than it.
         record = self._record(item, stamp)._replace(fence=stamp)
         (votes,) = yield from run.write([(key, record)])
         return (yield from self._ensure(run, key, record, votes, run.generation, token))
@@ -125,6 +129,7 @@ class RegisterProtocol(OperationContext):
     def cas(self, item: WriteItem, version: WriteStamp | None, until: float) -> Operation[tuple[bool, Record]]:
         """Write if the key still has ``version``. Return whether it was written, and the key's record afterwards."""
         key, run = self._begin_strict(item.key, until, "compare-and-set")
+        # This read only chooses a fence that is high enough. The write rests on the promises.
         (heads,) = yield from run.read([key], heads=True)
 
         def expects(newest: Record) -> bool:
@@ -181,7 +186,7 @@ class RegisterProtocol(OperationContext):
         turn = yield from update_queue.take(run, record_key)
         try:
             record = yield from caspaxos.write(run, record_key, write, highest)
-        except Exception:
+        except Exception:  # no `finally`: a generator that is being closed cannot yield, and the turn expires by itself
             yield from update_queue.end(turn)
             raise
         yield from update_queue.end(turn)

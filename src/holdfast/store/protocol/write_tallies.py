@@ -56,6 +56,7 @@ class VoteCount:
 
     def sent(self, name: str) -> None:
         """Note that the write is being sent to a node, which from now on may have it."""
+        # A refusal tells only about the latest attempt. The earlier one may have been stored, or still be under way.
         if name in self._may_have:
             self._sent_once.discard(name)
         else:
@@ -74,6 +75,7 @@ class VoteCount:
         if outcome == NEWER:
             self.overtaken = True
             self.not_done(name)
+        # A node with a newer value counts too: no read from it can return anything older than this write.
         if has_vote:
             self.yes.add(name)
             self.won = len(self.yes) >= self.needed and all(
@@ -198,6 +200,7 @@ class WriteTally(QuorumTally):
         reply = self._valid(name, reply)
         if not isinstance(reply, WriteReply):
             self._health.missed_write(name)
+            # A node that has refused the request, or was never reached, has stored nothing of this attempt.
             if not isinstance(self.troubles[name], OutcomeUnknown):
                 for index in indexes:
                     self.votes[index].not_done(name)
