@@ -185,6 +185,7 @@ class TurnstileOperations:
         # An earlier deletion that got no reply may have been executed.
         tried = own is not None and own.leaving
         if own is not None and not tombstone:
+            # From now on a renewal must not confirm the claim, since the deletion may be executed at any time.
             own.leaving = True
             key = KeyRange(own.key)
             note = [put(keys.last_released.key, b"%d" % own.token, own.lease.id)] if own.admitted and own.waited else []

@@ -115,6 +115,9 @@ BEGIN
 END $$;
 
 -- Delete some turnstiles that have been unused for an hour. Every 16th new one calls this with its id.
+--
+-- The candidates are read without a lock. That is safe because each new claim and each renewal sets `touched`, which is
+-- checked again under the row lock. The last token goes with the row, but the clock is an hour past it by then.
 CREATE OR REPLACE FUNCTION @schema@.delete_idle(p_id bigint) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
   long_ago bigint := @schema@.now_us() - 3600000000;
@@ -158,6 +161,9 @@ END $$;
 --
 -- If the lock is in use with a capacity other than `p_capacity`, return 'C' and that capacity. Only semaphores accept
 -- differing capacities. `p_address` is 'namespace:kind:name', where the namespace contains no colon.
+--
+-- A retry writes too, in `sent_again`. So its commit waits for a synchronous standby, which then also has the first
+-- attempt, whose reply was lost.
 CREATE OR REPLACE FUNCTION @schema@.enter(
   p_address bytea, p_id bytea, p_nowait boolean, p_weight bigint, p_ttl bigint, p_capacity bigint, p_channel text,
   p_inbox text, p_tied boolean, p_owner bytea, p_payload bytea

@@ -70,6 +70,9 @@ END $$;
 -- Write the value and the entries, if the caller is the cell's current writer and `p_version` is its current version.
 -- The three arrays have one element per entry to change. In `p_verbs`, 'd' deletes the entry, 'c' creates it only if it
 -- is missing, and 's' sets it.
+--
+-- A retry changes nothing, but its row lock is written to the log. So its commit too waits for a synchronous standby,
+-- which then also has the first attempt.
 CREATE FUNCTION @schema@.put(
   p_name bytea, p_turnstile bytea, p_token bigint, p_claim bytea, p_opening bigint, p_version bigint, p_op bytea,
   p_value bytea, p_verbs text[], p_keys bytea[], p_contents bytea[]

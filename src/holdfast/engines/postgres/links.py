@@ -90,6 +90,7 @@ class PostgresLink(PostgresLinkBase):
         """Enter a claim. If it has to wait, ``turn.connection`` is the connection whose query does that."""
 
         def send(connection: PostgresConnection) -> list[T]:
+            # An empty result makes `_call` enter the claim the usual way. A claim can safely be entered twice.
             if not connection.has_turns or self._replies.begins:
                 return []
             reply, waits = self._turns.enter(request.body, turn, connection, self._left_s(until))

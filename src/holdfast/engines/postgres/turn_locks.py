@@ -194,6 +194,8 @@ def passing_on(leave: Call, holder: PostgresConnection, lent: PostgresConnection
         return leave
     if holder is lent:
         return PASS_ON, (*leave[1], *holder.release_turn()[1])
+    # Another thread has that connection, and releases the turn lock when it gives it back. The plain leave wakes the
+    # next claim by NOTIFY meanwhile.
     holder.must_release_turn = True
     return leave
 

@@ -156,6 +156,9 @@ END $$;
 --
 -- The client sends `await_turn` without waiting for this reply. So the reply is passed to that function in the session
 -- setting holdfast.turn.
+--
+-- It does no harm if the turn lock is not free, or if nobody holds that of the claim ahead. The wait then ends too
+-- early or at its timeout, and only the tables say who is admitted.
 CREATE OR REPLACE FUNCTION @schema@.enter_in_turn(
   p_address bytea, p_id bytea, p_ttl bigint, p_inbox text, p_owner bytea, p_payload bytea
 ) RETURNS text LANGUAGE plpgsql AS $$
@@ -203,6 +206,9 @@ END $$;
 --   'a'  this client now holds the lock, and nobody is waiting
 --   'b'  this client now holds the lock, and others are waiting
 --   ''   this client does not hold the lock, or had no turn lock to wait for
+--
+-- The admission may come from an asynchronous commit, which a crash can undo. The claim itself was committed by
+-- `enter_in_turn`, so it is then next in the queue again, behind a claim that its holder has released.
 CREATE OR REPLACE FUNCTION @schema@.await_turn(p_address bytea, p_wait text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   turn text := current_setting('holdfast.turn', true);
@@ -223,6 +229,9 @@ END $$;
 
 -- Remove a claim, like `leave`, and release its turn lock. Call this in the session that holds that turn lock.
 -- Releasing it wakes the next waiter, so the fast path here sends no NOTIFY.
+--
+-- No claim can come to lie between this one and `next`. Tokens are given out under the row lock, so each claim is
+-- committed before a higher token exists.
 CREATE OR REPLACE FUNCTION @schema@.pass_on(
   p_address bytea, p_id bytea, p_bury boolean, p_stone bigint, p_queue bigint, p_token bigint
 ) RETURNS boolean LANGUAGE plpgsql AS $$

@@ -117,6 +117,9 @@ END $$;
 
 -- Renew the leases of several claims, and return the status of each in the format of `standing`. Callers must pass the
 -- addresses in ascending order, so that concurrent calls cannot deadlock.
+--
+-- The fast path may extend a lease that has ended while it waited for the row lock. Nobody has been admitted in its
+-- place then, or the claim would no longer be inline.
 CREATE FUNCTION @schema@.renew(p_addresses bytea[], p_ids bytea[], p_ttls bigint[], p_inboxes text[]) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -175,7 +178,7 @@ BEGIN
     c.ends - now FROM @schema@.claim c WHERE c.turnstile = s.id ORDER BY c.token;
 END $$;
 
--- Return the turnstiles between two addresses that have a live claim.
+-- Return the turnstiles between two addresses that have a live claim. Only clients of older releases call this.
 CREATE FUNCTION @schema@.list(p_from bytea, p_to bytea) RETURNS TABLE (address bytea, capacity bigint, announces boolean)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT t.address, t.capacity, t.channel <> '' FROM @schema@.turnstile t

@@ -142,6 +142,8 @@ def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], f
             wanted = any(replies[node][-2:] == b" 1" for node in numbers)
             return ClaimStatus(State.ADMITTED, token, wanted)
         replies = [None if node in numbers else reply for node, reply in enumerate(replies)]
+    # A node that has not replied may still grant the lock, so it gets the undo too. If that is lost, the grant only
+    # keeps others waiting until it expires.
     doubtful = [node for node, reply in enumerate(replies) if reply is None or node in numbers]
     doubtful += [node for node, reply in enumerate(replies) if isinstance(reply, OutcomeUnknown)]
     if doubtful:

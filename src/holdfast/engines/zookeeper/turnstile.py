@@ -127,6 +127,7 @@ class TurnstileOperations:
         """
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         data = _data(claim.owner, claim.ttl_s, claim.payload)
+        # Each Create2 makes a new znode. So if its reply is lost, the retry must look for that znode first.
         state.unanswered.add((turnstile.address, claim.id))
         node = Create2(f"{parent}/{claim_prefix(turnstile, claim)}", data, state.target.acl, EPHEMERAL | SEQUENTIAL)
         *container, created, children = yield from self._in_parent(parent, node, GetChildren(parent, None))
