@@ -69,7 +69,10 @@ class StoreOperations:
 
     def get(self, until: float, key: Key, token: int | HasToken | None) -> Operation[bytes | None]:
         if token is None and self._cache is not None:
-            return (yield from self._get_cached(self._cache, until, validation.key_of(key)))
+            value = self._cache.get(validation.key_of(key), self._now_ms())
+            if value is not None:
+                return value
+            return (yield from self._get_many_cached(self._cache, until, [key])).get(key)
         if token is None and self._fast_reads is not None and self._fast_reads.available:
             value = yield from self._fast_reads.get(until, validation.key_of(key), self._now_ms())
             if value is not MISSED:
@@ -101,18 +104,6 @@ class StoreOperations:
                     if value is not None:
                         found[key] = value
         return found
-
-    def _get_cached(self, cache: ValueCache, until: float, data: bytes) -> Operation[bytes | None]:
-        found = cache.get(data, self._now_ms())
-        if found is not None:
-            return found
-        ticket, record = cache.begin_read(self._registers.map, data), None
-        try:
-            record = yield from self._registers.get(data, until, spread=self._spread)
-            return record.value_at(self._now_ms())
-        finally:
-            if ticket is not None:
-                cache.end_read(data, ticket, record)
 
     def _get_many_cached(self, cache: ValueCache, until: float, keys: Iterable[K]) -> Operation[dict[K, bytes]]:
         wanted, now_ms, map = validation.keys_of(keys), self._now_ms(), self._registers.map
