@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from random import Random
 from typing import Any
@@ -11,7 +12,6 @@ from holdfast.lab.history import Event
 from holdfast.model import NEVER_S, Turnstile
 
 from .checks.breaches import Breaches
-from .checks.deadlines import Deadlines
 from .checks.excuses import Excused
 from .clocks import EPOCH_S, Clock
 from .faults import Fault
@@ -47,12 +47,12 @@ class Environment:
         checked against fencing tokens.
         """
         self.agreement = Verdict("agreement")
-        self.breaches = Breaches(self)
+        self.hosts: list[Any] = []
+        """The machines that run the workload."""
+        self.breaches = Breaches(plan, self.scheduler, self.events, self.hosts)
         """The assumptions that faults have broken so far. Whatever injects a fault must record it here."""
         self.excused: list[Excused] = []
         """The violations that have passed because of these breaches."""
-        self.hosts: list[Any] = []
-        """The machines that run the workload."""
         self.calm = False
         """Whether all faults are healed, and no more will come."""
         clocks = [
@@ -64,9 +64,9 @@ class Environment:
         slow = min(SLOW * plan.base_s, plan.least_ttl_s / 4), self.breaches.slowed
         route = partial(Route, self.scheduler, self.random, plan.base_s, slowest, one_connection, *slow)
         self.steps = Steps(self.scheduler, plan.hosts)
-        self.deadlines = Deadlines(self)
-        answered = self.deadlines.answered
-        self.host_steps = [HostSteps(self.steps, self.scheduler, host, answered) for host in range(plan.hosts + 1)]
+        self.on_answer: list[Callable[[int, str, float], None]] = []
+        """The checks that `answered` calls."""
+        self.host_steps = [HostSteps(self.steps, self.scheduler, host, self.answered) for host in range(plan.hosts + 1)]
         servers = range(plan.nodes)
         self.request_routes = [[route(partial(host.request, at)) for at in servers] for host in self.host_steps]
         self.reply_routes = [[route(partial(host.reply, at)) for at in servers] for host in self.host_steps]
@@ -78,6 +78,11 @@ class Environment:
     def note(self, what: str, **fields: Any) -> None:
         """Record an event of the run at the present virtual time."""
         self.events.append({"at": self.scheduler.now, "what": what, **fields})
+
+    def answered(self, host: int, kind: str, took_s: float) -> None:
+        """Tell the checks that a host has used the reply to a request of this kind, or has begun to "hold"."""
+        for check in self.on_answer:
+            check(host, kind, took_s)
 
     def restarted(self, host: int) -> None:
         """Mark the simulated machine ``host`` as unfinished because it has started a new process.

@@ -210,7 +210,7 @@ class Host:
         if claim_state.max_hold_s is not None:
             fields["max_hold_s"] = claim_state.max_hold_s
         self.note("own", key=key, id=id, weight=claim_state.claim.weight, **fields | more)
-        self.environment.deadlines.answered(self.index, "hold", 0.0)
+        self.environment.answered(self.index, "hold", 0.0)
         held = self.held[id] = Held(id, key, claim_state, lease)
         claim_state.on_lost.append(lambda: self._learned_of_loss(held))
         return held

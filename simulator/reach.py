@@ -6,45 +6,12 @@ Each language has a `Meter`. Worker processes collect marks with it, and the mai
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Generator, Hashable, Iterable, Iterator
-from pathlib import Path
-from typing import NamedTuple, Protocol
+from collections.abc import Generator, Hashable, Iterator
 
-import holdfast
-
-PACKAGE = Path(holdfast.__file__).parent
+from .reach_meter import PACKAGE, FileReach, Meter
 
 Marks = set[tuple[str, Hashable]]
 """What some runs have executed: pairs of a meter's name and a mark of that meter."""
-
-
-class FileReach(NamedTuple):
-    """The lines of one file that count, and those of them that no seed ran."""
-
-    part: str
-    """The row of the report that the file belongs to, such as "core"."""
-    path: Path
-    counted: frozenset[int]
-    missed: frozenset[int]
-
-
-class Meter(Protocol):
-    """Finds out which lines of one language are executed."""
-
-    name: str
-    counts: str
-    """A sentence for the report, which says what counts as a line."""
-
-    def start(self) -> None:
-        """Begin to record in this process."""
-
-    def stop(self) -> Iterable[Hashable]:
-        """Stop recording, and return a mark for each thing that ran. The marks are pickled."""
-        ...
-
-    def files(self, marks: set[Hashable]) -> Iterable[FileReach]:
-        """Return the reach of each file of this language, given the marks of all processes."""
-        ...
 
 
 def meters() -> list[Meter]:

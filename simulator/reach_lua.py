@@ -20,7 +20,7 @@ import tree_sitter_lua
 from holdfast._transport.redis.script import Script
 
 from .backends import real_redis
-from .reach import PACKAGE, FileReach
+from .reach_meter import PACKAGE, FileReach
 
 ENGINES = ("redis", "quorum")
 

@@ -9,7 +9,7 @@ from typing import cast
 
 from coverage import Coverage
 
-from .reach import PACKAGE, FileReach
+from .reach_meter import PACKAGE, FileReach
 
 PARTS: dict[str, tuple[str, ...]] = {
     "core": (),

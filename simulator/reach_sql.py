@@ -6,7 +6,7 @@ import functools
 import re
 from collections.abc import Hashable, Iterator
 
-from .reach import PACKAGE, FileReach
+from .reach_meter import PACKAGE, FileReach
 
 FILES = sorted((PACKAGE / "engines" / "postgres").glob("*.sql"))
 

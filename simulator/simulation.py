@@ -19,6 +19,7 @@ from . import constants
 from .backends.base import Backend
 from .checks import evicted, excuses
 from .checks.agreement import PROBES, Agreement
+from .checks.deadlines import Deadlines
 from .environment import Environment
 from .evictor import Onlooker
 from .host import Host
@@ -79,12 +80,13 @@ class Simulation:
         self.workload = workload
         self.environment = environment = Environment(plan, one_connection=backend.one_connection)
         environment.breaches.claim_s = workload.claim_s(plan)
+        self.deadlines = Deadlines(environment)
         self.backend = backend(environment)
         self.hosts = [
             Host(environment, self.backend, index, clock, workload.start, workload.runtime)
             for index, clock in enumerate(environment.host_clocks)
         ]
-        environment.hosts = self.hosts
+        environment.hosts += self.hosts
         self.agreement = Agreement(self.hosts, self.backend, workload.differences)
         self._probe_s = plan.ttl_s / PROBES
         self.nemesis = Nemesis(environment, self.hosts, self.backend)
@@ -140,7 +142,7 @@ class Simulation:
         plan, events = self.plan, by_time(self.environment.events)
         judged = self.workload.judge(plan, by_time([*events, *intended_effects.evictions(events)]))
         verdicts += [*judged, orphans.check(events), self.zombies, self.environment.tokens, self.agreement.verdict]
-        verdicts += [self.environment.deadlines.verdict, *self.backend.verdicts()]
+        verdicts += [self.deadlines.verdict, *self.backend.verdicts()]
         verdicts.append(evicted.check(events))
         excused = self.environment.excused + excuses.apply(verdicts, events, self.environment.breaches)
         return Outcome(plan, events, verdicts, ended, self.nemesis.done, excused)

@@ -6,7 +6,7 @@ import itertools
 from collections import deque
 from collections.abc import Callable, Collection
 from random import Random
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import psycopg
 from psycopg import pq
@@ -20,11 +20,8 @@ from ..network import Route
 from ..scheduler import Process
 from . import green_threads
 from .green_threads import Threads
-from .postgres_sessions import Reply, Request, Session
+from .postgres_sessions import Reply, Request, Session, SessionServer
 from .real_postgres import Command
-
-if TYPE_CHECKING:
-    from .postgres import Postgres
 
 T = TypeVar("T")
 
@@ -68,7 +65,7 @@ class Libpq:
     transaction_status = pq.TransactionStatus.ACTIVE  # only read after a query has failed, which here is a timeout
     nonblocking = 1
 
-    def __init__(self, system: SimulatedSystem, server: Postgres, host: int, is_pooled: bool) -> None:
+    def __init__(self, system: SimulatedSystem, server: SessionServer, host: int, is_pooled: bool) -> None:
         self.socket = system.add_socket(self)
         self.status = pq.ConnStatus.STARTED
         self.server_version = server.real.version
@@ -228,7 +225,7 @@ class _WakeSocket:
 class SimulatedSystem(System):
     """The operating system of one simulated process. Connections to the host "pooler" seem to go through a pooler."""
 
-    def __init__(self, server: Postgres, host: int, threads: Threads, random: Random, inbox: str) -> None:
+    def __init__(self, server: SessionServer, host: int, threads: Threads, random: Random, inbox: str) -> None:
         self.monotonic, self.random = threads.clock.now, random.random
         self.thread_id = lambda: threads.ident(threads.scheduler.running)
         self.threads = threads

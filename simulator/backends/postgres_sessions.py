@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from random import Random
+from typing import Any, NamedTuple, Protocol
 
 from holdfast.engines.postgres.connection import ERROR, SQLSTATE, SYNC
 
+from ..clocks import Clock
+from ..environment import Environment
 from ..reach_sql import METER
-from .real_postgres import Command, Executed, message_of
-
-if TYPE_CHECKING:
-    from .postgres import Postgres
+from ..scheduler import Process
+from .real_postgres import Command, Executed, RealPostgres, message_of
 
 Request = bytes | Sequence[Command] | None
 """What a client sends: a simple query, the commands of a pipeline up to its sync, or None as it closes."""
@@ -37,10 +38,35 @@ class _Synced:
     status = SYNC
 
 
+class SessionServer(Protocol):
+    """What sessions and their clients need of the simulated server."""
+
+    environment: Environment
+    clock: Clock
+    process: Process | None
+    real: RealPostgres
+    random: Random
+    sessions: dict[Session, None]
+    deadlocks: float
+
+    @property
+    def pids(self) -> Iterator[int]: ...
+
+    def copy_of(self, host: int) -> int: ...
+
+    def execute_in(
+        self, copy: int, commands: Sequence[Command], pid: int, turn: bytes, locked: list[int], timed_out: bool
+    ) -> Executed: ...
+
+    def committed(self, copy: int, is_asynchronous: bool) -> None: ...
+
+
 class Session:
     """The server's end of one connection. ``send`` takes a `Reply` or a notification, and ``reset`` breaks it."""
 
-    def __init__(self, server: Postgres, host: int, send: Callable[[Any], None], reset: Callable[[], None]) -> None:
+    def __init__(
+        self, server: SessionServer, host: int, send: Callable[[Any], None], reset: Callable[[], None]
+    ) -> None:
         self.pid = next(server.pids)
         self.copy = server.copy_of(host)
         self.channels: set[bytes] = set()

@@ -5,18 +5,17 @@ Nothing is decided here: `excuses` says which check relies on which assumption.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING
+from typing import Any, ClassVar, Protocol
 
+from holdfast.contract import Capabilities
 from holdfast.lab.history import Event
 
 from ..faults import Fault
-
-if TYPE_CHECKING:
-    from ..backends.base import Backend
-    from ..environment import Environment
+from ..plan import Plan
+from ..scheduler import Scheduler
 
 RECONNECT_S = 3.0
 """How long a client may need to notice that its connection for signals is broken, and to open another."""
@@ -73,7 +72,18 @@ _OF_HOSTS = {
 }
 
 
-def broken_by(fault: Fault, backend: Backend) -> tuple[Assumption, ...]:
+class Target(Protocol):
+    """The part of a `Backend` that decides what a fault breaks."""
+
+    capabilities: ClassVar[Capabilities]
+    wild_faults: ClassVar[tuple[str, ...]]
+    leases: ClassVar[bool]
+    clock_reading_s: float
+
+    def status(self) -> Iterator[tuple[str, str, int]]: ...
+
+
+def broken_by(fault: Fault, backend: Target) -> tuple[Assumption, ...]:
     """Return the assumptions that a fault breaks. An eviction breaks one only when it removes a claim."""
     if fault.kind.startswith("evict"):
         return ()
@@ -110,11 +120,10 @@ class Breach:
 
 
 class Breaches:
-    """The breaches of one run, in ``all``."""
+    """The breaches of one run, in ``all``. The run goes on adding to ``events`` and ``hosts``."""
 
-    def __init__(self, environment: Environment) -> None:
-        plan = environment.plan
-        self._environment = environment
+    def __init__(self, plan: Plan, scheduler: Scheduler, events: Sequence[Event], hosts: Sequence[Any]) -> None:
+        self._scheduler, self._events, self._hosts = scheduler, events, hosts
         self.all: list[Breach] = []
         self.claim_s = plan.ttl_s
         """How long a claim of this run lasts without a renewal. A wrong belief about it lasts no longer."""
@@ -125,9 +134,9 @@ class Breaches:
         self._contended: dict[str, Breach] = {}
         self._used_at: dict[tuple[str, str], float] = {}  # by host and name
 
-    def threatened(self, fault: Fault, backend: Backend) -> list[Breach]:
+    def threatened(self, fault: Fault, backend: Target) -> list[Breach]:
         """Return what a fault will break if it applies. Call this first, while the engine still has its claims."""
-        now, found = self._environment.scheduler.now, list[Breach]()
+        now, found = self._scheduler.now, list[Breach]()
         host, over = f"h{fault.on}" if fault.on >= 0 else "", now + fault.for_s
         for assumption in broken_by(fault, backend):
             if assumption in DELAYS:
@@ -161,7 +170,7 @@ class Breaches:
         """Record that a write to a queue has lost a race. Its retries can use up a lease that has no room."""
         if self._has_room:
             return
-        now, name = self._environment.scheduler.now, name_of(address)
+        now, name = self._scheduler.now, name_of(address)
         last = self._contended.get(name)
         if last is None or last.until < now:
             last = self._contended[name] = Breach(Assumption.ROOM, {name}, now, LONG_AGO, now)  # no bound counts anew
@@ -175,7 +184,7 @@ class Breaches:
 
     def claimed(self, host: str, address: str) -> None:
         """Record that a host has a claim now. The breaches that still spread affect its name."""
-        self._used(host, name_of(address), self._environment.scheduler.now)
+        self._used(host, name_of(address), self._scheduler.now)
 
     def covering(
         self, assumptions: Collection[Assumption], name: str, at: float, *, since: float | None = None, host: str = ""
@@ -199,12 +208,12 @@ class Breaches:
         return max((breach.over for breach in self.all if name in breach.names), default=LONG_AGO)
 
     def _delay(self, assumption: Assumption, over: float, host: str) -> Breach:
-        now, until, names = self._environment.scheduler.now, over + self._recovery_s, self._in_use(host)
+        now, until, names = self._scheduler.now, over + self._recovery_s, self._in_use(host)
         # The request that removes a claim may still be under way when its client has forgotten the claim.
         return Breach(assumption, names | self._used_lately(host), now, over, until, until, host)
 
     def _used_lately(self, host: str) -> set[str]:
-        lately = self._environment.scheduler.now - 2 * self.claim_s
+        lately = self._scheduler.now - 2 * self.claim_s
         return {name for (user, name), at in self._used_at.items() if host in ("", user) and at >= lately}
 
     def _used(self, host: str, name: str, at: float) -> None:
@@ -215,7 +224,7 @@ class Breaches:
 
     def _read_events(self) -> None:
         """Follow the calls in the history, since a waiter that polls or enters again has no claim in between."""
-        events = self._environment.events
+        events = self._events
         for event in events[self._events_read :]:
             if event["what"] in ("ask", "call") and "key" in event:
                 self._under_way[event["id"]] = event
@@ -230,7 +239,7 @@ class Breaches:
         """Return the names on which the host ``only``, or else any, has claims or calls. A host's own name is one."""
         self._read_events()
         names = {name_of(one["key"]) for one in self._under_way.values() if only in ("", one.get("who"))}
-        for host in self._environment.hosts:
+        for host in self._hosts:
             if only in ("", host.name):
                 names.add(host.name)
                 if host.process is not None:

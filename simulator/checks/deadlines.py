@@ -7,17 +7,14 @@ check needs none of that: it compares the two ends directly, just after the clie
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING
 
 from holdfast.lab.checkers import Verdict
 from holdfast.model import NEVER_S
 
+from ..environment import Environment
+from ..host import Host
 from .breaches import name_of
 from .excuses import excuse
-
-if TYPE_CHECKING:
-    from ..environment import Environment
-    from ..host import Host
 
 SAMPLES = 3
 """How many quick replies of each kind are followed by a comparison. Every slow one is."""
@@ -33,6 +30,7 @@ class Deadlines:
         self.verdict = Verdict("deadlines")
         self._environment = environment
         self._seen: Counter[str] = Counter()
+        environment.on_answer.append(self.answered)
 
     def answered(self, host: int, kind: str, took_s: float) -> None:
         """Compare a host's deadlines once it has used an "enter" or a "renew" reply, or has begun to "hold"."""

@@ -147,3 +147,23 @@ def test_a_class_name_means_one_thing() -> None:
     twice |= {name: files for name, files in found.items() if len(files) > 1 and name not in twice}
     allowed = {name for name, files in twice.items() if {file.split("/")[0] for file in files} <= SAME_IDEA}
     assert set(twice) - allowed == {"Router", "ShardedStore"}, {name: twice[name] for name in set(twice) - allowed}
+
+
+def test_no_files_of_the_simulator_import_each_other() -> None:
+    """Neither directly nor over other files, and not in a function or for type checking alone."""
+    checkout = Path(__file__).parents[2]
+    files = {file.relative_to(checkout).with_suffix("").parts: file for file in checkout.glob("simulator/**/*.py")}
+    modules = {".".join(parts).removesuffix(".__init__"): parts for parts in files}
+    needs: dict[str, set[str]] = {module: set() for module in modules}
+    for module, parts in modules.items():
+        for node in ast.walk(ast.parse(files[parts].read_text())):
+            if isinstance(node, ast.Import):
+                needs[module] |= {name.name for name in node.names}
+            elif isinstance(node, ast.ImportFrom):
+                base = ".".join([*parts[: -node.level], *([node.module] if node.module else [])])
+                needs[module] |= {full if (full := f"{base}.{one.name}") in modules else base for one in node.names}
+    assert "simulator.plan" in needs["simulator.simulation"]
+    while leaves := [module for module, targets in needs.items() if not targets & needs.keys()]:
+        for module in leaves:
+            del needs[module]
+    assert not needs, f"these files import each other, or import such a file: {sorted(needs)}"
