@@ -1,4 +1,4 @@
-"""Processes of the first release and of this one share exclusive locks on Redis, whose layout has changed."""
+"""Processes of earlier releases and of this one share exclusive locks on Redis, which have two layouts."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from holdfast.model import Claim, State, Turnstile
 from tests.support.observer import Observer
 from tests.support.peer import FIRST_RELEASE, Peer
 from tests.support.redis_live import LiveRedis
+from tests.support.releases import launcher, since
 
 pytestmark = pytest.mark.live
 
@@ -189,6 +190,29 @@ def test_the_first_release_can_be_announced_before_it_has_left_a_trace(
         server.client.hset("holdfast:{:lock:x}:h", "u", "1")  # as ten seconds later
     connect(server.url).lock("x").acquire().release()
     takes_turns(server, unaware, older(), "x")
+
+
+@pytest.mark.parametrize("release", since("second"))
+def test_releases_that_know_the_new_layout_take_their_turns_in_it(
+    server: LiveRedis, connect: Connect, release: str
+) -> None:
+    client = connect(server.url)
+    with (
+        contextlib.closing(Peer("sync", server.url, launcher=launcher(release))) as old,
+        ThreadPoolExecutor() as threads,
+    ):
+        tokens = [old.do("acquire", "x", TTL_S)]
+        assert server.client.hget("holdfast:{:lock:x}:h", "v") == b"1.1"
+        ours = threads.submit(client.lock("x", ttl_s=TTL_S).acquire, 60)
+        held_by(server, "x", tokens[0], waiting=1)
+        old.do("release")
+        tokens.append(ours.result().token)
+        old.order("acquire", "x", TTL_S)
+        held_by(server, "x", tokens[1], waiting=1)
+        ours.result().release()
+        tokens.append(old.answer())
+        assert server.client.hget("holdfast:{:lock:x}:h", "v") == b"1.1"
+    assert tokens == sorted(set(tokens))
 
 
 def test_an_unknown_layout_cannot_be_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:

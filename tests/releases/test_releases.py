@@ -2,53 +2,118 @@
 
 from __future__ import annotations
 
+import json
+import random
+import signal
+import subprocess
 import sys
-from collections.abc import Callable, Iterator
+import time
+import uuid
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
 
 import pytest
 
 import holdfast
-from holdfast.errors import AcquireTimeout, Misuse, StaleToken
+from holdfast.engines import resolve
+from holdfast.errors import AcquireTimeout, LeaseLost, Misuse, StaleToken
 from holdfast.lab.servers import eventually
+from holdfast.lab.servers.postgres import PostgresServer
+from tests.support.engines import DOCUMENT_STORES, EXCLUSIVE, ON_SESSIONS, SHARED
 from tests.support.observer import Observer
-from tests.support.peer import OLDER, OLDER_RELEASE, Peer
+from tests.support.peer import Peer
+from tests.support.releases import RELEASES, archive, launcher, since
 
-pytestmark = [pytest.mark.live]
+pytestmark = [pytest.mark.live, pytest.mark.quick_on("redis")]
 
 TTL_S = 60.0
 """So that no lease ends by itself, however busy the machine is."""
 PATIENCE_S = 50.0
 
 PARTITIONS = 32
-"""So many that the older release, which assigns each one by a hash, never leaves all of them to one of two members."""
+"""So many that the code before the first release, which assigns each by a hash, never leaves all to one member."""
+
+DOCUMENTS = ("mysql", "kubernetes", *DOCUMENT_STORES)
+ENGINES_OF = {
+    "unreleased": ("sqlite", "redis", "postgres"),
+    "first": tuple(engine for engine in SHARED if engine not in DOCUMENTS),
+    **dict.fromkeys(since("second"), (*SHARED, *DOCUMENT_STORES)),
+}
+
+Start = Callable[..., Peer]
 
 
-@pytest.fixture(params=["sqlite", "redis", "postgres"])
-def url(request: pytest.FixtureRequest) -> str:
-    value = request.getfixturevalue(f"{request.param}_url")
-    assert isinstance(value, str)
-    return value
+def beside(releases: Iterable[str], engines: Iterable[str] = (*SHARED, *DOCUMENT_STORES)) -> pytest.MarkDecorator:
+    """Run a test for each of these releases, on those of ``engines`` that it has."""
+    cases = [
+        pytest.param(release, engine, marks=[pytest.mark.slow] if engine in DOCUMENTS else [])
+        for engine in engines
+        for release in releases
+        if engine in ENGINES_OF[release]
+    ]
+    return pytest.mark.parametrize(("release", "engine"), cases)
 
 
 @pytest.fixture
-def peers(url: str) -> Iterator[list[Peer]]:
-    """Of the older release, of this one, and of the older one again."""
-    peers = [Peer("sync", url, launcher=launcher) for launcher in (OLDER_RELEASE, (), OLDER_RELEASE)]
-    assert [str(OLDER) in peer.do("home") for peer in peers] == [True, False, True]
-    yield peers
+def url(engine: str, request: pytest.FixtureRequest) -> str:
+    """An empty engine. On PostgreSQL it has no schema yet, so that the first client installs its own functions."""
+    url: str = request.getfixturevalue(f"{engine}_url")
+    if engine in ("postgres", "pgbouncer"):
+        return f"{url}{'&' if '?' in url else '?'}schema=s{uuid.uuid4().hex}"
+    return url
+
+
+@pytest.fixture
+def start(url: str) -> Iterator[Start]:
+    """Starts a process of a release, by default of this one."""
+    peers: list[Peer] = []
+
+    def start(release: str = "") -> Peer:
+        peers.append(Peer("sync", url, launcher=launcher(release) if release else (), patience_s=PATIENCE_S))
+        home = peers[-1].do("home")
+        assert home.startswith(archive(release)) if release else ".zip" not in home
+        return peers[-1]
+
+    yield start
     for peer in peers:
         peer.close()
 
 
-@pytest.mark.quick_on("redis")
+@pytest.fixture
+def hf(url: str) -> Iterator[holdfast.Client]:
+    """A client of this release. It connects at its first use."""
+    with holdfast.connect(url, patience_s=PATIENCE_S) as client:
+        yield client
+
+
+@beside(["unreleased", *RELEASES])
 def test_two_releases_share_locks_cells_groups_and_partitions(
-    url: str, peers: list[Peer], observer: Callable[[str], Observer]
+    release: str, engine: str, url: str, start: Start, observer: Callable[[str], Observer]
 ) -> None:
+    peers = [start(release), start(), start(release)]
+    each_holder_keeps_the_other_release_out(peers[:2])
+    if engine in EXCLUSIVE:
+        return
     a_lock_is_passed_on_in_order_and_its_cell_stays_fenced(peers, observer(url))
     a_semaphore_grows_and_shrinks_with_a_holder_of_the_older_release(url, peers[0], observer(url))
     members_of_both_see_each_other(peers)
-    no_partition_has_two_owners(peers)
+    (no_partition_has_two_owners if release == "unreleased" else partitions_are_divided)(peers)
+
+
+def each_holder_keeps_the_other_release_out(peers: list[Peer]) -> None:
+    """The older release comes first, and so sets up the engine."""
+    tokens: list[int] = []
+    for number, (holder, other) in enumerate([peers, peers[::-1], peers]):
+        tokens.append(holder.do("acquire", "turns", TTL_S))
+        assert holder.do("open", "turns") == "x" * number
+        holder.do("put", "x" * (number + 1))
+        assert other.do("evaluate", "hf.lock('turns').try_acquire() is None")
+        if number:
+            with pytest.raises(StaleToken):
+                other.do("put", "too late")
+        holder.do("release")
+    assert tokens == sorted(set(tokens))
 
 
 def a_lock_is_passed_on_in_order_and_its_cell_stays_fenced(peers: list[Peer], look: Observer) -> None:
@@ -119,6 +184,187 @@ def no_partition_has_two_owners(peers: list[Peer]) -> None:
     ours.do("leave")
 
 
+def partitions_are_divided(peers: list[Peer]) -> None:
+    older, ours, _ = peers
+    older.do("share", "jobs", 4, TTL_S)
+    eventually(lambda: older.do("owned") == [0, 1, 2, 3], PATIENCE_S)
+    before = older.do("evaluate", TOKENS)
+    ours.do("share", "jobs", 4, TTL_S)
+    eventually(lambda: len(ours.do("owned")) == 2, PATIENCE_S)
+    assert sorted(ours.do("owned") + older.do("owned")) == [0, 1, 2, 3]
+    assert all(token > before[partition] for partition, token in ours.do("evaluate", TOKENS).items())
+    ours.do("leave")
+    eventually(lambda: older.do("owned") == [0, 1, 2, 3], PATIENCE_S)
+    older.do("leave")
+
+
+TOKENS = "{partition: lease.token for partition, lease in peer.partitions.owned.items()}"
+
+
+@beside(RELEASES)
+def test_what_an_earlier_release_has_stored_opens_whole(
+    release: str, engine: str, start: Start, hf: holdfast.Client
+) -> None:
+    older = start(release)
+    token = older.write("x", TTL_S, "settings", "välue")
+    older.do("evaluate", "[peer.opened.set(f'key {n}', bytes([n, 255])) for n in range(3)]")
+    older.do("evaluate", "peer.opened.delete('key 1')")
+    version = older.do("evaluate", "peer.opened.version")
+    detached = None if engine in ON_SESSIONS else older.do("evaluate", "peer.lease.detach()")
+    term = older.do("campaign", "boss", "address", TTL_S)
+    leader = hf.election("boss").leader()
+    assert leader is not None
+    assert (leader.token, leader.payload) == (term, b"address")
+    older.do("evaluate", "peer.lease.resign()")
+    if release in since("third"):
+        a_latch_and_the_records_of_once_are_shared(older, hf)
+    older.do("close_client")
+    older.close()
+
+    cell = hf.cell("settings").read()
+    assert (cell.value, cell.token, cell.version) == ("välue".encode(), token, version)
+    assert cell.entries == {"key 0": b"\0\xff", "key 2": b"\2\xff"}
+    if detached:
+        assert hf.lock("x").try_acquire() is None
+        with hf.attach(detached) as attached:
+            assert attached.token == token
+        with pytest.raises(LeaseLost):
+            hf.attach(detached)
+    with hf.lock("x", timeout_s=PATIENCE_S) as lease:
+        assert lease.token > token
+        hf.cell("settings").open(lease).put(b"next")
+    assert hf.cell("settings").read().entries == cell.entries
+    assert hf.election("boss").campaign(timeout_s=PATIENCE_S).token > term
+
+
+def a_latch_and_the_records_of_once_are_shared(older: Peer, hf: holdfast.Client) -> None:
+    assert older.do("evaluate", "hf.latch('ready', 3).count_down('a')") == 2
+    assert [hf.latch("ready", 3).count_down(party) for party in "ab"] == [2, 1]
+    assert older.do("evaluate", "[hf.latch('ready', 3).count_down(party) for party in 'bc']") == [1, 0]
+    hf.latch("ready", 3).wait(PATIENCE_S)
+
+    assert older.do("evaluate", "hf.once_per('theirs', 86_400.0, slack_s=600).call(lambda: 'ran')") == "ran"
+    assert hf.once_per("theirs", 86_400.0, slack_s=600).call(lambda: "again") is None
+    assert hf.once_per("ours", 86_400.0, slack_s=600).call(lambda: "ran") == "ran"
+    assert older.do("evaluate", "hf.once_per('ours', 86_400.0, slack_s=600).call(lambda: 'again')") is None
+    if hf.capabilities.weighted and hf.capabilities.ttl_s is None:  # the other engines keep no marks
+        assert older.do("evaluate", "hf.once('order 1').call(lambda: {'paid': 1})") == {"paid": 1}
+        assert [hf.once(key).call(lambda: {"paid": 2}) for key in ("order 1", "order 2")] == [{"paid": 1}, {"paid": 2}]
+        assert older.do("evaluate", "hf.once('order 2').call(lambda: 'again')") == {"paid": 2}
+
+
+@beside(since("third"), [engine for engine in (*SHARED, *DOCUMENT_STORES) if engine not in EXCLUSIVE])
+def test_two_releases_meet_at_a_barrier_and_see_each_others_weights_and_zones(
+    release: str, start: Start, hf: holdfast.Client
+) -> None:
+    older = start(release)
+    older.do("evaluate", "hf.group('caches').join(b'old', 60.0, weight=2.5, zone='east').token")
+    hf.group("caches").join(b"new", TTL_S, weight=3.0, zone="west")
+    with hf.group("caches").ring() as ring:
+        assert dict(ring.nodes) == {"old": holdfast.Node(2.5, "east"), "new": holdfast.Node(3.0, "west")}
+        assert older.do("evaluate", "hf.group('caches').ring().fingerprint()") == ring.fingerprint()
+    for round in (1, 2):
+        older.order("evaluate", f"hf.barrier('step', 2, {TTL_S}).wait({PATIENCE_S})")
+        assert (hf.barrier("step", 2, TTL_S).wait(PATIENCE_S), older.answer()) == (round, round)
+
+
+@pytest.mark.slow
+@beside(RELEASES, ["sqlite", "redis", "postgres", "mysql"])
+def test_a_job_that_an_earlier_release_began_is_finished(release: str, url: str) -> None:
+    def each(release: str, *words: str, items: str = "") -> subprocess.CompletedProcess[str]:
+        command = [*(launcher(release) if release else ()), sys.executable, "-m", "holdfast", "each", "job"]
+        return subprocess.run(
+            [*command, "--engine", url, *words], input=items, text=True, capture_output=True, check=False
+        )
+
+    options = ("--collect", "--partitions", "2", "--retry", "0", "--keep-going")
+    began = each(release, *options, "--", "sh", "-c", 'echo old; test "$0" != b', "{}", items="a\nb\nc\n")
+    assert began.returncode == 1, began.stderr
+    finished = each("", *options, "--retry-dead", "--", "sh", "-c", "echo new", "{}", items="a\nb\nc\nd\n")
+    assert finished.returncode == 0, finished.stderr
+    for reader in ("", release):
+        results = [json.loads(line) for line in each(reader, "--results").stdout.splitlines()]
+        assert sorted((one["item"], one["out"].strip()) for one in results) == [
+            *{"a": "old", "b": "new", "c": "old", "d": "new"}.items()
+        ]
+
+
+@beside(RELEASES, ["postgres"])
+def test_the_functions_of_an_earlier_release_are_replaced_under_its_holders_and_never_put_back(
+    release: str, url: str, start: Start, hf: holdfast.Client, postgres_session: PostgresServer
+) -> None:
+    def functions() -> dict[str, str]:
+        query = "SELECT proname, prosrc FROM pg_proc WHERE pronamespace = %s::regnamespace"
+        return dict(postgres_session.sql(query, url.rpartition("schema=")[2]))
+
+    holder = start(release)
+    token, theirs = holder.do("acquire", "x", TTL_S), functions()
+    assert [name for name in theirs if name.startswith("revision")] == (["revision_4"] if release == "third" else [])
+    assert hf.lock("x").try_acquire() is None
+    ours = functions()
+    assert "revision_5" in ours
+    waiter = start(release)
+    waiter.order("acquire", "x", TTL_S)
+    holder.do("release")
+    assert waiter.answer() > token
+    assert hf.lock("x").try_acquire() is None
+    assert functions() == ours
+
+
+def documents(url: str) -> list[dict[str, Any]]:
+    """Return all that is in a document store."""
+    store = resolve(url, "", None).store  # type: ignore[attr-defined]
+    try:
+        return [json.loads(one.text) for key in store.list("", "", PATIENCE_S) if (one := store.read(key, PATIENCE_S))]
+    finally:
+        store.close()
+
+
+@beside(since("second"), DOCUMENTS)
+def test_a_cell_beyond_one_document_is_shared_or_refused_in_words(
+    release: str, url: str, start: Start, hf: holdfast.Client
+) -> None:
+    size, older = hf.capabilities.max_value_bytes - 100, start(release)
+    entries = {str(seed): random.Random(seed).randbytes(size) for seed in range(4)}
+    theirs = list(entries)[: 3 if release in since("third") else 1]
+    older.write("x", TTL_S, "large", "value")
+    for key in theirs:
+        older.do("evaluate", f"peer.opened.set({key!r}, __import__('random').Random({key}).randbytes({size}))")
+    older.do("release")
+    assert any("parts" in one for one in documents(url)) == (release in since("third"))
+    with hf.lock("x", ttl_s=TTL_S) as lease:
+        opened = hf.cell("large").open(lease)
+        for key in entries.keys() - theirs:
+            opened.set(key, entries[key])
+    read = "{key: value[-8:].hex() for key, value in hf.cell('large').read().entries.items()}"
+    if release in since("third"):
+        assert older.do("evaluate", read) == {key: value[-8:].hex() for key, value in entries.items()}
+    else:
+        with pytest.raises(Misuse, match="newer release of holdfast"):
+            older.do("evaluate", read)
+    is_whole = hf.cell("large").read().entries == entries  # pytest would print megabytes
+    assert is_whole
+
+
+@beside(since("third"), DOCUMENTS)
+def test_anchored_partitions_stay_with_a_member_of_an_earlier_release_until_it_dies(
+    release: str, url: str, start: Start
+) -> None:
+    ttl_s = 6.0  # The stored TTL is twenty times as long, and so beyond the patience.
+    older, ours = start(release), start()
+    older.do("share", "jobs", 2, ttl_s)
+    until = time.monotonic() + PATIENCE_S
+    while json.dumps(documents(url)).count('"anchor"') < 2:
+        assert time.monotonic() < until, "the partitions were never anchored"
+        time.sleep(0.5)  # each look opens a new client
+    before = older.do("evaluate", TOKENS)
+    ours.do("share", "jobs", 2, ttl_s)
+    eventually(lambda: sorted([ours.do("owned"), older.do("owned")]) == [[0], [1]], PATIENCE_S)
+    older.signal(signal.SIGKILL)
+    eventually(lambda: ours.do("owned") == [0, 1], PATIENCE_S)
+    assert all(token > before[partition] for partition, token in ours.do("evaluate", TOKENS).items())
+
+
 AS_OF = """
 import runpy, sys
 from holdfast import contract
@@ -129,7 +375,6 @@ runpy.run_path(sys.argv[0], run_name="__main__")
 """Runs a peer as a release does that stores another layout."""
 
 
-@pytest.mark.quick_on("redis")
 @pytest.mark.parametrize("engine", ["sqlite", "redis", "zookeeper", "etcd", "postgres", "quorum"])
 def test_what_another_layout_says_is_refused_in_words_and_left_alone(
     engine: str, request: pytest.FixtureRequest

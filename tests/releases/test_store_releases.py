@@ -15,15 +15,15 @@ import pytest
 
 import holdfast
 from holdfast import StoreAdmin
+from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.store.data.map import StoreMap
 from holdfast.store.maintenance import copying, purging
-from tests.support import ROOT
+from tests.support.releases import RELEASES, archive
 
 pytestmark = pytest.mark.live
 
-FIRST, THIRD = (ROOT / "tests" / "releases" / name for name in ("first.zip", "third.zip"))
 KEYS = [f"key-{number}" for number in range(100)]
 NAME = "upgraded"
 
@@ -40,8 +40,8 @@ else:
     store = holdfast.ShardedStore(nodes, name="upgraded", within_s=20.0)
 print(json.dumps(holdfast.__file__), flush=True)
 for line in sys.stdin:
-    verb, *words = json.loads(line)
-    found = getattr(store, verb)(*[word.encode() if index else word for index, word in enumerate(words)])
+    verb, options, *words = json.loads(line)
+    found = getattr(store, verb)(*[word.encode() if index else word for index, word in enumerate(words)], **options)
     print(json.dumps(found and found.decode()), flush=True)
 """
 
@@ -49,20 +49,20 @@ for line in sys.stdin:
 class OlderUser:
     """A program of the older release that uses the store, one call after the other."""
 
-    def __init__(self, nodes: dict[str, str], engine: str = "", release: Path = FIRST) -> None:
+    def __init__(self, nodes: dict[str, str], engine: str = "", release: str = "first") -> None:
         self._process = subprocess.Popen(
             [sys.executable, "-c", PROGRAM, json.dumps(nodes), engine],
-            env={"PYTHONPATH": str(release)},
+            env={"PYTHONPATH": archive(release)},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
             bufsize=1,
         )
-        assert str(release) in self._answer()
+        assert archive(release) in self._answer()
 
-    def call(self, verb: str, *words: str) -> Any:
+    def call(self, verb: str, *words: str, **options: float) -> Any:
         assert self._process.stdin
-        self._process.stdin.write(json.dumps([verb, *words]) + "\n")
+        self._process.stdin.write(json.dumps([verb, options, *words]) + "\n")
         return self._answer()
 
     def _answer(self) -> Any:
@@ -84,8 +84,8 @@ def urls(nodes: QuorumServers, login: str = "") -> dict[str, str]:
     return {f"n{number}": f"redis://{login}127.0.0.1:{server.port}" for number, server in enumerate(nodes.servers)}
 
 
-@pytest.mark.parametrize("release", [FIRST, THIRD], ids=["first", "third"])
-def test_programs_of_two_releases_share_a_store(nodes: QuorumServers, release: Path) -> None:
+@pytest.mark.parametrize("release", RELEASES)
+def test_programs_of_two_releases_share_a_store(nodes: QuorumServers, release: str) -> None:
     older = OlderUser(urls(nodes), release=release)
     try:
         for key in KEYS:
@@ -101,13 +101,28 @@ def test_programs_of_two_releases_share_a_store(nodes: QuorumServers, release: P
             assert [older.call("get", key) for key in KEYS[:5]] == ["new", None, "newer", "older", "old"]
             older.call("set", KEYS[1], "again")
             assert store.get(KEYS[1]) == b"again"
+            values_expire_for_both(older, store)
     finally:
         older.close()
 
 
-@pytest.mark.parametrize("release", [FIRST, THIRD], ids=["first", "third"])
+def values_expire_for_both(older: OlderUser, store: holdfast.ShardedStore) -> None:
+    before = time.time()
+    older.call("set", "stays", "old", ttl_s=3600.0)
+    entry = store.entry("stays")
+    assert entry is not None
+    assert entry.expires_at is not None
+    assert before + 3500 < entry.expires_at < time.time() + 3700
+    store.set("stays", b"new", ttl_s=3600.0)
+    older.call("set", KEYS[0], "brief", ttl_s=0.1)
+    store.set(KEYS[1], b"brief", ttl_s=0.1)
+    eventually(lambda: [store.get(KEYS[0]), older.call("get", KEYS[1])] == [None, None])
+    assert older.call("get", "stays") == "new"
+
+
+@pytest.mark.parametrize("release", RELEASES)
 def test_what_an_older_release_has_deleted_is_purged_by_agreement_while_it_runs(
-    nodes: QuorumServers, release: Path, monkeypatch: pytest.MonkeyPatch
+    nodes: QuorumServers, release: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     import redis
 

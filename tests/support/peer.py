@@ -26,13 +26,11 @@ from holdfast import errors
 from holdfast.contract import Request
 from holdfast.engines import resolve
 from holdfast.model import Claim, Turnstile
+from tests.support import releases
 from tests.support.blocking import connect
 
-OLDER = Path(__file__).parents[1] / "releases" / "unreleased.zip"
-"""An older release. ``launcher=OLDER_RELEASE`` makes a peer of it."""
-OLDER_RELEASE = ("env", f"PYTHONPATH={OLDER}", "PSYCOPG_IMPL=python")  # it fails on the binary of psycopg 3.2.6
-FIRST_RELEASE = ("env", f"PYTHONPATH={OLDER.parent / 'first.zip'}")
-"""The same for the state that counts as the first release."""
+OLDER_RELEASE, FIRST_RELEASE = releases.launcher("unreleased"), releases.launcher("first")
+"""Values for a peer's ``launcher``."""
 
 
 class Peer:
@@ -94,6 +92,10 @@ class Orders:
     def home(self) -> str:
         """Where the holdfast is that this process runs."""
         return errors.__file__
+
+    def evaluate(self, expression: str) -> Any:
+        """Return the value of an expression, in which ``hf`` is the client and ``peer`` this object."""
+        return eval(expression, {"hf": self.client, "peer": self})
 
     def acquire(self, name: str, ttl_s: float | None = None) -> int:
         options = {} if ttl_s is None else {"ttl_s": ttl_s}

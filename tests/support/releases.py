@@ -1,0 +1,23 @@
+"""The code of earlier releases, which Python imports from the archives in tests/releases."""
+
+from __future__ import annotations
+
+from tests.support import ROOT
+
+RELEASES = ("first", "second", "third")
+"""Oldest first. The tests of upgrades run beside each."""
+
+
+def since(release: str) -> tuple[str, ...]:
+    """Return this release and the later ones."""
+    return RELEASES[RELEASES.index(release) :]
+
+
+def archive(release: str) -> str:
+    return str(ROOT / "tests" / "releases" / f"{release}.zip")
+
+
+def launcher(release: str) -> tuple[str, ...]:
+    """Return the start of a command whose Python imports this release."""
+    # Before the first release, holdfast fails on the binary of psycopg 3.2.6.
+    return ("env", f"PYTHONPATH={archive(release)}", *(["PSYCOPG_IMPL=python"] if release == "unreleased" else []))
