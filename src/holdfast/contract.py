@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
+from ._util.pickling import by_name
 from .model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Signal, Snapshot, Turnstile
 
 T = TypeVar("T")
@@ -44,6 +45,7 @@ UNRENEWED_SHARE = 0.6
 """A waiting claim is renewed while more than this share of its TTL is left. It learns by itself what happens later."""
 
 
+@by_name
 @dataclass(frozen=True, slots=True)
 class Capabilities:
     """The features and limits of one engine, such as Redis or etcd. Using a feature that the engine
@@ -92,14 +94,6 @@ class Capabilities:
     """How long a claim that nobody renews may outlast its ``remaining_s``."""
     anchors_partitions: bool = False
     """Whether the claim on a partition may last as long as its member's, unless it is released."""
-
-
-def _unpickle(self: Capabilities, values: list[object]) -> None:
-    Capabilities.__init__(self, *values)  # type: ignore[arg-type]
-
-
-# Older pickles lack the last fields. In the class, `dataclass` of Python 3.11.3 would replace this method.
-Capabilities.__setstate__ = _unpickle  # type: ignore[attr-defined]
 
 
 @dataclass(slots=True)

@@ -1,65 +1,171 @@
-"""Objects that an older release pickled, for example into a cache or a task queue, can still be loaded."""
+"""Pickles pass between releases, as they do in a cache or a task queue during a rolling upgrade."""
 
 from __future__ import annotations
 
+import copy
+import functools
 import pickle
 import subprocess
 import sys
-from typing import Any
+from typing import NamedTuple
 
 import pytest
 
-from tests.support import ROOT
+import holdfast
+from holdfast import hooks, placement
+from tests.support import pickled
+from tests.support.releases import RELEASES, archive, launcher, since
 
-OLDER = ROOT / "tests" / "releases" / "first.zip"
+OPTIONS = (
+    "timeout_s=1.0, ttl_s=2.0, renew=False, max_hold_s=3.0, strategy=holdfast.Poll(0.5), reentrant=True, "
+    "on_busy='raise', on_unsure='raise', cancel_on_lost=False, sticky=True, batch_s=4.0, payload=b'p'"
+)
+PLACEMENTS = ("Anchor", "HashRing", "Jump", "Maglev", "MultiProbe", "Rendezvous")
 
-IMPORTS = """
-import holdfast, holdfast.contract
-from holdfast.core import assignment, chronicle
-from holdfast.store import admin, operations
-"""
-OBJECTS = [
-    "holdfast.Queue()",
-    "holdfast.Spin()",
-    "holdfast.Poll(0.5)",
-    "holdfast.Backoff(0.1, 2.0)",
-    "holdfast.Adaptive(0.01, 3)",
-    "holdfast.Node(2.0, 'east')",
-    "holdfast.Server('redis://127.0.0.1', 2.0, 'east')",
-    "holdfast.Change('key', b'value')",
-    "holdfast.contract.Capabilities('redis', 'fleet', *[True] * 7, 'a counter', 0.1, 1000, tied=True)",
-    "holdfast.ShardedStore",
-    "holdfast.aio.ShardedStore",
-    "holdfast.StaleToken",
-    "admin.NodeStatus('a', 'redis://127.0.0.1', 1.0, None, 'serving')",
-    "operations.Version(1, 2, 3)",
-    "chronicle.Change('a leads', 'b resigned', 'a', (chronicle.Step('resigned', 1.0),))",
-    "assignment.Assignment((0, 0), (assignment.Worker('a', 'a.1'),), 7)",
-]
+OBJECTS = {
+    "first": [
+        "holdfast.Queue()",
+        "holdfast.Spin()",
+        "holdfast.Poll(0.5)",
+        "holdfast.Backoff(0.1, 2.0)",
+        "holdfast.Adaptive(0.01, 3)",
+        "holdfast.Node(2.0, 'east')",
+        "holdfast.Server('redis://127.0.0.1', 2.0, 'east')",
+        "holdfast.Change('key', b'value')",
+        "module('contract').Capabilities('redis', 'fleet', *[True] * 7, 'a counter', 0.1, 1000, tied=True)",
+        "module('model').Turnstile('group', 'x', 5, True)",
+        "holdfast.ShardedStore",
+        "holdfast.aio.ShardedStore",
+        "holdfast.StaleToken",
+        "holdfast.AcquireTimeout('late')",
+        "module('store.admin').NodeStatus('a', 'redis://127.0.0.1', 1.0, None, 'serving')",
+        "module('store.operations').Version(1, 2, 3)",
+        "module('core.chronicle').Change('a leads', 'b resigned', 'a', (module('core.chronicle').Step('x', 1.0),))",
+        "module('core.assignment').Assignment((0, 0), (module('core.assignment').Worker('a', 'a.1'),), 7)",
+        *(f"holdfast.{name}(['a', 'b'])" for name in PLACEMENTS),
+        "holdfast.HashRing({'a': 1.0, 'b': holdfast.Node(2.0, 'east')})",
+    ],
+    "second": [
+        "holdfast.connect(URL, namespace='n', patience_s=3.0, owner='me', hooks=[print])",
+        *(
+            f"{client}{made}"
+            for client in ("hf", "ahf")
+            for made in (
+                "",
+                ".lock('x')",
+                f".lock('x', {OPTIONS})",
+                ".lock('x', on_busy='skip')",
+                ".semaphore('x', 5, 2, ttl_s=3.0)",
+                ".rwlock('x', ttl_s=3.0)",
+                ".rwlock('x').write",
+                ".election('x', 3.0, 'stop')",
+                ".rate_limit('x', 5, 2.0)",
+            )
+        ),
+        "hf.capabilities",
+        "holdfast.DistributedLock('x', URL)",
+        "holdfast.ShardedStore(NODES, name='s', within_s=3.0, local=5)",
+        "holdfast.aio.ShardedStore(NODES, name='s', within_s=3.0, local=5)",
+        "holdfast.ShardedStore(holdfast.connect(URL, patience_s=3.0), name='s')",
+        "module('store.data.map').StoreMap.static(NODES, name='s')",
+    ],
+    "third": [
+        *(
+            f"{client}{made}"
+            for client in ("hf", "ahf")
+            for made in (
+                ".locks(['x', 'y'], ttl_s=3.0)",
+                ".barrier('x', 3, 2.0)",
+                ".latch('x', 3, 2.0)",
+                ".once('x', 5.0, at_most_once=True, ttl_s=3.0)",
+                ".once_per('x', 60.0, slack_s=2.0, at_most_once=True)",
+            )
+        ),
+    ],
+}
+"""What can be pickled, by the first release that could. `pickled.make` evaluates it."""
+
+WITH_DEFAULTS = ["holdfast.connect(URL)", "holdfast.aio.connect(URL)"]
+"""An earlier release may have other defaults. Its pickles keep those, and ours must give it its own."""
+
+PUBLIC = {*holdfast.__all__, *hooks.__all__, *placement.__all__, "ClaimView", "Snapshot", "Planned", "Status"}
+"""The classes whose instances users get, also by their earlier names."""
+
+NEVER_PICKLED = {"holdfast.placement.base.Change", "holdfast.store.map.StoreMap"}
+"""Of the first release: a private namesake, and a class whose real instances could not be pickled."""
+
+MEND = "give a new field a default, put it last, and decorate a dataclass with `pickling.by_name`"
 
 
-def made_now(expression: str) -> Any:
-    names: dict[str, Any] = {}
-    exec(IMPORTS, names)
-    return eval(expression, names)
+class Answer(NamedTuple):
+    """What `pickled` says as a program."""
+
+    home: str
+    pickles: dict[str, bytes]
+    samples: dict[str, tuple[list[str], bytes]]
+    differences: dict[str, str]
 
 
-@pytest.fixture(scope="module")
-def pickles() -> dict[str, bytes]:
-    """Return the pickle that the older release makes of each expression."""
-    program = f"""{IMPORTS}
-import pickle, sys
-assert holdfast.__file__.startswith({str(OLDER)!r})
-pickle.dump({{text: pickle.dumps(eval(text)) for text in {OBJECTS!r}}}, sys.stdout.buffer)
-"""
-    ran = subprocess.run(
-        [sys.executable, "-c", program], env={"PYTHONPATH": str(OLDER)}, stdout=subprocess.PIPE, check=True
-    )
-    return pickle.loads(ran.stdout)
+def objects_of(release: str) -> list[str]:
+    return [one for first, expressions in OBJECTS.items() if release in since(first) for one in expressions]
 
 
-@pytest.mark.parametrize("expression", OBJECTS)
-def test_a_pickle_of_the_older_release_gives_an_equal_object(expression: str, pickles: dict[str, bytes]) -> None:
-    loaded = pickle.loads(pickles[expression])
-    assert loaded == made_now(expression)
-    assert pickle.loads(pickle.dumps(loaded)) == loaded
+@functools.cache
+def answer_of(release: str) -> Answer:
+    ours = [*objects_of(release), *(WITH_DEFAULTS if release == RELEASES[-1] else ())]
+    question = objects_of(release), PUBLIC, pickled.pickles(ours)
+    command = [*launcher(release), sys.executable, "-P", pickled.__file__]
+    ran = subprocess.run(command, input=pickle.dumps(question), stdout=subprocess.PIPE, check=True)
+    answer = Answer(*pickle.loads(ran.stdout))
+    assert answer.home.startswith(archive(release))
+    return answer
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_pickle_of_an_earlier_release_gives_the_object_that_this_one_would_make(release: str) -> None:
+    assert pickled.differences(answer_of(release).pickles) == {}, MEND
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_each_public_class_of_an_earlier_release_is_loaded_with_all_its_fields_in_their_places(release: str) -> None:
+    samples, wrong = answer_of(release).samples, {}
+    assert {"holdfast.errors.StaleToken", "holdfast.model.CellSnapshot", "holdfast.core.election.Leader"} <= {*samples}
+    for name in samples.keys() - NEVER_PICKLED:
+        fields, data = samples[name]
+        try:
+            loaded = pickle.loads(data)
+            pickled.shape(loaded)
+            assert [getattr(loaded, field) for field in fields] == fields
+        except Exception as error:
+            wrong[name] = error
+    assert wrong == {}, MEND
+
+
+def test_the_release_before_loads_the_pickles_of_this_one() -> None:
+    """All but the guards of `once`, whose rules it kept in another form."""
+    assert {one for one in answer_of(RELEASES[-1]).differences if ".once" not in one} == set()
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_each_release_loads_the_errors_and_placements_of_this_one(release: str) -> None:
+    kept = ("holdfast.AcquireTimeout", "module('model')", "module('contract')", *(f"holdfast.{x}" for x in PLACEMENTS))
+    assert [one for one in answer_of(release).differences if one.startswith(kept)] == []
+
+
+def test_this_release_loads_its_own_pickles() -> None:
+    assert pickled.differences(pickled.pickles(objects_of(RELEASES[-1]))) == {}
+
+
+@pytest.mark.parametrize("release", since("second"))
+def test_an_earlier_release_refuses_a_setting_that_it_could_not_heed(release: str) -> None:
+    rules = pickle.dumps(pickled.make("hf.election('x', 8.0, stop_s=2.0)")._rules)
+    command = [*launcher(release), sys.executable, "-c", "import pickle, sys; pickle.load(sys.stdin.buffer)"]
+    said = subprocess.run(command, input=rules, capture_output=True, check=False).stderr
+    assert b"unexpected keyword argument 'stop_s'" in said
+
+
+def test_a_deep_copy_of_a_lock_has_its_own_strategy() -> None:
+    lock = pickled.make("hf.lock('x', strategy=holdfast.Poll(0.5))")
+    copied = copy.deepcopy(lock)._spec
+    assert (copied, copied.key) == (lock._spec, lock._spec.key)
+    assert copied.strategy is not lock._spec.strategy

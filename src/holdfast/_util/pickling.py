@@ -1,4 +1,4 @@
-"""Pickles clients and stores, so that they can be passed to `multiprocessing` workers.
+"""Pickles clients, stores and settings, so that they can be passed to other processes, also of another release.
 
 Only the arguments that created the object are pickled. The other process makes a new object, with its own connections.
 """
@@ -6,9 +6,14 @@ Only the arguments that created the object are pickled. The other process makes 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NoReturn, Self
+from dataclasses import fields
+from functools import partial
+from operator import call
+from typing import Any, NoReturn, Self, TypeVar
 
 from ..errors import HoldfastError, Misuse
+
+T = TypeVar("T", bound=type)
 
 
 class OneInProcess:
@@ -35,6 +40,26 @@ class StaysInProcess(OneInProcess):
             f"this {type(self).__name__} belongs to the process that made it, and cannot be pickled: pass the "
             "client to the other process instead, and create the object again there"
         )
+
+
+def by_name(kind: T) -> T:
+    """Have a dataclass pickled as a call with keywords, so that it can gain fields: at its end, and with defaults.
+
+    Defaults are left out. So an earlier release loads the pickle unless a field is set that it could not heed.
+    """
+
+    def as_call(self: Any) -> tuple[Any, ...]:
+        names = [one.name for one in fields(self) if one.init and getattr(self, one.name) != one.default]
+        return call, (partial(type(self), **{name: getattr(self, name) for name in names}),)
+
+    def set_state(self: Any, state: list[Any] | dict[str, Any]) -> None:
+        # Earlier releases pickled the fields that they had in their order, with the derived ones last.
+        values = list(state.values()) if isinstance(state, dict) else state
+        type(self).__init__(self, *values[: len(values) - sum(not one.init for one in fields(self))])
+
+    # A base class would not do, since `dataclass` of Python 3.11.3 replaces an inherited `__setstate__`.
+    kind.__reduce__, kind.__setstate__ = as_call, set_state  # type: ignore[attr-defined,method-assign,assignment]
+    return kind
 
 
 # By their pickles, so that all tasks that pass one client to a worker process share its connections.

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, get_args
 
+from .._util.pickling import by_name
 from ..contract import Capabilities
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, StaleToken, Unavailable, shown
 from ..model import NEVER_S, ClaimView, Turnstile, check_name
@@ -36,6 +37,7 @@ NOTED_CHARACTERS = 200
 """A longer note of a leader is cut."""
 
 
+@by_name
 @dataclass(frozen=True, slots=True)
 class ElectionRules:
     """The checked settings of an election."""

@@ -45,7 +45,7 @@ class LatchRules(NamedTuple):
 def rules(engine: Capabilities, name: str, parties: int, ttl_s: float | None) -> LatchRules:
     """Validate the settings of a latch, and return them."""
     lock = Turnstile("latch", check_cell(engine, name), 1, announces=engine.groups)
-    record = GuardedRecord(lock, ttl_of(engine, ttl_s), {"done": "", "opened": 0, "resets": 0, "awaited": ""})
+    record = GuardedRecord(lock, ttl_of(engine, ttl_s), {"done": "", "opened": 0, "resets": 0})
     return LatchRules(record, check_count("parties", parties, min(10_000, engine.max_value_bytes // 14)))
 
 
@@ -67,7 +67,7 @@ async def count_down(session: Session, rules: LatchRules, party: str) -> int:
         left = rules.left(record)
         if not left or id in record["done"].split():
             return {}
-        fields = {"parties": rules.parties, "awaited": record["awaited"] or short_id(session.new_id())}
+        fields = {"parties": rules.parties, "awaited": record.get("awaited") or short_id(session.new_id())}
         return fields | {"done": f"{record['done']} {id}", "opened": record["opened"] + (left == 1)}
 
     return rules.left(await rules.record.update(session, _in_one_round(counted)))
@@ -92,20 +92,20 @@ async def wait(session: Session, rules: LatchRules, timeout_s: float | None) -> 
     """Wait until the latch is open, or has been since this call began. Raises `Misuse` if it is dropped."""
     until, lock = deadline(session.runtime, timeout_s), rules.record.lock
     first = await rules.record.read(session)
-    mark = first["awaited"]
+    mark = first.get("awaited")
 
     async def marked(record: Record) -> Record:
-        return {} if record["awaited"] else {"awaited": short_id(session.new_id())}
+        return {} if record.get("awaited") else {"awaited": short_id(session.new_id())}
 
     async def look() -> tuple[int, float]:
         nonlocal mark
         record = await rules.record.read(session)
-        if not (mark or record["awaited"]) and rules.left(record) and (now := session.runtime.now()) < until:
+        if not (mark or record.get("awaited")) and rules.left(record) and (now := session.runtime.now()) < until:
             with contextlib.suppress(HoldfastError):  # the lock is taken, or this client may only read
                 record = await rules.record.update(session, marked, now)
-        mark = mark or record["awaited"]
+        mark = mark or record.get("awaited")
         left = 0 if record["opened"] > first["opened"] else rules.left(record)
-        if left and record["awaited"] != mark:
+        if left and record.get("awaited") != mark:
             raise Misuse(
                 f"{lock.address} was dropped during this wait, or the engine lost it, so it may or may not have "
                 "opened: call drop() only after all waiters have returned"

@@ -354,9 +354,9 @@ class KeyRules(NamedTuple):
 
     keep_s: float
     at_most_once: bool
-    same_arguments: bool | Sequence[str]
-    serializer: results.Serializer | None
-    transaction: Any
+    same_arguments: bool | Sequence[str] = False
+    serializer: results.Serializer | None = None
+    transaction: Any = None
 
 
 class KeyRun(Run):

@@ -46,6 +46,11 @@ class _OnceBase:
     def __init__(self, client: ClientBase, spec: LockSpec, rules: KeyRules | Periods) -> None:
         self._client, self._spec, self._rules = client, spec, rules
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        if new_run := state.pop("_new_run", None):  # An earlier release pickled the rules as arguments of a run.
+            state["_rules"] = new_run.keywords.get("rules") or KeyRules(**new_run.keywords)
+        vars(self).update(state)
+
     def _run(self, spec: LockSpec, function: functools.partial[Any]) -> Any:
         session = self._client.session
         run = recipes.new_run(session, spec, function, self._rules)

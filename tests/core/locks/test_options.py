@@ -2,23 +2,18 @@
 
 from __future__ import annotations
 
-import pickle
-from dataclasses import dataclass, field
-from typing import Any
+import re
+from dataclasses import dataclass, field, fields
+from typing import Any, get_type_hints
 
 import pytest
 
 from holdfast import Misuse, Queue, sync
-from holdfast.core.locks.options import LockSpec
+from holdfast.core.locks.options import CommonLockOptions, LockOptions, LockSpec
 from holdfast.engines.memory import MemoryEngine
-from holdfast.model import Turnstile
+from tests.support import ROOT
 
-FIRST_RELEASE = (
-    b"\x80\x02choldfast.core.locks.options\nLockSpec\nq\x00)\x81q\x01]q\x02(choldfast.model\nTurnstile\nq\x03)\x81q\x04"
-    b"]q\x05(X\x04\x00\x00\x00lockq\x06X\x01\x00\x00\x00xq\x07K\x01\x89X\x06\x00\x00\x00lock:xq\x08ebK\x01NG@\x08\x00"
-    b"\x00\x00\x00\x00\x00\x88Ncholdfast.core.locks.waiting\nQueue\nq\t)\x81q\n]q\x0bb\x89X\x04\x00\x00\x00waitq\x0cX"
-    b"\x04\x00\x00\x00passq\r\x88\x89Nc__builtin__\nbytes\nq\x0e)Rq\x0fX\x08\x00\x00\x001 lock:xq\x10eb."
-)
+OPTIONS = list(LockOptions.__annotations__)
 
 
 def test_a_bad_value_is_refused_although_it_equals_one_that_was_accepted() -> None:
@@ -58,7 +53,22 @@ def test_an_unknown_option_is_refused_by_its_name(name: str) -> None:
     assert raised.value.__context__ is None
 
 
-def test_a_lock_is_pickled_as_the_first_release_did() -> None:
-    spec = pickle.loads(FIRST_RELEASE)
-    assert (spec, spec.key) == (LockSpec(Turnstile("lock", "x", 1), ttl_s=3.0), "1 lock:x")
-    assert pickle.dumps(spec, 2) == FIRST_RELEASE
+def test_each_option_is_declared_kept_and_described() -> None:
+    assert {one.name for one in fields(LockSpec)} - {"turnstile", "weight", "key"} == set(OPTIONS)
+    assert set(OPTIONS) - set(CommonLockOptions.__annotations__) == {"on_busy"}
+    assert set(re.findall(r"^ *- ``(\w+)``:", LockOptions.__doc__ or "", re.MULTILINE)) == set(OPTIONS)
+    table = (ROOT / "docs" / "locks.md").read_text("utf-8").partition("## Options")[2].partition("\n## ")[0]
+    first_column = "".join(re.findall(r"^\|(.*?)\|", table, re.MULTILINE))
+    assert set(re.findall(r"`(\w+)`", first_column)) == set(OPTIONS), "the table of options in docs/locks.md"
+
+
+@pytest.mark.parametrize("option", [name for name, kind in get_type_hints(LockOptions).items() if kind is not bool])
+def test_each_option_is_checked(option: str) -> None:
+    with pytest.raises(Misuse, match=option):
+        sync.Client(MemoryEngine()).lock("x", **{option: object()})  # type: ignore[call-overload]
+
+
+def test_a_set_of_locks_refuses_an_option_that_it_was_not_written_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(LockOptions.__annotations__, "newest", int)
+    with pytest.raises(Misuse, match=r"the option newest is for lock\(\), not for locks\(\)"):
+        sync.Client(MemoryEngine()).locks(["x"], newest=1)  # type: ignore[call-arg]

@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Any, Literal, TypedDict
 
 from ..._runtime.interface import Runtime
+from ..._util.pickling import by_name
 from ...contract import Capabilities
 from ...errors import Misuse, Unsupported, shown
 from ...model import NEVER_S, UNBOUNDED, Turnstile, check_name
@@ -64,6 +65,7 @@ class LockOptions(CommonLockOptions, total=False):
     on_busy: OnBusy
 
 
+@by_name
 @dataclass(slots=True)
 class LockSpec:
     """A lock's name and checked options. It is never changed, but a frozen one would take far longer to make."""
@@ -82,19 +84,13 @@ class LockSpec:
     sticky: bool = False
     batch_s: float | None = None
     payload: bytes = b""
+    # A new option goes here, since earlier releases pickled those above by position.
 
     key: str = field(init=False, default="", compare=False)
     """The lock's key in `HeldLeases`."""
 
     def __post_init__(self) -> None:
         self.key = f"{self.weight} {self.turnstile.address}"
-
-    def __getstate__(self) -> list[Any]:
-        """Return the fields in their order, which is how all releases pickle a lock."""
-        return [getattr(self, one.name) for one in fields(self)]
-
-    def __setstate__(self, state: list[Any]) -> None:
-        LockSpec.__init__(self, *state[:-1])
 
     @property
     def other_side(self) -> str:
@@ -194,10 +190,8 @@ def refuse_unknown_options(options: Mapping[str, Any]) -> None:
 def refuse_acquire_options(options: Mapping[str, Any]) -> None:
     """Raise TypeError, with what to write instead, for any option of ``acquire()`` but ``timeout_s``."""
     for name in options:
-        instead = OTHER_NAMES.get(name) or (
-            f"hf.lock(name, {name}=…)" if name in LockOptions.__annotations__ else "timeout_s"
-        )
-        raise TypeError(f"acquire() has no option {name!r}: use {instead}")
+        instead = f"hf.lock(name, {name}=…)" if name in LockOptions.__annotations__ else "timeout_s"
+        raise TypeError(f"acquire() has no option {name!r}: use {OTHER_NAMES.get(name, instead)}")
 
 
 def ttl_of(engine: Capabilities, ttl_s: float | None) -> float:

@@ -20,20 +20,23 @@ from ..session import Session
 from . import lease as leases
 from .claimants import REPORT_AFTER_S
 from .lease import LeaseBase
-from .options import LockSpec, deadline, mutex, timeout_until
+from .options import LockOptions, LockSpec, deadline, mutex, timeout_until
 
 L = TypeVar("L", bound=LeaseBase)
 
 KEY = "several"
 """The key under which `HeldLeases` has the ``with`` blocks of all sets of locks."""
 
+HEEDED = ("timeout_s", "ttl_s", "renew", "max_hold_s", "strategy", "on_unsure", "cancel_on_lost", "payload")
+"""The options of a set. It acquires by its own code, so it refuses any other option rather than ignore it."""
+
 
 def specs(engine: Capabilities, names: Iterable[str], options: dict[str, Any]) -> tuple[LockSpec, list[LockSpec]]:
     """Check the arguments of ``locks()``. Return the options, and a spec for each name in the order of acquisition."""
     if isinstance(names, str | bytes) or not isinstance(names, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"locks() takes a list of names, not {shown(names)}; for one name, use lock()")
-    for option in ("reentrant", "sticky", "batch_s", "on_busy"):
-        if option in options:
+    for option in options:
+        if option in LockOptions.__annotations__ and option not in HEEDED:
             raise Misuse(f"the option {option} is for lock(), not for locks(); leave it out")
     shared = mutex(engine, KEY, options)
     return shared, [shared.named(name) for name in sorted(set(map(check_name, names)))]

@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from ..._util.pickling import by_name
 from ...errors import other_layout
 from .. import changes
 from ..changes import FailoverChange
@@ -34,6 +35,7 @@ UNREPORTED = -1.0
 """The stored load of a partition for which none was reported."""
 
 
+@by_name
 @dataclass(frozen=True)
 class Assignment:
     """A mapping from the partitions of a workload to the processes that should own them.
@@ -53,12 +55,6 @@ class Assignment:
     history: tuple[FailoverChange, ...] = ()
     preferences: tuple[Preference, ...] = ()
     loads: tuple[float | None, ...] = ()
-
-    def __setstate__(self, state: dict[str, Any] | list[Any]) -> None:
-        # Earlier releases pickled a list of the first four fields. The other fields then keep their defaults.
-        if isinstance(state, list):
-            state = dict(zip(("places", "workers", "epoch", "history"), state, strict=False))
-        vars(self).update(state)
 
     @staticmethod
     def new(count: int) -> Assignment:
