@@ -17,7 +17,7 @@ import pytest
 
 import holdfast
 from holdfast.engines import resolve
-from holdfast.errors import AcquireTimeout, LeaseLost, Misuse, StaleToken
+from holdfast.errors import AcquireTimeout, LeaseLost, Misuse, StaleToken, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
 from tests.support.engines import DOCUMENT_STORES, EXCLUSIVE, ON_SESSIONS, SHARED
@@ -27,8 +27,8 @@ from tests.support.releases import RELEASES, archive, launcher, since
 
 pytestmark = [pytest.mark.live, pytest.mark.quick_on("redis")]
 
-TTL_S = 60.0
-"""So that no lease ends by itself, however busy the machine is."""
+TTL_S = 39.0
+"""The longest that ZooKeeper allows, so that no lease ends by itself, however busy the machine is."""
 PATIENCE_S = 50.0
 
 PARTITIONS = 32
@@ -59,9 +59,10 @@ def beside(releases: Iterable[str], engines: Iterable[str] = (*SHARED, *DOCUMENT
 def url(engine: str, request: pytest.FixtureRequest) -> str:
     """An empty engine. On PostgreSQL it has no schema yet, so that the first client installs its own functions."""
     url: str = request.getfixturevalue(f"{engine}_url")
+    url_and = f"{url}{'&' if '?' in url else '?'}"
     if engine in ("postgres", "pgbouncer"):
-        return f"{url}{'&' if '?' in url else '?'}schema=s{uuid.uuid4().hex}"
-    return url
+        return f"{url_and}schema=s{uuid.uuid4().hex}"
+    return f"{url_and}ttl_s={TTL_S:g}" if engine in ON_SESSIONS else url  # the first release has one for all leases
 
 
 @pytest.fixture
@@ -96,7 +97,9 @@ def test_two_releases_share_locks_cells_groups_and_partitions(
     if engine in EXCLUSIVE:
         return
     a_lock_is_passed_on_in_order_and_its_cell_stays_fenced(peers, observer(url))
-    a_semaphore_grows_and_shrinks_with_a_holder_of_the_older_release(url, peers[0], observer(url))
+    # The page of releases says that the first one takes another size on etcd for an outage.
+    refusal = Unavailable if release == "first" and engine.startswith("etcd") else Misuse
+    a_semaphore_changes_its_size_with_a_holder_of_the_older_release(url, peers[0], observer(url), refusal)
     members_of_both_see_each_other(peers)
     (no_partition_has_two_owners if release == "unreleased" else partitions_are_divided)(peers)
 
@@ -136,7 +139,9 @@ def a_lock_is_passed_on_in_order_and_its_cell_stays_fenced(peers: list[Peer], lo
     others[-1].do("release")
 
 
-def a_semaphore_grows_and_shrinks_with_a_holder_of_the_older_release(url: str, older: Peer, look: Observer) -> None:
+def a_semaphore_changes_its_size_with_a_holder_of_the_older_release(
+    url: str, older: Peer, look: Observer, refusal: type[Exception]
+) -> None:
     """The older release admits and refuses by its own code, or by that of the schema, and never admits one too many."""
 
     def holders_and_waiters() -> tuple[int, int]:
@@ -147,7 +152,7 @@ def a_semaphore_grows_and_shrinks_with_a_holder_of_the_older_release(url: str, o
         for _ in range(2):
             older.do("take_permit", "api", 2, TTL_S)
         held = [four.acquire(), four.acquire()]
-        with pytest.raises((Misuse, AcquireTimeout)):  # refused in words, or it waits as others do
+        with pytest.raises((refusal, AcquireTimeout)):  # refused in words, or it waits as others do
             older.do("take_permit", "api", 2, TTL_S, 0)
         next_one = threads.submit(four.acquire)
         eventually(lambda: holders_and_waiters() == (4, 1), PATIENCE_S)
@@ -258,7 +263,7 @@ def test_two_releases_meet_at_a_barrier_and_see_each_others_weights_and_zones(
     release: str, start: Start, hf: holdfast.Client
 ) -> None:
     older = start(release)
-    older.do("evaluate", "hf.group('caches').join(b'old', 60.0, weight=2.5, zone='east').token")
+    older.do("evaluate", f"hf.group('caches').join(b'old', {TTL_S}, weight=2.5, zone='east').token")
     hf.group("caches").join(b"new", TTL_S, weight=3.0, zone="west")
     with hf.group("caches").ring() as ring:
         assert dict(ring.nodes) == {"old": holdfast.Node(2.5, "east"), "new": holdfast.Node(3.0, "west")}

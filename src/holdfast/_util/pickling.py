@@ -55,7 +55,7 @@ def by_name(kind: T) -> T:
     def set_state(self: Any, state: list[Any] | dict[str, Any]) -> None:
         # Earlier releases pickled the fields that they had in their order, with the derived ones last.
         values = list(state.values()) if isinstance(state, dict) else state
-        type(self).__init__(self, *values[: len(values) - sum(not one.init for one in fields(self))])
+        self.__init__(*values[: len(values) - sum(not one.init for one in fields(self))])
 
     # A base class would not do, since `dataclass` of Python 3.11.3 replaces an inherited `__setstate__`.
     kind.__reduce__, kind.__setstate__ = as_call, set_state  # type: ignore[attr-defined,method-assign,assignment]
