@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import random
 import signal
@@ -17,7 +18,7 @@ import pytest
 
 import holdfast
 from holdfast.engines import resolve
-from holdfast.errors import AcquireTimeout, LeaseLost, Misuse, StaleToken, Unavailable
+from holdfast.errors import LeaseLost, Misuse, StaleToken, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
 from tests.support.engines import DOCUMENT_STORES, EXCLUSIVE, ON_SESSIONS, SHARED
@@ -98,8 +99,8 @@ def test_two_releases_share_locks_cells_groups_and_partitions(
         return
     a_lock_is_passed_on_in_order_and_its_cell_stays_fenced(peers, observer(url))
     # The page of releases says that the first one takes another size on etcd for an outage.
-    refusal = Unavailable if release == "first" and engine.startswith("etcd") else Misuse
-    a_semaphore_changes_its_size_with_a_holder_of_the_older_release(url, peers[0], observer(url), refusal)
+    sees_outage = release == "first" and engine.startswith("etcd")
+    a_semaphore_changes_its_size_with_a_holder_of_the_older_release(url, peers[0], observer(url), sees_outage)
     members_of_both_see_each_other(peers)
     (no_partition_has_two_owners if release == "unreleased" else partitions_are_divided)(peers)
 
@@ -140,7 +141,7 @@ def a_lock_is_passed_on_in_order_and_its_cell_stays_fenced(peers: list[Peer], lo
 
 
 def a_semaphore_changes_its_size_with_a_holder_of_the_older_release(
-    url: str, older: Peer, look: Observer, refusal: type[Exception]
+    url: str, older: Peer, look: Observer, sees_outage: bool
 ) -> None:
     """The older release admits and refuses by its own code, or by that of the schema, and never admits one too many."""
 
@@ -152,8 +153,12 @@ def a_semaphore_changes_its_size_with_a_holder_of_the_older_release(
         for _ in range(2):
             older.do("take_permit", "api", 2, TTL_S)
         held = [four.acquire(), four.acquire()]
-        with pytest.raises((refusal, AcquireTimeout)):  # refused in words, or it waits as others do
-            older.do("take_permit", "api", 2, TTL_S, 0)
+        if sees_outage:
+            with pytest.raises(Unavailable):
+                older.do("take_permit", "api", 2, TTL_S, 0)
+        else:
+            with contextlib.suppress(Misuse):  # refused in words, or it finds no room as others do
+                assert older.do("evaluate", "hf.semaphore('api', 2).try_acquire() is None")
         next_one = threads.submit(four.acquire)
         eventually(lambda: holders_and_waiters() == (4, 1), PATIENCE_S)
         older.do("return_permit")
