@@ -50,7 +50,7 @@ def by_name(kind: T) -> T:
 
     def as_call(self: Any) -> tuple[Any, ...]:
         names = [one.name for one in fields(self) if one.init and getattr(self, one.name) != one.default]
-        return call, (partial(type(self), **{name: getattr(self, name) for name in names}),)
+        return call, (partial(self.__class__, **{name: getattr(self, name) for name in names}),)
 
     def set_state(self: Any, state: list[Any] | dict[str, Any]) -> None:
         # Earlier releases pickled the fields that they had in their order, with the derived ones last.
