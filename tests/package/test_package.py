@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -103,6 +104,27 @@ def test_type_checkers_see_the_types(built: Built, tmp_path: Path) -> None:
     assert 'Revealed type is "int"' in said.replace("builtins.", "")
     assert '"Lease" has no attribute "tokken"' in said
     assert "Found 1 error" in said
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("source", ["the wheel", "the git URL"])
+def test_an_installation_outside_the_checkout_runs_the_readme(built: Built, tmp_path: Path, source: str) -> None:
+    """Only this test fetches packages, as a user's pip does: the build tools, and what the command needs."""
+    run(sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv")
+    python = tmp_path / "venv" / "bin" / "python"
+    address = built.wheel.as_uri() if source == "the wheel" else f"git+{ROOT.as_uri()}"
+    run(sys.executable, "-m", "pip", "--python", python, "install", "--quiet", f"holdfast[cli] @ {address}")
+    home = {"HOME": str(tmp_path), "XDG_STATE_HOME": str(tmp_path), "HOLDFAST_URL": f"sqlite:///{tmp_path}/locks.db"}
+    readme = (ROOT / "README.md").read_text()
+    program = readme.partition("```python\n")[2].partition("```")[0]
+    assert re.fullmatch(
+        r"charging, fenced by \d+\n(.*\n)*answered by [bc]\n", run(python, "-c", program, cwd=tmp_path, **home)
+    )
+    (tmp_path / "backup.sh").write_text("#!/bin/sh\necho ran >> runs\n")
+    (tmp_path / "backup.sh").chmod(0o755)
+    (nightly,) = re.findall(r"^holdfast run .*", readme, re.MULTILINE)
+    run("sh", "-ec", f"{nightly}\n{nightly}", cwd=tmp_path, PATH=f"{python.parent}:{os.environ['PATH']}", **home)
+    assert (tmp_path / "runs").read_text() == "ran\n"
 
 
 def test_the_wheel_stays_small_and_has_no_sources_of_the_kernel(built: Built) -> None:
