@@ -13,6 +13,8 @@ STORM_ARGS  ?=
 SOAK_ARGS   ?=
 CLUSTERS_ARGS ?=
 MUTANTS_ARGS ?=
+EVIDENCE_ARGS ?=
+SERVERS     ?= *
 
 BIN  = $(VENV)/bin
 CODE = src simulator examples bench tools tests
@@ -63,25 +65,24 @@ long: $(VENV)/.ready-test ## all tests that `make test` leaves out: test-rest, a
 mutants: $(VENV)/.ready-test ## plant 200 faults by rule, and count those that CI notices (MUTANTS_ARGS='--seed 7 --part Lua')
 	@$(BIN)/python -m tools.mutants $(MUTANTS_ARGS)
 
-test-all: test-newest test-lowest test-servers ## run the next three targets; takes about two hours
+test-all: test-newest test-lowest test-servers sim ## run the next three targets and the simulator; takes hours
 
-test-newest: $(VENV)/.newest-test ## all tests with the newest dependencies, and 200 seeds of each workload on each engine
+test-newest: $(VENV)/.newest-test ## all tests with the newest dependencies
 	@HOLDFAST_EXAMPLES=100 $(PYTEST) --junitxml=build/results/newest-libraries.xml $(PYTEST_ARGS)
-	@$(BIN)/python -m simulator --seeds '$(SEEDS)' $(SIM_ARGS)
 
 test-lowest: $(VENV)-lowest/.lowest-test ## all tests with the oldest dependencies that pyproject.toml allows
 	@$(subst $(BIN),$(VENV)-lowest/bin,$(PYTEST)) --junitxml=build/results/lowest-libraries.xml $(PYTEST_ARGS)
 
 test-servers: $(VENV)/.ready-test ## install the newest and oldest servers in build/servers; run tests/contract on them
 	@sh tools/server_versions.sh build/servers
-	@for servers in build/servers/*/; do \
+	@for servers in build/servers/$(SERVERS)/; do \
 	  echo "$$servers"; sh tools/with_servers.sh "$$servers" $(PYTEST) tests/contract \
 	    --junitxml="build/results/$$(basename "$$servers")-servers.xml" $(PYTEST_ARGS) || exit 1; \
 	done
 
 test-clusters: $(VENV)/.ready-test ## put clusters of the newest and oldest servers through failovers, restarts and cuts; about an hour
 	@sh tools/server_versions.sh build/servers
-	@for servers in build/servers/*/; do \
+	@for servers in build/servers/$(SERVERS)/; do \
 	  echo "$$servers"; sh tools/with_servers.sh "$$servers" $(PYTEST) tests/lab/clusters $(PYTEST_ARGS) || exit 1; \
 	done
 
@@ -144,8 +145,8 @@ soak: $(VENV)/.ready-test ## check for leaks of held locks, names, timeouts and 
 pictures: $(VENV)/.ready-test ## retake the console's screenshots for docs/status.md in a real browser
 	@HOLDFAST_PICTURES=docs/pictures $(BIN)/python -m pytest -q tests/commands/console/test_browser.py
 
-evidence: $(VENV)/.ready-test $(VENV)/.ready-bench ## test-all, storms and soak, for hours; writes docs/project/evidence.md (SEEDS=1-200 MINUTES=10)
-	@$(BIN)/python -m tools.evidence --seeds '$(SEEDS)' --minutes '$(MINUTES)'
+evidence: $(VENV)/.ready-test $(VENV)/.ready-bench ## go on with the whole run: test-all, storms, clusters, soak, mutants; writes docs/project/evidence.md (EVIDENCE_ARGS=--help)
+	@$(BIN)/python -m tools.evidence --seeds '$(SEEDS)' --minutes '$(MINUTES)' $(EVIDENCE_ARGS)
 
 report: $(VENV)/.ready-test ## run a short storm; write an HTML report and its screenshot (ENGINE=redis STORM_ARGS=…)
 	@rm -rf build/report

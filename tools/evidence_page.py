@@ -9,17 +9,17 @@ import json
 import math
 import re
 import sys
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from simulator.protocols import KINDS
+from tools.evidence_parts import Run, parts
 
 FOLDER = Path(__file__).resolve().parent.parent / "docs" / "project" / "evidence"
 PAGE = FOLDER.parent / "evidence.md"
 PLACE = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 """A pattern that matches a generated table in evidence.md, from ``<!-- table: NAME -->`` to ``<!-- end -->``."""
-Run = dict[str, Any]
 
 
 def load(name: str, folder: Path = FOLDER) -> list[Run]:
@@ -28,17 +28,6 @@ def load(name: str, folder: Path = FOLDER) -> list[Run]:
     """
     path = folder / f"{name}.jsonl"
     return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
-
-
-def latest(name: str) -> list[Run]:
-    """Return the saved test results from the file ``<name>.jsonl``, keeping only the last result of each test.
-
-    Two results belong to the same test if their fields "protocol", "engine", "place" and "name" are all equal.
-    """
-    found: dict[tuple[Any, ...], Run] = {}
-    for run in load(name):
-        found[tuple(run.get(field) for field in ("protocol", "engine", "place", "name"))] = run
-    return list(found.values())
 
 
 def most(seen: int) -> float:
@@ -82,26 +71,23 @@ def table(head: list[str], rows: list[list[str]], numbers: int = 0) -> str:
 
 def tests() -> str:
     counts = ["passed", "failed", "skipped"]
-    rows = [
-        [one["name"], *(f"{one[name]:,}" for name in counts), f"{one['seconds'] / 60:.0f}"] for one in latest("tests")
-    ]
+    totals: dict[str, Counter[str]] = defaultdict(Counter)
+    for one in load("tests"):
+        totals[one["part"].split("/")[1]].update({name: one[name] for name in (*counts, "seconds")})
+    rows = [[run, *(f"{its[name]:,}" for name in counts), f"{its['seconds'] / 60:.0f}"] for run, its in totals.items()]
     return table(["run", *counts, "minutes"], rows, 4)
 
 
-def distinct(runs: list[Run]) -> list[Run]:
-    """Return runs of the simulator in which no seed counts twice. Of two that overlap, the longer one stays."""
-    kept: list[Run] = []
-    for run in sorted(runs, key=lambda one: -one["seeds"]):
-        same = (one for one in kept if one["protocol"] == run["protocol"])
-        if all(run["last"] < one["first"] or one["last"] < run["first"] for one in same):
-            kept.append(run)
-    return kept
+def mutants() -> str:
+    fates = ["killed", "survived", "equivalent"]
+    rows = [[one["name"], *(str(one.get(fate, 0)) for fate in fates)] for one in load("mutants")]
+    return table(["part", *fates], rows, 3)
 
 
 def simulator() -> str:
     """Return a table with a row for each engine, which adds up the runs of its workloads."""
     engines: dict[str, list[Run]] = {}
-    for run in distinct(load("simulator")):
+    for run in load("simulator"):
         engines.setdefault(KINDS[run["protocol"]].backend.name, []).append(run)
     rows: list[list[str]] = []
     for engine, runs in engines.items():
@@ -130,7 +116,7 @@ def storms() -> str:
         [one["engine"], f"{one['seconds'] / 60:.1f}", f"{sum(one['faults'].values()):,}",
          f"{sum(one['acquired'].values()):,}", bound(_broken(one), sum(one["acquired"].values())),
          str(lost_bare(one)), violations(one)]
-        for one in latest("storms")
+        for one in load("storms")
     ]  # fmt: skip
     head = ["engine", "minutes", "faults", "turns", "violations by turn, at 95 %",
             "lost in a bare file", "what was promised and not kept, or not decided"]  # fmt: skip
@@ -142,16 +128,16 @@ def _broken(storm: Run) -> int:
 
 
 def faults() -> str:
-    kinds = sorted({kind for one in latest("storms") for kind in one["faults"]})
-    rows = [[one["engine"], *(f"{one['faults'].get(kind, 0):,}" for kind in kinds)] for one in latest("storms")]
+    kinds = sorted({kind for one in load("storms") for kind in one["faults"]})
+    rows = [[one["engine"], *(f"{one['faults'].get(kind, 0):,}" for kind in kinds)] for one in load("storms")]
     return table(["engine", *kinds], rows, len(kinds))
 
 
 def turns() -> str:
-    kinds = list(dict.fromkeys(kind for one in latest("storms") for kind in one["acquired"]))
+    kinds = list(dict.fromkeys(kind for one in load("storms") for kind in one["acquired"]))
     rows = [
         [one["engine"], *(f"{one['acquired'][kind]:,}" if kind in one["acquired"] else "–" for kind in kinds)]
-        for one in latest("storms")
+        for one in load("storms")
     ]
     return table(["engine", *kinds], rows, len(kinds))
 
@@ -162,7 +148,7 @@ def rivals() -> str:
          bound(one["lost_updates"], one["updates"]),
          "–" if one["orphan_s"] is None else f"{one['orphan_s']:.1f} s", f"{one['go_on_s']:.1f} s",
          str(one["told"]), str(one["joined_unawares"])]
-        for one in latest("rivals")
+        for one in load("rivals")
     ]  # fmt: skip
     head = ["on", "lock", "turns", "two at once", "lost updates, at 95 %", "after a kill", "nobody for",
             "told of a loss", "joined unawares"]  # fmt: skip
@@ -171,7 +157,7 @@ def rivals() -> str:
 
 def soak() -> str:
     """Return a table of the operations of each part of the soak, with a mark at those that found a problem."""
-    runs = {(one["engine"], one["name"]): one for one in latest("soak")}
+    runs = {(one["engine"], one["name"]): one for one in load("soak")}
     engines, parts = (list(dict.fromkeys(key[at] for key in runs)) for at in (0, 1))
 
     def cell(one: Run | None) -> str:
@@ -182,18 +168,20 @@ def soak() -> str:
 
 
 def runs() -> str:
-    """Return a table of when and where each part ran, and on how many different commits."""
-    rows: list[list[str]] = []
-    for name in ("tests", "simulator", "storms", "rivals", "soak"):
-        found = load(name)
-        dates = sorted({one["date"] for one in found})
-        machines = sorted({one["machine"].partition(", 20")[0] for one in found})  # the rest is a date and a remark
-        rows.append([name, ", ".join(dates), "; ".join(machines), str(len({one["commit"] for one in found}))])
-    return table(["part", "date", "machine", "commits"], rows, 1)
+    """Return a table of how far the run has come, and a sentence on when, where and on what it was made."""
+    ran = {one["part"]: one for one in load("parts")}
+    fates: dict[str, Counter[object]] = defaultdict(Counter)
+    for part in parts():
+        fates[part.kind][ran.get(part.name, {}).get("passed")] += 1
+    rows = [[kind, *(str(its[fate]) for fate in (True, False, None))] for kind, its in fates.items()]
+    dates, machines, commits = (sorted({one[name] for one in ran.values()}) for name in ("date", "machine", "commit"))
+    code = "one commit" if len(commits) == 1 else f"{len(commits)} commits"
+    about = f"Run on {code}, {' and '.join(dates)}: {'; '.join(machines)}.\n\n" if ran else ""
+    return about + table(["parts", "passed", "failed", "not run"], rows, 3)
 
 
 TABLES: dict[str, Callable[[], str]] = {
-    one.__name__: one for one in (tests, simulator, storms, faults, turns, rivals, soak, runs)
+    one.__name__: one for one in (tests, mutants, simulator, storms, faults, turns, rivals, soak, runs)
 }
 
 

@@ -1,5 +1,5 @@
 # Everything that `make test-all` runs: each test on every engine and deployment, the slow ones too, with the newest and
-# with the lowest versions of all dependencies, 20,000 seeds of each protocol, and the newest and the oldest servers.
+# with the lowest versions of all dependencies, 200 seeds of each protocol, and the newest and the oldest servers.
 # Every night, and before a release (release.yml calls it).
 name: all
 on:
@@ -21,6 +21,7 @@ jobs:
           - { target: test-newest, python: "3.14" }
           - { target: test-lowest, python: "3.11" }
           - { target: test-servers, python: "3.13" }
+          - { target: sim, python: "3.13" }
     container: python:${{ matrix.python }}-bookworm
     steps:
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0

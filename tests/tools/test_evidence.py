@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support import ROOT
 from tools import evidence_page
-from tools.evidence import add, counted, simulated
+from tools.evidence import chosen, run
+from tools.evidence_parts import FOLDERS, Part, counted, parts, simulated
 
 
 def test_the_page_has_the_tables_of_the_data() -> None:
@@ -26,38 +29,44 @@ def test_none_in_n_is_under_three_in_n() -> None:
     assert evidence_page.bound(0, 1000) == "0 in 1,000: under 0.3 %"
 
 
-def test_what_is_added_twice_is_kept_once(tmp_path: Path) -> None:
-    made = tmp_path / "sim.jsonl"
-    made.write_text(json.dumps({"when": "2026-11-25T17:00:00+00:00", "protocol": "lock", "seeds": 1}) + "\n")
-    for _ in range(2):
-        add("simulator", simulated(made, "abc"), tmp_path)
-    assert [run["commit"] for run in evidence_page.load("simulator", tmp_path)] == ["abc"]
-
-
 def test_a_traceback_is_saved_without_its_paths(tmp_path: Path) -> None:
     text = 'run: Traceback (most recent call last):\n  File "/some/where.py", line 1\n    f()\nKeyError: 1\n'
-    made = tmp_path / "sim.jsonl"
-    made.write_text(json.dumps({"when": "2026-11-25T17:00:00+00:00", "failures": [[7, text]]}) + "\n")
-    assert simulated(made, "abc")[0]["failures"] == [[7, "run: KeyError: 1\n"]]
-
-
-def test_the_results_of_another_commit_replace_the_old_ones(tmp_path: Path) -> None:
-    for name, commit in (("a", "old"), ("b", "new"), ("c", "new")):
-        add("tests", [{"name": name, "commit": commit}], tmp_path)
-    add("tests", [], tmp_path)
-    assert [run["name"] for run in evidence_page.load("tests", tmp_path)] == ["b", "c"]
-
-
-def test_no_seed_counts_twice() -> None:
-    spans = [("lock", 1, 200), ("lock", 1, 1000), ("lock", 1001, 1100), ("lock", 1100, 1101), ("rate", 1, 200)]
-    runs = [{"protocol": name, "first": a, "last": b, "seeds": b - a + 1} for name, a, b in spans]
-    assert [run["seeds"] for run in evidence_page.distinct(runs)] == [1000, 200, 100]
+    (tmp_path / "simulator.jsonl").write_text(json.dumps({"failures": [[7, text]]}) + "\n")
+    assert simulated(tmp_path)[0]["failures"] == [[7, "run: KeyError: 1\n"]]
 
 
 def test_an_error_of_a_fixture_counts_as_a_failure(tmp_path: Path) -> None:
     cases = ["", "<system-out/>", "<failure/>", "<error/>", "<skipped/>", "<skipped/><error/>"]
-    path = tmp_path / "lowest.xml"
     inside = "".join(f"<testcase>{case}</testcase>" for case in cases)
-    path.write_text(f'<testsuites><testsuite time="90">{inside}</testsuite></testsuites>')
-    run = counted(path, "abc")
-    assert [run[key] for key in ("name", "passed", "failed", "skipped")] == ["lowest", 2, 3, 1]
+    (tmp_path / "tests.xml").write_text(f'<testsuites><testsuite time="90">{inside}</testsuite></testsuites>')
+    assert counted(tmp_path) == [{"seconds": 90, "passed": 2, "failed": 3, "skipped": 1}]
+
+
+def part(title: str, code: int, read=lambda _: [{"count": 1}]) -> Part:
+    return Part("tests", title, [sys.executable, "-c", f"raise SystemExit({code})"], read)
+
+
+def test_a_run_goes_on_with_the_parts_that_have_not_passed(tmp_path: Path) -> None:
+    every = [part("good", 0), part("bad", 1), part("later", 0)]
+    assert [run(one, "abc", tmp_path / "out", tmp_path) for one in every[:2]] == [True, False]
+    assert chosen(every, [], tmp_path) == every[1:]
+
+
+def test_a_part_that_is_repeated_replaces_only_its_own_results(tmp_path: Path) -> None:
+    for one, commit in ((part("a", 1), "old"), (part("b", 0), "old"), (part("a", 0, lambda _: [{"count": 2}]), "new")):
+        run(one, commit, tmp_path / "out", tmp_path)
+    assert evidence_page.load("tests", tmp_path) == [{"part": "tests/b", "count": 1}, {"part": "tests/a", "count": 2}]
+    ran = [(one["part"], one["commit"], one["passed"]) for one in evidence_page.load("parts", tmp_path)]
+    assert ran == [("tests/b", "old", True), ("tests/a", "new", True)]
+
+
+def test_a_part_without_results_has_failed_and_keeps_no_earlier_ones(tmp_path: Path) -> None:
+    assert run(part("a", 0), "abc", tmp_path / "out", tmp_path)
+    assert not run(part("a", 0, counted), "abc", tmp_path / "out", tmp_path)
+    assert evidence_page.load("tests", tmp_path) == []
+
+
+def test_a_name_chooses_whole_parts() -> None:
+    assert [one.name for one in chosen(list(parts()), ["simulator/redis", "soak"])] == ["simulator/redis", "soak"]
+    assert len(chosen(list(parts()), ["tests/newest-libraries"])) == len(FOLDERS) + 1
+    assert all((ROOT / "tests" / folder).is_dir() for folder in FOLDERS)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import hashlib
 import itertools
+import json
 import os
 import queue
 import shutil
@@ -21,7 +22,7 @@ from pathlib import Path
 from . import targets
 from .mutant import Mutant
 from .reach import Reach, Test
-from .results import Results, equivalent, table
+from .results import Results, equivalent, fates, table
 from .trial import try_to_kill
 from .workspace import Workspace
 
@@ -52,13 +53,16 @@ def main(argv: Sequence[str] | None = None, root: Path = Path(__file__).parents[
             open_ones = [mutant for mutant in sample if mutant.id not in results.killers]
         _try_all(root, open_ones, tests, results, options)
     except KeyboardInterrupt:
-        print("\ninterrupted; the same command continues", *table(sample, parts, results, reasons), sep="\n")
+        print("\ninterrupted; the same command continues", *table(fates(sample, parts, results, reasons)), sep="\n")
         return INTERRUPTED
     survivors = [mutant for mutant in sample if not results.killers.get(mutant.id) and mutant.id not in reasons]
     for mutant in survivors:
         reaching, untried = sum(test.reaches(mutant) for test in tests), len(results.untried(mutant, tests))
         print(f"survivor {mutant} ({reaching - untried} tried of {reaching} tests that reach it)")
-    print(f"\n{len(sample):,} of {len(everything):,} mutants", *table(sample, parts, results, reasons), sep="\n")
+    counts = fates(sample, parts, results, reasons)
+    print(f"\n{len(sample):,} of {len(everything):,} mutants", *table(counts), sep="\n")
+    if options.json:
+        options.json.write_text(json.dumps(counts))
     return 1 if survivors else 0
 
 
@@ -124,6 +128,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--budget", type=_positive, default=60, metavar="SECONDS", help="what the tests of one mutant may cost (60)")
     add("--again", action="store_true", help="try the survivors on the tests that are new, changed or not tried yet")
     add("--afresh", action="store_true", help="forget all results and records first")
+    add("--json", type=Path, metavar="FILE", help="write the counts of each part to this file, too")
     add("--jobs", type=_positive, default=2 * (os.cpu_count() or 1), help="mutants at a time; two for each core")
     return parser
 

@@ -53,18 +53,22 @@ def _name(test: Test) -> str:
     return f"{test.version} {test.id}"
 
 
-def table(
+def fates(
     sample: Sequence[Mutant], parts: Mapping[str, str], results: Results, reasons: Mapping[str, str]
-) -> Iterator[str]:
-    """Yield the lines of a table with a row for each part of the code."""
+) -> dict[str, Counter[str]]:
+    """Count for each part of the code how many of the mutants were killed, have survived, or are equivalent."""
     counts: dict[str, Counter[str]] = defaultdict(Counter)
     for mutant in (mutant for mutant in sample if mutant.id in results.killers):
         fate = "killed" if results.killers[mutant.id] else "equivalent" if mutant.id in reasons else "survived"
         counts[parts[mutant.path]][fate] += 1
+    return {part: counts[part] for part in dict.fromkeys(parts.values()) if part in counts}
+
+
+def table(counts: Mapping[str, Counter[str]]) -> Iterator[str]:
+    """Yield the lines of a table with a row for each part of the code."""
     yield "| part | killed | survived | equivalent | killed of those that are not equivalent |"
     yield "| --- | ---: | ---: | ---: | ---: |"
-    rows = [(part, counts[part]) for part in dict.fromkeys(parts.values()) if part in counts]
-    for part, count in (*rows, ("all", sum(counts.values(), Counter()))):
+    for part, count in (*counts.items(), ("all", sum(counts.values(), Counter()))):
         killed, survived = count["killed"], count["survived"]
         share = f"{100 * killed // (killed + survived)} %" if killed + survived else ""
         yield f"| {part} | {killed} | {survived} | {count['equivalent']} | {share} |"

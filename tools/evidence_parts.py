@@ -1,0 +1,117 @@
+"""The parts of the whole run: what each one executes, and how its results are read."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import math
+import re
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+from xml.etree import ElementTree
+
+from holdfast.lab import history
+from holdfast.lab.rivals import RIVALS
+from holdfast.lab.rivals.compare import figures
+from holdfast.lab.rivals.member import KEY
+from holdfast.lab.storm.targets import SITES
+from holdfast.lab.storm.workloads.counter import BARE, FENCED
+from simulator.protocols import KINDS
+
+Run = dict[str, Any]
+
+OUT = "build/results/part"
+"""The folder that a part writes its results to."""
+
+FOLDERS = ("commands", "contract", "core", "engines", "lab", "simulator", "store")
+"""Each of these folders of tests is a part, and all other tests together are one."""
+
+
+class Part(NamedTuple):
+    """A ``command`` of the whole run. ``read`` takes `OUT`, and returns the rows for the file of its ``kind``."""
+
+    kind: str
+    title: str
+    command: list[str]
+    read: Callable[[Path], list[Run]] = lambda _: []
+
+    @property
+    def name(self) -> str:
+        return f"{self.kind}/{self.title}" if self.title else self.kind
+
+
+def parts(seeds: str = "1-200", minutes: float = 10) -> Iterator[Part]:
+    """Yield all parts, with so many ``seeds`` of the simulator, and ``minutes`` of each storm."""
+    junit = f"--junitxml={OUT}/tests.xml"
+    others = " ".join(["tests", *(f"--ignore=tests/{folder}" for folder in FOLDERS)])
+    for versions in ("newest", "lowest"):
+        for title, paths in {**{folder: f"tests/{folder}" for folder in FOLDERS}, "others": others}.items():
+            command = ["make", f"test-{versions}", f"PYTEST_ARGS={paths} {junit}"]
+            yield Part("tests", f"{versions}-libraries/{title}", command, counted)
+    for servers in ("newest", "oldest", "valkey"):
+        command = ["make", "test-servers", f"SERVERS={servers}", f"PYTEST_ARGS={junit}"]
+        yield Part("tests", f"{servers}-servers", command, counted)
+    for engine in dict.fromkeys(kind.backend.name for kind in KINDS.values()):
+        arguments = f"SIM_ARGS=--engine {engine} --json {OUT}/simulator.jsonl"
+        yield Part("simulator", engine, ["make", "sim", f"SEEDS={seeds}", arguments], simulated)
+    storm = [sys.executable, "-m", "holdfast", "storm", "--for", f"{minutes:g}m", "--out", OUT]
+    for place in SITES:
+        yield Part("storms", place, [*storm, "--engine", place], stormed)
+    yield Part("rivals", "", [*storm, "--rival", ",".join(RIVALS)], beside)
+    yield Part("clusters", "", ["make", "clusters"])  # which saves its results itself
+    yield Part("soak", "", ["make", "soak", f"SOAK_ARGS=--json {OUT}/soak.json"], soaked)
+    yield Part("mutants", "", ["make", "mutants", f"MUTANTS_ARGS=--json {OUT}/mutants.json"], planted)
+
+
+def counted(out: Path) -> list[Run]:
+    """Return the counts of pytest."""
+    (suite,) = ElementTree.parse(out / "tests.xml").iter("testsuite")
+    outcomes = [{child.tag for child in case} for case in suite.iter("testcase")]
+    failed = sum(bool(one & {"failure", "error"}) for one in outcomes)
+    skipped = sum(one & {"failure", "error", "skipped"} == {"skipped"} for one in outcomes)
+    counts = {"passed": len(outcomes) - failed - skipped, "failed": failed, "skipped": skipped}
+    return [{"seconds": float(suite.attrib["time"]), **counts}]
+
+
+def simulated(out: Path) -> list[Run]:
+    """Return the results of the simulator. A traceback is cut down to its error, since it has this machine's paths."""
+    lines = [json.loads(line) for line in (out / "simulator.jsonl").read_text().splitlines()]
+    for line in lines:
+        for failure in line.get("failures", ()):
+            failure[1] = re.sub(r"Traceback \(most recent call last\):\n(  .*\n)+", "", failure[1])
+    return lines
+
+
+def stormed(out: Path) -> list[Run]:
+    runs = [json.loads(path.read_text()) for path in sorted(out.glob("*/verdicts.json"))]
+    for verdict in (verdict for run in runs for verdict in run["verdicts"]):
+        verdict["first"] = [one["text"] for one in verdict["first"]]
+    return runs
+
+
+def beside(out: Path) -> list[Run]:
+    """Return the figures of each lock in the storms that compare holdfast with other libraries."""
+    runs: list[Run] = []
+    for path in sorted(out.glob("*/*/verdicts.json")):
+        told, place, name = json.loads(path.read_text()), path.parts[-3], path.parts[-2]
+        events = history.read(path.parent / "history.jsonl").events
+        registers = {name: BARE} if told["rival"] else {name: BARE, f"{name}, with a cell": FENCED}
+        for title, register in registers.items():
+            found = dataclasses.asdict(figures(events, KEY, register))
+            found["orphan_s"] = None if math.isnan(found["orphan_s"]) else found["orphan_s"]
+            about = {key: told[key] for key in ("seed", "seconds", "members", "faults")}
+            runs.append({"place": SITES[place].title, "name": title, **about, **found})
+    return runs
+
+
+def soaked(out: Path) -> list[Run]:
+    return [
+        {"name": one["part"], **{key: one[key] for key in ("engine", "operations", "problems")}}
+        for one in json.loads((out / "soak.json").read_text())
+    ]
+
+
+def planted(out: Path) -> list[Run]:
+    return [{"name": name, **fates} for name, fates in json.loads((out / "mutants.json").read_text()).items()]
