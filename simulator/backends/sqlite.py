@@ -244,10 +244,7 @@ class Sqlite(Backend):
 
     async def _visit(self, engine: SqliteEngine, link: SqliteLink) -> None:
         with contextlib.suppress(HoldfastError):
-            if self._machine.random.random() < 0.5:
-                await link.call(engine.list(""), 1.0)
-            else:
-                await link.call(engine.page(""), 1.0)
+            await link.call(engine.page(self._machine.random.choice(("", "lock:"))), 1.0)
             await link.close()
 
     def _note_last_token(self) -> None:

@@ -21,6 +21,7 @@ from holdfast._commands.cli.choose import command
 from holdfast._commands.cli.choose_lock import code
 from holdfast._runtime.threads import drive
 from tests.support.commands import PROGRAM, Commands
+from tests.support.listing import listed
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]
 
@@ -226,7 +227,7 @@ def test_measured_on_a_redis_that_runs_and_nothing_stays_there(on: Commands, red
     assert "Figures of the others: make bench-choosing" in done.out
     assert "--running redis " in done.out, "what is measured runs already"
     with holdfast.connect(redis_url) as client:
-        assert not drive(client.session.call(client.session.engine.list("")))
+        assert not listed(lambda request: drive(client.session.call(request)), client.session.engine)
 
 
 def test_a_ring_measured_on_nodes_and_keys_of_ones_own(on: Commands) -> None:

@@ -14,6 +14,7 @@ from holdfast.engines.document.steps import Wait
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import Claim, State, Turnstile
 from tests.support.document_clients import FaultyStore, Machine
+from tests.support.listing import listed
 
 GROUP, PART = Turnstile("partitions", "a/b", 4, announces=True), Turnstile("partition", "a/b/0", 1)
 TTL_S = 10.0
@@ -76,7 +77,7 @@ def test_a_partition_expires_with_its_member_also_in_a_listing(pair: Pair) -> No
     pair.wait(TTL_S - 0.1)
     assert pair.is_held()
     pair.wait(0.3)
-    assert not pair.other.call(pair.other.engine.list("partition:"))
+    assert not listed(pair.other.call, pair.other.engine, "partition:")
 
 
 def test_the_partition_of_a_dead_member_can_be_forgotten(pair: Pair) -> None:

@@ -25,6 +25,7 @@ from holdfast.engines.document.write_sharing import Update
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable
 from holdfast.model import Claim, State, Turnstile
 from tests.support.document_clients import LOCK, FaultyStore, Machine
+from tests.support.listing import listed
 
 
 class Fleet(FaultyStore):
@@ -193,7 +194,7 @@ def test_a_reading_from_before_a_step_back_ends_no_lease_and_no_tombstone(clock:
     holder = store.machine()
     holder.enter("a")
     assert asks.enter("b", nowait=True) is State.BUSY
-    assert lists.call(lists.engine.list("")) == [LOCK]
+    assert listed(lists.call, lists.engine) == [LOCK]
     holder.call(holder.engine.leave(LOCK, "a", True))
     assert repeats.enter("a") is State.TOMBSTONED
 

@@ -28,6 +28,7 @@ from holdfast.lab.servers.redis_deployments import ClusterNode, RedisCluster, as
 from holdfast.model import Claim, Signal, Turnstile  # noqa: E402
 from tests.support.client_control import set_patience  # noqa: E402
 from tests.support.least_privilege import as_user, can_do_everything, make_redis_user  # noqa: E402
+from tests.support.listing import listed  # noqa: E402
 from tests.support.observer import Observer  # noqa: E402
 from tests.support.redis_live import LiveRedis, Waiter, renewed  # noqa: E402
 
@@ -286,7 +287,7 @@ def test_every_node_is_listed_and_any_seed_will_do(
     leases = [client.lock(name).acquire() for name in names]
     engine = resolve(cluster_url, "", None)
     link = engine.blocking_link()
-    assert [turnstile.name for turnstile in link.call(engine.list("lock:l"), 30.0)] == names
+    assert [turnstile.name for turnstile in listed(link.call, engine, "lock:l", 30.0)] == names
     link.close()
     for lease in leases:
         lease.release()

@@ -27,6 +27,7 @@ from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, 
 from holdfast.lab.servers import eventually, free_port  # noqa: E402
 from holdfast.lab.servers.redis import RedisServer  # noqa: E402
 from holdfast.model import Change, Claim, ClaimStatus, Fence, Signal, Snapshot, State, Turnstile  # noqa: E402
+from tests.support.listing import listed  # noqa: E402
 
 LOCK = Turnstile("lock", "one", 1)
 
@@ -182,7 +183,8 @@ class Step:
             self.both(lambda u: u.engine.look(turnstile))
         elif kind == "list":
             prefix = rng.choice(("", "lock", "semaphore:b{"))
-            self.both(lambda u: u.engine.list(prefix))
+            first, second = (self.plain(0, listed(user.call, user.engine, prefix)) for user in self.users)
+            assert first == second
         elif turnstile.name != "plain":
             other = replace(turnstile, capacity=turnstile.capacity + 1, announces=False)
             if self.users[0].look(turnstile).claims:
@@ -422,7 +424,7 @@ def test_an_unknown_layout_is_refused_and_left_alone(user: User, server: Server)
         lambda: user.enter("b"),
         lambda: user.leave("a"),
         user.look,
-        lambda: user.call(user.engine.list("")),
+        lambda: listed(user.call, user.engine),
     ):
         with pytest.raises(Misuse, match="layout 99"):
             attempt()
@@ -557,7 +559,7 @@ def test_the_rights_that_the_message_names_are_enough(user: User, server: Server
     limited.leave("a")
     limited.link.watch(LOCK)
     eventually(lambda: Signal("admitted", "b") in limited.signals)
-    assert limited.call(limited.engine.list("")) == [LOCK]
+    assert listed(limited.call, limited.engine) == [LOCK]
 
 
 @pytest.mark.parametrize("missing", ["-publish", "-subscribe", "resetchannels"])
@@ -672,7 +674,9 @@ def test_many_tasks_share_a_connection_and_each_gets_its_own_answer(user: User, 
             return [claim.id for claim in (await link.call(engine.look(turnstile), 30.0)).claims]
 
         assert await asyncio.gather(*map(one, names)) == [[f"c-{name}"] for name in names]
-        assert sorted(t.name for t in await link.call(engine.list("lock:t"), 30.0)) == sorted(names)
+        assert sorted(one.turnstile.name for one in (await link.call(engine.page("lock:t"), 30.0)).found) == sorted(
+            names
+        )
 
     run(server, main)
 
@@ -779,7 +783,7 @@ def test_threads_use_one_link_at_once(user: User) -> None:
 
 
 def test_a_list_of_nothing_waits_for_nothing(user: User) -> None:
-    assert user.call(user.engine.list(""), timeout_s=3600) == []
+    assert listed(user.call, user.engine, "", 3600) == []
 
 
 @pytest.mark.parametrize("announces", [False, True])

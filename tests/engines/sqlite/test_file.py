@@ -17,6 +17,7 @@ from holdfast.engines.sqlite.engine import SqliteEngine, default_path, default_s
 from holdfast.engines.sqlite.file import NETWORK, file_system
 from holdfast.errors import Misuse, Unavailable
 from holdfast.model import Claim, ClaimStatus, State, Turnstile
+from tests.support.listing import listed
 
 LOCK = Turnstile("lock", "x", 1)
 
@@ -302,7 +303,7 @@ def test_namespaces_do_not_see_each_other(tmp_path: Path) -> None:
     for engine in (one, other):
         link = engine.blocking_link()
         assert link.call(engine.enter(LOCK, Claim("c", 1, 60.0), True), 5.0).state is State.ADMITTED
-        assert len(link.call(engine.list(""), 5.0)) == 1
+        assert len(listed(link.call, engine, "", 5.0)) == 1
         link.close()
     assert one.identity != other.identity
 

@@ -25,6 +25,7 @@ from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
 from holdfast.model import ADMITTED, CHANGED, Claim, Signal, State, Turnstile
 from tests.support import ROOT
+from tests.support.listing import listed
 
 LOCK = Turnstile("lock", "x", 1)
 GROUP = Turnstile("group", "g", 1 << 30, announces=True)
@@ -258,7 +259,7 @@ def test_what_the_dead_left_is_cleaned_by_the_next_who_comes(path: Path, engine:
         kill(process)
     assert len(list(live_folder(path).iterdir())) == 1
     link = engine.blocking_link()
-    assert link.call(engine.list(""), 30.0) == []
+    assert listed(link.call, engine, "", 30.0) == []
     link.close()
     assert list(live_folder(path).iterdir()) == []
 

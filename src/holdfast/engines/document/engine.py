@@ -124,18 +124,6 @@ class DocumentEngine:
 
         return _request("look", lambda client, until: client.change_queue(Update(turnstile, look, until)))
 
-    def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
-        def body(client: DocumentClient, until: Deadline) -> Steps[Sequence[Turnstile]]:
-            found: list[Turnstile] = []
-            start = ""
-            while True:
-                listed, start = yield from client.page(start, PAGE, until)
-                found += [one.turnstile for one in listed if one.turnstile.address.startswith(prefix)]
-                if not start:
-                    return sorted(found, key=lambda turnstile: turnstile.address)
-
-        return _request("list", body)
-
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         def body(client: DocumentClient, until: Deadline) -> Steps[Page]:
             listed, after = yield from client.page(start, PAGE, until)

@@ -345,13 +345,8 @@ class RedisEngine:
     def drop(self, cell: str) -> Request[bool]:
         return Request("drop", ScriptCall(cell_scripts.DROP, 3, self._keys.pack_cell(cell)), parse_bool)
 
-    # Below this line, `list` in an annotation would mean the method.
-
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         return Request("list", lambda: self._listing.page(prefix, start), same)
-
-    def list(self, prefix: str) -> Request[list[Turnstile]]:
-        return Request("list", lambda: self._listing.all(prefix), same)
 
 
 def _with_acks(

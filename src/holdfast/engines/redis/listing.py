@@ -32,16 +32,6 @@ class TurnstileListing:
         escaped = "".join(f"\\{letter}" if letter in "*?[]^\\" else letter for letter in keys.prefix)
         self._pattern = escaped + "*}:h"
 
-    def all(self, prefix: str) -> Operation[list[Turnstile]]:
-        """List the turnstiles whose address starts with ``prefix``, sorted by address."""
-        found: dict[str, Turnstile] = {}
-        page = yield from self.page(prefix, "")
-        while True:
-            found |= {one.turnstile.address: one.turnstile for one in page.found}
-            if not page.next:
-                return [found[address] for address in sorted(found) if address.startswith(prefix)]
-            page = yield from self.page(prefix, page.next)
-
     def page(self, prefix: str, start: str) -> Operation[Page]:
         """Return one page. ``start`` is '' or the ``next`` of the previous page."""
         if not self._keys.clustered:

@@ -182,9 +182,6 @@ class SqliteEngine:
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         return in_transaction("look", lambda tx: tx.look(turnstile))
 
-    def list(self, prefix: str) -> Request[list[Turnstile]]:
-        return in_transaction("list", LongOperation(lambda tx: tx.list(prefix)))
-
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         return in_transaction("list", LongOperation(lambda tx: tx.page(prefix, start)))
 

@@ -120,24 +120,6 @@ class TurnstileTransaction(ClaimsTransaction):
         )
         return Snapshot(turnstile.kind, turnstile.name, self._latest_capacity(address, stored), views)
 
-    def list(self, prefix: str) -> list[Turnstile]:
-        prefix = self.prefix + prefix
-        inboxes = [row[0] for row in self.db.execute("SELECT DISTINCT inbox FROM claim")]
-        expired = self.db.execute("SELECT DISTINCT turnstile FROM claim WHERE ends <= ?", (self.now,)).fetchall()
-        for (address,) in expired:
-            self._sweep(address)
-        self.remove_claims_of(inbox for inbox in inboxes if not self._is_alive(inbox))
-        rows = self.db.execute(
-            "SELECT address, capacity, announces FROM turnstile WHERE address >= ? ORDER BY address", (prefix,)
-        )
-        found: list[Turnstile] = []
-        for address, capacity, announces in rows:
-            if not address.startswith(prefix):
-                break
-            kind, _, name = address[len(self.prefix) :].partition(":")
-            found.append(Turnstile(kind, name, capacity, bool(announces)))
-        return found
-
     def page(self, prefix: str, start: str) -> Page:
         first = self.prefix + start
         next_ones = "SELECT address FROM turnstile WHERE address > ? ORDER BY address LIMIT ?"
