@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any
 
 from ...errors import HoldfastError, Unavailable
@@ -15,10 +16,8 @@ from .timing import EXACT, ROUGH
 
 def read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> EngineFacts:
     """Read the backend's settings and clock, and measure how long reads take."""
-    try:
+    with contextlib.closing(engine.store):
         return _read_facts(engine, timeout_s, measure_s)
-    finally:
-        engine.store.close()
 
 
 def _read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> EngineFacts:

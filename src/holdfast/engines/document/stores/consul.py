@@ -16,9 +16,10 @@ from ...._util.messages import get_logger
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...common.facts import ServerAccess
 from ..names import LAYOUT_KEY
-from ..store import Document, DocumentStore, Throttled
+from ..store import Document, Throttled
 from .http_client import PAUSE_S, HttpAccess, HttpClient, HttpReply
 from .http_date import seconds_of
+from .server_store import ServerStore
 
 log = get_logger("holdfast.consul")
 
@@ -35,7 +36,7 @@ MALFORMED = (LookupError, TypeError, ValueError)
 """What taking apart a reply raises if it is not Consul's."""
 
 
-class ConsulStore(DocumentStore):
+class ConsulStore(ServerStore):
     """A backend that keeps each document under a key in Consul.
 
     ``url`` has the form ``consul://:TOKEN@host:8500/folder?dc=DATACENTER``, or ``consuls://`` for TLS.
@@ -61,15 +62,8 @@ class ConsulStore(DocumentStore):
         access = _ConsulAccess(self._where, parts)
         self._http = HttpClient("Consul", access)
         self._is_closed = False
+        self._identity = f"consul:{self._where}/{self._folder}?{urlencode(self._place)}".removesuffix("?")
         self.access = ServerAccess((host.lower(),), bool(access.headers()), has_tls, has_tls and access.verifies)
-
-    @property
-    def where(self) -> str:
-        return self._where
-
-    @property
-    def identity(self) -> str:
-        return f"consul:{self._where}/{self._folder}?{urlencode(self._place)}".removesuffix("?")
 
     def read(self, key: str, timeout_s: float) -> Document | None:
         if key == LAYOUT_KEY and not self._is_placed and (names := self.settings(timeout_s).get("datacenters")):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -13,8 +12,9 @@ from ...._util.messages import get_logger
 from ....errors import Misuse, shown
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
-from ..store import Document, DocumentStore, Throttled
+from ..store import Document, Throttled
 from . import aws
+from .server_store import ServerStore, version_of
 
 log = get_logger("holdfast.dynamodb")
 
@@ -51,7 +51,7 @@ CREATION_S = 60.0
 _TABLE = re.compile(r"[A-Za-z0-9_.-]{3,255}")
 
 
-class DynamoStore(DocumentStore):
+class DynamoStore(ServerStore):
     """A backend that keeps holdfast's data in one DynamoDB table.
 
     ``session`` is a `boto3.Session`, or a URL like ``dynamodb://eu-west-1/holdfast``. With ``create=True``, the table
@@ -82,22 +82,15 @@ class DynamoStore(DocumentStore):
         self._creates = create
         self._where = settings.get("endpoint") or f"DynamoDB in {settings.get('region', 'the default region')}"
         self._clients = aws.AwsClients("dynamodb", session, settings, self._where, RIGHTS, _is_own)
+        self._identity = f"dynamodb:{self._where}/{self.table}"
         self.access = self._clients.access
-
-    @property
-    def where(self) -> str:
-        return self._where
-
-    @property
-    def identity(self) -> str:
-        return f"dynamodb:{self._where}/{self.table}"
 
     def read(self, key: str, timeout_s: float) -> Document | None:
         found = self._call("get_item", timeout_s, Key=_key(key), ConsistentRead=True).get("Item")
         return None if found is None else Document(found["text"]["S"], found["version"]["S"])
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
-        new = hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
+        new = version_of(text)
         item = {**_key(key), "text": {"S": text}, "version": {"S": new}}
         if (kept_s := keep_s(key, text)) is not None:
             # The local clock will do, since AWS refuses a client whose clock is off by more than a few minutes.

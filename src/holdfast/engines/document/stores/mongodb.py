@@ -6,7 +6,6 @@ Writes and reads go by what a majority of the replica set has on disk, so that a
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import re
 import threading
 from collections.abc import Callable, Generator, Sequence
@@ -31,8 +30,9 @@ from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ...common.facts import ServerAccess
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
-from ..store import Document, DocumentStore, DocumentWatch, Throttled
+from ..store import Document, DocumentWatch, Throttled
 from .mongodb_watch import MongoWatch
+from .server_store import ServerStore, version_of
 
 log = get_logger("holdfast.mongodb")
 
@@ -52,7 +52,7 @@ NO_COMMAND = (59, 115, 303)
 """The error codes for a command that the server lacks, as servers before 4.4.2 lack ``hello``."""
 
 
-class MongoStore(DocumentStore):
+class MongoStore(ServerStore):
     """A backend that keeps holdfast's locks and values in one MongoDB collection.
 
     ``client`` is a `pymongo.MongoClient`, whose read and write settings are ignored, or a URL like
@@ -84,21 +84,13 @@ class MongoStore(DocumentStore):
         self._inherited: list[Any] = []
         """The clients from before a fork. Collecting them would close the parent's connections."""
 
-    @property
-    def where(self) -> str:
-        return self._where
-
-    @property
-    def identity(self) -> str:
-        return self._identity
-
     def read(self, key: str, timeout_s: float) -> Document | None:
         with self._call(timeout_s) as documents:
             found = documents.find_one({"_id": key})
         return None if found is None else Document(found["text"], found["version"])
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
-        new = hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
+        new = version_of(text)
         fields: dict[str, Any] = {"version": new, "text": {"$literal": text}}
         if (kept_s := keep_s(key, text)) is not None:
             fields["expires"] = {"$add": ["$$NOW", round(1000 * kept_s)]}

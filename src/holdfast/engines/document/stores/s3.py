@@ -14,8 +14,9 @@ from urllib.parse import quote
 
 from ....errors import Misuse, Unavailable, Unsupported, shown
 from ..names import LAYOUT_KEY
-from ..store import Document, DocumentStore
+from ..store import Document
 from . import aws
+from .server_store import ServerStore
 
 OPTIONS = ("endpoint", "region", "profile", "addressing", "folder", "sse", "kms_key")
 
@@ -37,7 +38,7 @@ EMPTY_KEPT = 4096
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 
 
-class S3Store(DocumentStore):
+class S3Store(ServerStore):
     """A backend that keeps holdfast's data as objects in one bucket of S3 or of an S3-compatible service.
 
     ``session`` is a `boto3.Session`, or a URL like ``s3://bucket/folder?region=eu-west-1``. ``addressing`` is boto3's
@@ -85,20 +86,13 @@ class S3Store(DocumentStore):
         self._prefix = f"{folder or 'holdfast'}/"
         self._where = settings.get("endpoint", "S3")
         self._clients = aws.AwsClients("s3", session, settings, self._where, RIGHTS, self._is_own)
+        self._identity = f"s3:{self._where}/{self.bucket}/{self._prefix}"
         self.access = self._clients.access
         if self._where.rstrip("/").endswith(SLOW):
             self.write_every_s = 1.0
         self._has_ids = False
         self._empty: dict[str, str] = {}
         """The ETags of the empty objects that this client has read, by key."""
-
-    @property
-    def where(self) -> str:
-        return self._where
-
-    @property
-    def identity(self) -> str:
-        return f"s3:{self._where}/{self.bucket}/{self._prefix}"
 
     def read(self, key: str, timeout_s: float) -> Document | None:
         try:

@@ -6,7 +6,6 @@ version. If several clients INSERT the same key, only one succeeds.
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -17,7 +16,8 @@ from pymysql.constants import ER  # type: ignore[import-untyped]
 from ....._util.clock import monotonic
 from .....errors import Misuse, OutcomeUnknown, Unavailable, shown
 from ....common.facts import ServerAccess
-from ...store import AdvisoryLocks, Document, DocumentStore
+from ...store import AdvisoryLocks, Document
+from ..server_store import ServerStore, version_of
 from .connection import REFUSED, MySqlConnection, number_of
 from .named_locks import NamedLocks
 from .pool import ShrinkingPool
@@ -34,7 +34,7 @@ CREATE TABLE IF NOT EXISTS {table} (
 _TABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 
 
-class MySqlStore(DocumentStore):
+class MySqlStore(ServerStore):
     """A backend in one table of a MySQL or MariaDB database.
 
     ``target`` is a URL like ``mysql://user:password@host:3306/database?table=holdfast``, or a PyMySQL
@@ -69,20 +69,12 @@ class MySqlStore(DocumentStore):
     def _new_pool(self) -> ShrinkingPool:
         return ShrinkingPool(self._connect, f"MySQL at {self.where}")
 
-    @property
-    def where(self) -> str:
-        return self._where
-
-    @property
-    def identity(self) -> str:
-        return self._identity
-
     def read(self, key: str, timeout_s: float) -> Document | None:
         rows = self._query("SELECT document, version FROM {table} WHERE name = %s", (key,), timeout_s)
         return Document(*rows[0]) if rows else None
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
-        new = hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
+        new = version_of(text)
         if version is None:
             statement = "INSERT INTO {table} (name, version, document) VALUES (%s, %s, %s)"
             return new if self._execute(statement, (key, new, text), timeout_s) else None
