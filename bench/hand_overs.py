@@ -90,7 +90,10 @@ class BareStatements:
 
 
 def measured(team: Team, url: str, size: int, make: Callable[[], Any], seconds: float) -> dict[str, float]:
-    """Return the rate of one contest, and the costs of each of its hand-overs."""
+    """Return the rate of one contest, and the costs of each of its hand-overs.
+
+    All processes begin at the same moment, so the figures include their collisions as they enter the queue.
+    """
     with team.contenders(size, make) as crew:
         crew.contest(seconds / 3, 0.0)
         before_s = cpu_s(PROCESSES[url])

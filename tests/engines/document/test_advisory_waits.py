@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from holdfast.engines.document.advisory_waits import AdvisoryWaits
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.stores.memory import MemoryStore
+from holdfast.lab.servers import eventually
 from holdfast.model import Claim
 from tests.support.document_clients import LOCK
 
@@ -52,3 +54,34 @@ def test_a_waiter_costs_a_thread_only_if_the_store_has_advisory_locks(has_locks:
         for id in "ab":
             link.call(engine.enter(LOCK, Claim(id, 1, 600.0, link.inbox), False), 60.0)
         assert any(one.name == "holdfast-advisory" for one in set(threading.enumerate()) - before) == has_locks
+
+
+class Waiter:
+    """A link whose claims wait for one that another client holds, with advisory locks that never block."""
+
+    def __init__(self, stack: contextlib.ExitStack) -> None:
+        self.locks = locks = mock.Mock()
+
+        class WithLocks(MemoryStore):
+            def advisory_locks(self, timeout_s: float) -> Any:
+                return locks
+
+        self.engine = DocumentEngine(WithLocks(waits=False))
+        self.link, self.other = (stack.enter_context(contextlib.closing(self.engine.blocking_link())) for _ in "ab")
+        self.link.listen(lambda signal: None, lambda: None)
+        self.other.call(self.engine.enter(LOCK, Claim("holder", 1, 600.0, self.other.inbox), False), 60.0)
+
+    def enter(self, id: str) -> None:
+        """Return once the thread waits for this claim."""
+        self.link.call(self.engine.enter(LOCK, Claim(id, 1, 600.0, self.link.inbox), False), 60.0)
+        eventually(lambda: any(call.args[:1] == (id,) for call in self.locks.mock_calls))
+
+
+def test_a_claim_that_has_vanished_frees_its_advisory_lock_and_the_thread() -> None:
+    with contextlib.ExitStack() as stack:
+        waiter = Waiter(stack)
+        waiter.enter("evicted")
+        waiter.other.call(waiter.engine.leave(LOCK, "evicted", False), 60.0)
+        eventually(lambda: waiter.locks.release.called)
+        eventually(lambda: waiter.link._advisory_waits._place is None)
+        waiter.enter("next")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Any
 from unittest import mock
 
 import pytest
 
-from holdfast.engines.document import contents
+from holdfast.engines.document import contents, stamps
 from holdfast.engines.document.names import key_of
 from holdfast.model import ADMITTED, CHANGED, Signal, State
 from tests.support.document_clients import LOCK, FaultyStore, Machine
@@ -40,11 +41,42 @@ class Queue:
         assert self.clients[id].leave(id)
         return self.push()
 
+    def take_rests(self) -> list[float]:
+        """Return for how long the last client has said that it needs no changes, since the last call."""
+        follower: Any = self.last.client.observed.follower
+        rests = [call.args[1] for call in follower.rest.call_args_list]
+        follower.reset_mock()
+        return rests
+
 
 def test_a_waiter_parses_the_hand_overs_only_once_it_is_near_the_front() -> None:
     queue = Queue("abcdef")
     assert [queue.leave(id) for id in "abcde"] == [False, False, True, True, True]
     assert Signal(ADMITTED, "f") in queue.heard
+
+
+@pytest.mark.parametrize(("write_s", "pace_s", "place_s"), [(0.01, 1.0, 0.03), (9.0, 0.02, 0.02)])
+def test_a_waiter_rests_for_less_time_than_those_ahead_need(write_s: float, pace_s: float, place_s: float) -> None:
+    queue = Queue("abcdef")
+    queue.last.client._documents.requests.write_s = write_s
+    queue.take_rests()
+    for id in "abcde":
+        queue.last.now += pace_s
+        queue.leave(id)
+    assert queue.take_rests() == pytest.approx([2 * place_s, place_s])
+
+
+@pytest.mark.parametrize("also", ["holds", "watches the members"])
+def test_a_waiter_does_not_rest_if_each_change_concerns_its_client(also: str) -> None:
+    queue = Queue("a" if also == "holds" else "za")
+    if also != "holds":
+        queue.last.leave("a")
+        queue.last._run(queue.last.client.watch(LOCK, queue.last.deadline()))
+    for id in "bcde":
+        Machine(queue.store).enter(id)
+    queue.last.enter("f")
+    queue.push()
+    assert not queue.take_rests()
 
 
 def test_a_claim_that_enters_while_another_thread_takes_in_an_older_copy_is_still_told() -> None:
@@ -155,11 +187,41 @@ def test_a_waiter_far_back_that_watches_the_members_hears_of_each_change() -> No
 def test_no_owner_can_make_a_holder_seem_to_wait() -> None:
     store = FaultyStore()
     first, second = Machine(store), Machine(store)
-    owner = f'"admitted":true}},{{"id":1}},{{"id":2}},{{"id":3,"inbox":"{second.client.inbox}"'
+    owner = f'"admitted":true}},{{"id":"1"}},{{"id":"2"}},{{"id":"3","inbox":"{second.client.inbox}"'
     first.call(first.engine.enter(LOCK, first.claim("a")._replace(owner=owner), False))
     second.enter("b")
     text = store.read(key_of("queue", "", LOCK.address), 1.0).text
-    assert contents.renewals_ahead(text, second.client.inbox) is None
+    assert contents.ahead_of(text, second.client.inbox) == (0, [])
+
+
+@pytest.mark.parametrize("form", ["as written", "with spaces", "with tombstones last"])
+def test_a_write_keeps_the_other_claims_whatever_their_owners_are_called(form: str) -> None:
+    store, key = FaultyStore(), key_of("queue", "", LOCK.address)
+    for id in "abc":
+        one = Machine(store)
+        one.call(one.engine.enter(LOCK, one.claim(id)._replace(owner='"wanted":true},{"id":"x"}]{'), False))
+    Machine(store).leave("gone")
+    text, version = store.read(key, 1.0)
+    before = json.loads(text)
+    if form != "as written":
+        before["tombstones"] = before.pop("tombstones")
+        store.write(key, json.dumps(before, separators=None if form == "with spaces" else (",", ":")), version, 1.0)
+    Machine(store).enter("d")
+    after = json.loads(store.read(key, 1.0).text)
+    assert after["claims"][:3] == before["claims"]
+    assert list(after["tombstones"]) == ["gone"]
+
+
+def test_a_pushed_copy_is_parsed_and_judged_only_where_it_has_changed() -> None:
+    queue = Queue("abcdefgh")
+    queue.last.client.observed.watch(LOCK, None)  # so that no copy is put aside
+    queue.leave("a")
+    queue.clients["b"].leave("b")
+    with mock.patch.object(contents, "end_of", wraps=contents.end_of) as load:
+        queue.push()
+    with mock.patch.object(stamps, "end_of", wraps=stamps.end_of) as judge:
+        queue.last.renew("h")
+    assert (load.call_count, judge.call_count) == (1, 0)
 
 
 @pytest.mark.parametrize("tells_time", [False, True])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -34,6 +34,8 @@ class Renewal(NamedTuple):
     """The date that its writer stored as the lease's end."""
     knows_anchors: bool = True
     """For a member of partitions: whether no release without anchors has written the queue since."""
+    settled_by: object = None
+    """The reading of the backend's clock, if any, by which the claim has its stamp and its final end."""
 
 
 NEW_RENEWAL = Renewal()
@@ -228,18 +230,9 @@ class QueueChange:
         if entry.admitted:
             wanted = entry.wanted or not all(other.admitted for other in self.claims.values())
             return ClaimStatus(State.ADMITTED, entry.token, wanted)
-        ahead = _ahead(self.claims.values(), entry)
+        ahead = list(self.claims.values())[: list(self.claims).index(claim_id)]
         holders = sorted(other.ends_at for other in ahead if other.admitted)
         # The waiter at position n checks when the waiter ahead of it expires, or when n + 1 holders have expired.
         rank = len(ahead) - len(holders)
         ends = holders[rank : rank + 1] + ([ahead[-1].ends_at] if rank else [])
         return ClaimStatus(State.WAITING, entry.token, check_in_s=min(ends, default=NEVER_S) - self._moment.now)
-
-
-def _ahead(entries: Iterable[QueueEntry], entry: QueueEntry) -> list[QueueEntry]:
-    found: list[QueueEntry] = []
-    for other in entries:
-        if other is entry:
-            break
-        found.append(other)
-    return found

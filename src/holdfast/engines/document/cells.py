@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import json
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
@@ -147,7 +146,7 @@ def _merged(*layers: Mapping[str, bytes | None]) -> dict[str, bytes]:
 
 
 def _size(name: str, state: CellState) -> int:
-    return len(json.dumps([name, CELL.dump(state)], separators=(",", ":"))) + parts.SPARE_BYTES
+    return len(CELL.dump(state, {"name": name})) + parts.SPARE_BYTES
 
 
 def _keep(cache: OrderedDict[K, V], key: K, value: V) -> None:

@@ -252,7 +252,7 @@ class DocumentClient:
             if document is None:
                 continue
             name = name_in(document.text)
-            state = from_text(QUEUE, name, document.text, document.version, self._queues.state(key), timing).state
+            state = from_text(QUEUE, name, document, self._queues.state(key), timing).state
             if state is None or state.queue is None:
                 continue
             turnstile = state.queue.turnstile
@@ -287,15 +287,13 @@ class DocumentClient:
 
     def receive(self, turnstile: Turnstile, found: Document) -> None:
         """Take note of a copy of a queue that the backend has pushed."""
-        if not self.observed.skips(turnstile, found):
+        if not self.observed.skips(turnstile, found, self._documents.requests.write_s):
             self._parse_pushed(turnstile, found)
 
     def _parse_pushed(self, turnstile: Turnstile, found: Document) -> None:
         key, now = self._key(turnstile), self._clock()
         before = self._queues.get(key)
-        known = from_text(
-            QUEUE, turnstile.address, found.text, found.version, self._queues.state(key), self._documents.timing
-        )
+        known = from_text(QUEUE, turnstile.address, found, self._queues.state(key), self._documents.timing)
         if before is None or before.version is None or _progress(known) > _progress(before):
             # A late event must not replace a newer copy.
             self._keep_queue(key, turnstile, known._replace(asked_at=now, answered_at=now))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from ...contract import LAYOUT, TOMBSTONE_S
@@ -14,8 +14,9 @@ from ...model import Claim, Fence, Turnstile
 from ..common.cell_change import CellHead
 from ..common.queue_change import NO_TOMBSTONES, ClaimQueue, QueueEntry, Renewal, Tombstone
 from .anchors import MEMBERS
-from .stamps import QueueState, end_of, stretch_s
-from .timing import DRIFT_SHARE, EXACT, ROUGH, SKEW_S, Reading, Timing
+from .stamps import QueueState, end_of, latest_stamp, stretch_s
+from .store import Document
+from .timing import DRIFT_SHARE, EXACT, ROUGH, SKEW_S, Timing
 
 S = TypeVar("S")
 
@@ -31,6 +32,12 @@ OBSERVED_TOMBSTONES = 16
 
 Older ones expire at the stored date, which may be wrong. Otherwise they would pile up while no client runs for long.
 """
+
+
+_CLAIM = '{"id":"'
+"""How each claim of a queue begins."""
+
+_to_json = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class CellState(NamedTuple):
@@ -67,21 +74,23 @@ class Known(NamedTuple, Generic[S]):
 
 
 class Format(NamedTuple, Generic[S]):
-    """Converts one kind of content to and from JSON fields. ``load`` also gets the content that was known before."""
+    """Converts one kind of content to and from JSON.
 
-    dump: Callable[[S], dict[str, Any]]
-    load: Callable[[dict[str, Any], S | None, Timing], S]
+    ``dump`` gets the fields that every document has. ``load`` gets all fields, their text, and the previous content.
+    """
+
+    dump: Callable[[S, dict[str, Any]], str]
+    load: Callable[[dict[str, Any], str, S | None, Timing], S]
 
 
 def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...]) -> str:
-    fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state)}
-    return json.dumps(fields, separators=(",", ":"))
+    return form.dump(state, {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:]})
 
 
-def from_text(form: Format[S], name: str, text: str, version: Any, known: S | None, timing: Timing) -> Known[S]:
+def from_text(form: Format[S], name: str, found: Document, known: S | None, timing: Timing) -> Known[S]:
     """Parse a document. Raises `HoldfastError` if it has another format or name."""
     try:
-        fields = json.loads(text)
+        fields = json.loads(found.text)
         layout = fields["layout"]
     except (ValueError, TypeError, KeyError):
         raise HoldfastError(
@@ -95,7 +104,7 @@ def from_text(form: Format[S], name: str, text: str, version: Any, known: S | No
             f"two locks or values, named {name} and {fields['name']}, map to the same key in the database: "
             "use another name for one of them"
         )
-    return Known(form.load(fields, known, timing), version, fields["writes"], tuple(fields["recent"]))
+    return Known(form.load(fields, found.text, known, timing), found.version, fields["writes"], tuple(fields["recent"]))
 
 
 def name_in(text: str) -> str:
@@ -106,39 +115,37 @@ def name_in(text: str) -> str:
         return ""
 
 
-def renewals_ahead(text: str, inbox: str) -> list[str] | None:
-    """Return a summary of the renewals ahead of a client's claims in a queue, without parsing its document.
+def ahead_of(text: str, inbox: str) -> tuple[int, list[str]]:
+    """Return how many waiters are ahead of all claims of a client, and a summary of the renewals ahead of them.
 
-    Return None unless two other waiters are ahead of them all. No string can imitate a field: JSON escapes quotes.
+    This does not parse the queue's document. No string can imitate a field, because JSON escapes quotes.
     """
     own = max(0, text.find(f'"inbox":"{inbox}"'))
-    if text.count('{"id":', text.rfind('"admitted":true'), own) < 3:
-        return None
-    return re.findall('"renewals":[^}]*', text[:own])
+    return text.count(_CLAIM, text.rfind('"admitted":true'), own) - 1, re.findall('"renewals":[^}]*', text[:own])
 
 
 def _pack(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def _dump_queue(state: QueueState) -> dict[str, Any]:
-    shift_s = state.shift_s
-    fields: dict[str, Any] = {"token": state.last_token}
-    if state.queue is not None:
-        turnstile = state.queue.turnstile
-        fields |= {"capacity": turnstile.capacity, "announces": turnstile.announces}
-        fields["claims"] = [
-            was[1] if (was := state.loaded.get(id)) and was[0] is entry else _dump_entry(entry, shift_s, turnstile)
-            for id, entry in state.queue.claims.items()
-        ]
+def _dump_queue(state: QueueState, fields: dict[str, Any]) -> str:
+    shift_s, queue, loaded = state.shift_s, state.queue, state.loaded
+    fields["token"] = state.last_token
     if state.tombstones:
         fields["tombstones"] = {
             id: [round(one.until + shift_s, 3), one.existed] for id, one in state.tombstones.items()
         }
-    return fields
+    if queue is None:
+        return _to_json(fields)
+    fields |= {"capacity": queue.turnstile.capacity, "announces": queue.turnstile.announces}
+    claims = [
+        was[1] if (was := loaded.get(id)) and was[0] is entry else _dump_entry(entry, shift_s, queue.turnstile)
+        for id, entry in queue.claims.items()
+    ]
+    return f'{_to_json(fields)[:-1]},"claims":[{",".join(claims)}]}}'
 
 
-def _dump_entry(entry: QueueEntry, shift_s: float, turnstile: Turnstile) -> dict[str, Any]:
+def _dump_entry(entry: QueueEntry, shift_s: float, turnstile: Turnstile) -> str:
     claim, ttl_s = entry.claim, entry.claim.ttl_s + stretch_s(entry)
     fields: dict[str, Any] = {
         "id": claim.id,
@@ -151,16 +158,14 @@ def _dump_entry(entry: QueueEntry, shift_s: float, turnstile: Turnstile) -> dict
         "ends": round(entry.ends_at + shift_s, 6),
         "capacity": entry.capacity,
     }
-    if claim.payload:
-        fields["payload"] = _pack(claim.payload)
-    if entry.admitted:
-        fields["admitted"] = True
-    if entry.waited_s:
-        fields["waited"] = round(entry.waited_s, 3)
-    if entry.wanted:
-        fields["wanted"] = True
-    if entry.renewals:
-        fields["renewals"] = entry.renewals
+    optional = {
+        "payload": _pack(claim.payload),
+        "admitted": entry.admitted,
+        "waited": round(entry.waited_s, 3),
+        "wanted": entry.wanted,
+        "renewals": entry.renewals,
+    }
+    fields |= {name: value for name, value in optional.items() if value}
     # Earlier releases drop these two fields whenever they write the queue.
     if entry.anchor:
         fields["anchor"] = entry.anchor, claim.ttl_s
@@ -175,13 +180,53 @@ def _dump_entry(entry: QueueEntry, shift_s: float, turnstile: Turnstile) -> dict
         fields["ends"] = round(max(by_store) + ttl_s, 6)
     if stamps[0][0] != EXACT:
         fields["seen"] = [(clock, round(at, 6)) for clock, at in stamps]
-    return fields
+    return _to_json(fields)
 
 
-def _load_queue(fields: dict[str, Any], known: QueueState | None, timing: Timing) -> QueueState:
+def _load_queue(fields: dict[str, Any], text: str, known: QueueState | None, timing: Timing) -> QueueState:
     reading, shift_s, now = timing.reading(), timing.shift_s(), timing.now()
     known = known or QueueState(None)
-    loaded = {one["id"]: (_load_entry(one, known, reading, shift_s, now), one) for one in fields.get("claims") or ()}
+    earlier: Mapping[str, QueueEntry] = {} if known.queue is None else known.queue.claims
+    is_witnessed, limit = now - known.seen_at < SKEW_S, latest_stamp(reading, now)
+    has_same_dates = abs(known.shift_s - shift_s) < (0.001 if reading.clock != EXACT else 1e-9)
+
+    def load_entry(one: dict[str, Any], before: QueueEntry | None) -> QueueEntry:
+        ttl_s, token, renewals = one["ttl"], one["token"], one.get("renewals", 0)
+        if "seen" in one:
+            stamps = tuple((clock, at) for clock, at in one["seen"])
+        else:
+            stamps = ((EXACT, one["ends"] - ttl_s),) if reading.clock == EXACT else ()
+        anchor, ttl_s = one.get("anchor", (0, ttl_s))
+        is_settled = not anchor and len(stamps) == 1 and stamps[0][0] == reading.clock and stamps[0][1] <= limit
+        settled_by, knows_anchors = reading if is_settled else None, "anchors" in one
+        if before is not None and (before.token, before.renewals, before.anchor) == (token, renewals, anchor):
+            renewal = before.renewal._replace(stamps=stamps, knows_anchors=knows_anchors, settled_by=settled_by)
+        else:
+            watched_at = now + ttl_s * (1 + DRIFT_SHARE)
+            renewal = Renewal(watched_at, stamps, is_witnessed, one["ends"], knows_anchors, settled_by)
+        payload = base64.b64decode(one["payload"]) if "payload" in one else b""
+        entry = QueueEntry(
+            Claim(one["id"], one["weight"], ttl_s, one["inbox"], one["owner"], payload),
+            one["capacity"],
+            token,
+            one["since"] - shift_s,
+            end_of(renewal, ttl_s, reading, now),
+            one.get("admitted", False),
+            one.get("wanted", False),
+            renewals,
+            renewal,
+            one.get("waited", 0.0),
+            anchor,
+        )
+        return entry._replace(ends_at=entry.ends_at + stretch_s(entry)) if anchor else entry
+
+    loaded: dict[str, tuple[QueueEntry, str]] = {}
+    for one, its_text in _with_texts(fields.get("claims") or (), text):
+        entry = earlier.get(id := one["id"])
+        is_same = entry is not None and has_same_dates and known.loaded.get(id) == (entry, its_text)
+        if entry is None or not is_same or entry.renewal.settled_by is not reading:
+            entry = load_entry(one, entry)
+        loaded[id] = entry, its_text
     queue = None
     if loaded:
         kind, _, name = fields["name"].partition(":")
@@ -198,45 +243,18 @@ def _load_queue(fields: dict[str, Any], known: QueueState | None, timing: Timing
     return QueueState(queue, fields["token"], tombstones or NO_TOMBSTONES, now, shift_s, loaded)
 
 
-def _load_entry(fields: dict[str, Any], known: QueueState, reading: Reading, shift_s: float, now: float) -> QueueEntry:
-    id, ttl_s, token, renewals = fields["id"], fields["ttl"], fields["token"], fields.get("renewals", 0)
-    before = None if known.queue is None else known.queue.claims.get(id)
-    if (
-        before is not None
-        and known.loaded.get(id) == (before, fields)
-        and abs(known.shift_s - shift_s) < (0.001 if reading.clock != EXACT else 1e-9)
-        and before.ends_at == end_of(before.renewal, ttl_s, reading, now)
-    ):
-        return before
-    stamps = tuple((clock, at) for clock, at in fields.get("seen", ()))
-    if not stamps and reading.clock == EXACT:
-        stamps = ((EXACT, fields["ends"] - ttl_s),)
-    anchor, ttl_s = fields.get("anchor", (0, ttl_s))
-    if before is not None and (before.token, before.renewals, before.anchor) == (token, renewals, anchor):
-        renewal = before.renewal._replace(stamps=stamps, knows_anchors="anchors" in fields)
-    else:
-        is_witnessed = now - known.seen_at < SKEW_S
-        renewal = Renewal(now + ttl_s * (1 + DRIFT_SHARE), stamps, is_witnessed, fields["ends"], "anchors" in fields)
-    payload = base64.b64decode(fields["payload"]) if "payload" in fields else b""
-    entry = QueueEntry(
-        Claim(id, fields["weight"], ttl_s, fields["inbox"], fields["owner"], payload),
-        fields["capacity"],
-        token,
-        fields["since"] - shift_s,
-        end_of(renewal, ttl_s, reading, now),
-        fields.get("admitted", False),
-        fields.get("wanted", False),
-        renewals,
-        renewal,
-        fields.get("waited", 0.0),
-        anchor,
-    )
-    return entry._replace(ends_at=entry.ends_at + stretch_s(entry)) if anchor else entry
+def _with_texts(claims: Sequence[dict[str, Any]], text: str) -> Iterable[tuple[dict[str, Any], str]]:
+    """Pair each claim of the document ``text`` with its JSON. Cutting that out is much faster than writing it anew."""
+    texts = [_CLAIM + piece.removesuffix(",") for piece in text.split(_CLAIM)[1:]]
+    if len(texts) != len(claims):  # it is formatted in another way
+        return zip(claims, map(_to_json, claims), strict=True)
+    texts[-1:] = map(_to_json, claims[-1:])  # other fields may follow the last one
+    return zip(claims, texts, strict=True)
 
 
-def _dump_cell(state: CellState) -> dict[str, Any]:
+def _dump_cell(state: CellState, fields: dict[str, Any]) -> str:
     head, last_put = state.head, state.head.stored_put()
-    return {
+    fields |= {
         "fence": head.fence,
         "version": head.version,
         "value": None if head.value is None else _pack(head.value),
@@ -244,6 +262,7 @@ def _dump_cell(state: CellState) -> dict[str, Any]:
         "entries": dump_entries(state.entries),
         **({"layout": WITH_PARTS, "parts": state.parts} if state.parts else {}),
     }
+    return _to_json(fields)
 
 
 def dump_entries(entries: Mapping[str, bytes | None]) -> dict[str, str | None]:
@@ -254,7 +273,7 @@ def load_entries(fields: Mapping[str, str | None]) -> dict[str, bytes | None]:
     return {key: None if entry is None else base64.b64decode(entry) for key, entry in fields.items()}
 
 
-def _load_cell(fields: dict[str, Any], known: CellState | None, timing: Timing) -> CellState:
+def _load_cell(fields: dict[str, Any], text: str, known: CellState | None, timing: Timing) -> CellState:
     fence, version, value = Fence(*fields["fence"]), fields["version"], fields["value"]
     op_id, applied = fields["last"] or ("", "")
     head = CellHead.from_stored(fence, version, op_id, applied, None if value is None else base64.b64decode(value))

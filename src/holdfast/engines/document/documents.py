@@ -108,7 +108,7 @@ class Documents:
         if found is None:
             return Known(asked_at=asked_at, answered_at=self._clock())
         state = None if known is None else known.state
-        known = from_text(form, name, found.text, found.version, state, self.timing)
+        known = from_text(form, name, found, state, self.timing)
         return known._replace(asked_at=asked_at, answered_at=self._clock())
 
     def _write(self, key: str, text: str, version: Any, until: Deadline) -> Steps[Any]:

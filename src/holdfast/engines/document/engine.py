@@ -158,11 +158,7 @@ class DocumentEngine:
 
 
 def _request(op: str, body: Body[T]) -> Request[T]:
-    return Request(op, body, _same)
-
-
-def _same(reply: T) -> T:
-    return reply
+    return Request(op, body, lambda reply: reply)
 
 
 def _shown(view: ClaimView, claim: Claim) -> ClaimView:

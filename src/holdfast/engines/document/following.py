@@ -50,6 +50,10 @@ class Following:
         if self._watch is not None:
             self._watch.unfollow(key)
 
+    def rest(self, turnstile: Turnstile, rest_s: float) -> None:
+        if self._watch is not None:
+            self._watch.rest(self._key_of(turnstile), rest_s)
+
     def _report(self, key: str, document: Document | None) -> None:
         turnstile = self._followed.get(key) or self._left.get(key)
         if turnstile is not None:

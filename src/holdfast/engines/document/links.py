@@ -9,6 +9,7 @@ import os
 import queue
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
@@ -146,20 +147,16 @@ class DocumentLink:
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         until = clock.now() + timeout_s
         replies: list[Any] = [None] * len(requests)
-        numbers = iter(range(len(requests)))
-        # No signal handler can interrupt `next(numbers)`, so this mutex need not be reentrant.
-        mutex = threading.Lock()
+        unsent = deque(enumerate(requests))
 
         def send() -> None:
-            while True:
-                with mutex:
-                    number = next(numbers, None)
-                if number is None:
-                    return
-                try:
-                    replies[number] = self.call(requests[number], max(LEAST_CALL_S, until - clock.now()))
-                except Exception as error:
-                    replies[number] = error
+            with contextlib.suppress(IndexError):  # another thread has taken the last one
+                while unsent:
+                    number, request = unsent.popleft()
+                    try:
+                        replies[number] = self.call(request, max(LEAST_CALL_S, until - clock.now()))
+                    except Exception as error:
+                        replies[number] = error
 
         helpers = [threading.Thread(target=send, daemon=True) for _ in range(min(AT_ONCE, len(requests)) - 1)]
         for helper in helpers:

@@ -5,6 +5,7 @@ The further back a waiter is, the less often it polls, so a long queue costs the
 
 from __future__ import annotations
 
+import itertools
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -15,7 +16,8 @@ from ...contract import UNRENEWED_SHARE, Deliver
 from ...core import rate_limit
 from ...model import NEVER_S, ClaimStatus, Signal, State, Turnstile
 from ..common.queue_change import ClaimQueue, QueueEntry
-from .contents import renewals_ahead
+from .contents import ahead_of
+from .following import Following
 from .store import Document
 from .timing import EXACT
 
@@ -33,6 +35,9 @@ HELD_S = 2.0
 
 FOLLOWED_S = 30.0
 """The pause between polls if the backend pushes changes, in case one is lost."""
+
+REST_PLACES, REST_S = 10, 1.0
+"""For how many hand-overs and seconds a waiter rests at most. The backend has to keep its changes meanwhile."""
 
 WATCHED_S = 1.0
 """The pause between the polls of a queue whose members are watched."""
@@ -75,7 +80,7 @@ class _Watched:
     look_at: float = NEVER_S
     queue: ClaimQueue | None = None
     renewals: list[str] | None = None
-    """The `renewals_ahead` in the last copy that the backend has pushed."""
+    """The renewals ahead of this client in the last copy that the backend has pushed."""
     skipped: Document | None = None
     """That copy, unless it has been parsed."""
     previous: str | None = None
@@ -87,17 +92,16 @@ class _Watched:
     def is_used(self) -> bool:
         return bool(self.places) or self.members is not None
 
+    def move_to(self, ahead: int, now: float) -> None:
+        if ahead < self.ahead:
+            pace_s = (now - self.moved_at) / (self.ahead - ahead)
+            self.pace_s = (self.pace_s + pace_s) / 2 if self.pace_s else pace_s
+        if ahead != self.ahead:
+            self.ahead, self.moved_at = ahead, now
+
 
 MOST_EARLY = 256
 """How many signals a client keeps that arrived before the reply to their claim's `enter`."""
-
-
-class QueueFollower(Protocol):
-    """Has the backend push the changes of queues."""
-
-    def follow(self, turnstile: Turnstile) -> None: ...
-
-    def unfollow(self, turnstile: Turnstile) -> None: ...
 
 
 class Waker(Protocol):
@@ -125,7 +129,7 @@ class ObservedQueues:
     ) -> None:
         self.deliver: Deliver | None = None
         self.waker: Waker | None = None
-        self.follower: QueueFollower | None = None
+        self.follower: Following | None = None
         self.least_s = 0.001
         """The shortest pause between two polls. The client sets it to twice the time of a read."""
         self._clock = clock
@@ -226,17 +230,24 @@ class ObservedQueues:
         watched = self._queues.get(turnstile.address)
         return watched is not None and watched.is_followed
 
-    def skips(self, turnstile: Turnstile, pushed: Document) -> bool:
+    def skips(self, turnstile: Turnstile, pushed: Document, write_s: float) -> bool:
         """Put a pushed copy of a queue aside if it does not concern this client, and return whether that is so.
 
-        A waiter far back needs only the renewals ahead of it, since it counts their leases from then on.
+        A waiter far back needs only the renewals ahead of it, since it counts their leases from then on. In a mutex it
+        also rests, for less time than those ahead need if each of their writes takes ``write_s``.
         """
         watched = self._queues.get(turnstile.address)
         if watched is None:
             return False
-        before, watched.renewals = watched.renewals, renewals_ahead(pushed.text, self._inbox)
-        skips = watched.members is None and before is not None and before == watched.renewals
-        watched.skipped = pushed if skips else None
+        now, (ahead, renewals) = self._clock(), ahead_of(pushed.text, self._inbox)
+        is_far = ahead >= 2 and watched.members is None
+        if is_far and turnstile.capacity == 1 and self.follower is not None:
+            watched.move_to(ahead, now)
+            # Either estimate alone may be far too long: this client may be distant, or the next holders quicker.
+            hand_over_s = min(3 * write_s, max(watched.pace_s, now - watched.moved_at))
+            self.follower.rest(turnstile, min(REST_S, hand_over_s * min(REST_PLACES, ahead - 1)))
+        skips = is_far and renewals == watched.renewals
+        watched.renewals, watched.skipped = renewals if is_far else None, pushed if skips else None
         return skips
 
     def take_skipped(self, turnstile: Turnstile) -> Document | None:
@@ -304,11 +315,7 @@ class ObservedQueues:
         self._nudge(watched.look_at)
 
     def _waiting_pause_s(self, watched: _Watched, ahead: int, now: float) -> float:
-        if ahead != watched.ahead:
-            if 0 <= ahead < watched.ahead:
-                pace_s = (now - watched.moved_at) / (watched.ahead - ahead)
-                watched.pace_s = (watched.pace_s + pace_s) / 2 if watched.pace_s else pace_s
-            watched.ahead, watched.moved_at = ahead, now
+        watched.move_to(ahead, now)
         if self._woken or watched.follows:
             return 5 * WAITING_S
         pause_s = max(GROWTH * (now - watched.moved_at), watched.pace_s * ahead / 2)
@@ -328,14 +335,17 @@ class ObservedQueues:
             self._look_soon(watched)
             return
         if queue is not None and (before := watched.queue) is not None:
-            if (first := next(iter(before.claims.values())).claim).id not in queue.claims:
-                watched.previous = None if first.inbox == self._inbox else first.inbox  # its writes take turns
-            elif list(queue.claims.values())[-1].claim.inbox == watched.previous:
+            for id in itertools.takewhile(lambda id: id not in queue.claims, before.claims):
+                inbox = before.claims[id].claim.inbox
+                watched.previous = None if inbox == self._inbox else inbox  # its writes take turns
+            if list(queue.claims.values())[-1].claim.inbox == watched.previous:
                 watched.previous, watched.returned_at = None, self._clock()
         for claim_id, place in places:
             entry = None if queue is None else queue.claims.get(claim_id)
             if entry is None or self._is_given_up(entry):
                 self._forget(watched, claim_id)
+                if self.waker is not None:
+                    self.waker.leave(claim_id)
             elif entry.admitted:
                 # Both are noted before either is told, so that no other thread tells the second one first.
                 was_wanted, was_admitted = place.wanted, place.admitted

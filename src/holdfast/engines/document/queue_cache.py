@@ -7,7 +7,6 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 from ...model import Turnstile
-from ..common.queue_change import ClaimQueue
 from .contents import Known
 from .stamps import QueueState
 
@@ -33,11 +32,6 @@ class QueueCache:
         known = self._queues.get(key)
         return None if known is None else known.state
 
-    def queue(self, key: str) -> ClaimQueue | None:
-        """Return a cached queue, or None if it is unknown or empty."""
-        state = self.state(key)
-        return None if state is None else state.queue
-
     def keep(self, key: str, known: Known[QueueState]) -> Known[QueueState]:
         """Cache a copy unless a newer one is there, and return the one that is cached now."""
         before = self._queues.get(key)
@@ -57,7 +51,7 @@ class QueueCache:
     def _drop_oldest(self) -> None:
         with contextlib.suppress(KeyError, RuntimeError, StopIteration):  # another thread has changed the cache
             key = next(iter(self._queues))
-            if (queue := self.queue(key)) is not None and self._is_needed(queue.turnstile):
+            if (state := self.state(key)) and state.queue and self._is_needed(state.queue.turnstile):
                 self._queues.move_to_end(key)
             else:
                 del self._queues[key]

@@ -10,8 +10,7 @@ ends a claim only by a reading that was asked for after the stamp was seen.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from ...model import NEVER_S
 from ..common.queue_change import NO_TOMBSTONES, ClaimQueue, QueueEntry, Renewal, Tombstone
@@ -41,8 +40,8 @@ class QueueState(NamedTuple):
     """When the client read or made this state."""
     shift_s: float = 0.0
     """What turns the times of entering and of tombstones into the dates that are stored."""
-    loaded: Mapping[str, tuple[QueueEntry, dict[str, Any]]] = {}
-    """The claims as they were read, with their JSON fields. Most of them need no converting again."""
+    loaded: Mapping[str, tuple[QueueEntry, str]] = {}
+    """The claims as they were read, with their JSON. Most of them need no converting again."""
 
 
 def end_of(renewal: Renewal, ttl_s: float, reading: Reading, now: float) -> float:
@@ -64,11 +63,11 @@ def judged(state: QueueState, reading: Reading, shift_s: float, now: float) -> Q
     queue, tombstones = state.queue, state.tombstones
     if queue is not None:
         claims = dict(queue.claims)
-        for id, entry in queue.claims.items():
+        for id, entry in queue.claims.items() if moved_s else _unsettled(state, reading):
             ends_at = end_of(entry.renewal, entry.claim.ttl_s, reading, now) + stretch_s(entry)
             if moved_s or ends_at != entry.ends_at:
                 claims[id] = entry._replace(entered_at=entry.entered_at + moved_s, ends_at=ends_at)
-        queue = replace(queue, claims=claims)
+        queue = ClaimQueue(queue.turnstile, claims)
     if moved_s:
         tombstones = {id: one._replace(until=one.until + moved_s) for id, one in tombstones.items()}
     return QueueState(queue, state.last_token, tombstones, now, shift_s, state.loaded)
@@ -82,14 +81,15 @@ def needs_reading(state: QueueState, reading: Reading, now: float) -> bool:
         renewal = entry.renewal
         if entry.ends_at <= now < renewal.watched_at + stretch_s(entry):
             return True
-        if _stamp(renewal, reading, now) is None and any(clock == reading.clock for clock, _ in renewal.stamps):
+        is_ahead = renewal.settled_by is not reading and _stamp(renewal, reading, now) is None
+        if is_ahead and any(clock == reading.clock for clock, _ in renewal.stamps):
             return True
     return reading.clock == EXACT and any(one.until <= now for one in state.tombstones.values())
 
 
 def lacks_stamps(state: QueueState, reading: Reading, now: float) -> bool:
     """Return whether `stamped` would add a stamp."""
-    return any(_stamp(entry.renewal, reading, now) is None for entry in _claims(state).values())
+    return any(_stamp(entry.renewal, reading, now) is None for _, entry in _unsettled(state, reading))
 
 
 def stamped(state: QueueState, reading: Reading, now: float) -> QueueState:
@@ -100,7 +100,7 @@ def stamped(state: QueueState, reading: Reading, now: float) -> QueueState:
     queue, latest = state.queue, reading.latest(now)
     if queue is not None:
         claims = dict(queue.claims)
-        for id, entry in queue.claims.items():
+        for id, entry in _unsettled(state, reading):
             renewal = entry.renewal
             if renewal.watched_at == NEVER_S:
                 # If this client's server was set back alone, clients of the others go by the time that it had before.
@@ -110,20 +110,28 @@ def stamped(state: QueueState, reading: Reading, now: float) -> QueueState:
                 continue
             kept = () if reading.clock == EXACT else renewal.stamps[: MOST_STAMPS - 1]
             claims[id] = entry._replace(renewal=renewal._replace(stamps=(*kept, (reading.clock, latest))))
-        queue = replace(queue, claims=claims)
+        queue = ClaimQueue(queue.turnstile, claims)
     tombstones = {id: one for id, one in list(state.tombstones.items())[-MOST_TOMBSTONES:] if one.until > now}
     return state._replace(queue=queue, tombstones=tombstones or NO_TOMBSTONES)
 
 
+def latest_stamp(reading: Reading, now: float) -> float:
+    """Return the latest stamp that can have been written, unless the clock was set back."""
+    # The writer has added its margin for drift, and its clock may really have drifted by as much.
+    return reading.latest(now) + reading.skew_s + 2 * DRIFT_SHARE * timing.REFRESH_S
+
+
 def _stamp(renewal: Renewal, reading: Reading, now: float) -> float | None:
     """Return the latest stamp by the clock of ``reading``, except those that it has been set back behind."""
-    # The writer has added its margin for drift, and its clock may really have drifted by as much.
-    limit = reading.latest(now) + reading.skew_s + 2 * DRIFT_SHARE * timing.REFRESH_S
-    latest = None
+    limit, latest = latest_stamp(reading, now), None
     for clock, at in renewal.stamps:
         if clock == reading.clock and at <= limit and (latest is None or at > latest):
             latest = at
     return latest
+
+
+def _unsettled(state: QueueState, reading: Reading) -> list[tuple[str, QueueEntry]]:
+    return [item for item in _claims(state).items() if item[1].renewal.settled_by is not reading]
 
 
 def _claims(state: QueueState) -> Mapping[str, QueueEntry]:

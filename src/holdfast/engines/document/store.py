@@ -55,6 +55,12 @@ class DocumentWatch(ABC):
     def unfollow(self, key: str) -> None:
         """Stop reporting a document's changes. Those that are on their way may still be reported."""
 
+    def rest(self, key: str, rest_s: float) -> None:  # noqa: B027
+        """Note that only the last change of ``key`` in the next ``rest_s`` seconds matters, and only after that time.
+
+        This optional method saves the waiters of a long queue from handling each hand-over.
+        """
+
     @abstractmethod
     def close(self) -> None:
         """Stop reporting changes."""

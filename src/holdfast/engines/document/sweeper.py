@@ -105,7 +105,7 @@ class Sweeper:
         found: Document | None = yield from ask("read", key)
         if found is None:
             return True
-        state = from_text(QUEUE, name_in(found.text), found.text, found.version, None, timing).state
+        state = from_text(QUEUE, name_in(found.text), found, None, timing).state
         assert state is not None
         if self._cutoff(state, found.text, rest_s) is None:
             return False

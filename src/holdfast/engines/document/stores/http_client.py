@@ -31,6 +31,12 @@ PAUSE_S = 0.5
 """The pause after a refusal without ``Retry-After``."""
 
 
+BACKLOG = 512
+"""A number of bytes that the framing of HTTP and TLS never reaches by itself."""
+
+_Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)  # neither needs a descriptor of its own
+
+
 class HttpAccess(ABC):
     """The address of a server, and the credentials for it. The credentials may change at any time."""
 
@@ -268,12 +274,20 @@ class HttpConnection:
             if hasattr(socket, option):
                 self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
+    def _is_readable(self) -> bool:
+        with _Selector() as selector:
+            selector.register(self._socket, selectors.EVENT_READ)
+            return bool(selector.select(0))
+
+    def has_backlog(self) -> bool:
+        """Return whether more has arrived than the end of what was read last, such as that of a chunk."""
+        # `ssl.SSLSocket.recv` cannot peek.
+        return self._is_readable() and len(socket.socket.recv(self._socket, BACKLOG, socket.MSG_PEEK)) == BACKLOG
+
     def is_fresh(self) -> bool:
         """Return whether the server has neither closed this idle connection nor sent anything."""
         try:
-            with selectors.DefaultSelector() as selector:
-                selector.register(self._socket, selectors.EVENT_READ)
-                return not selector.select(0)
+            return not self._is_readable()
         except (OSError, ValueError) as error:
             raise_interruption(error)
             return False

@@ -6,6 +6,7 @@ import contextlib
 import http.client
 import logging
 import queue
+import re
 import threading
 from collections.abc import Callable
 from urllib.parse import quote
@@ -39,6 +40,9 @@ MOST_NAMED = 100
 
 SLOW = "cannot watch Kubernetes Lease objects, so this client may be slow to notice that a lock is free: %s"
 
+_MODIFIED = re.compile(rb'{"type":"MODIFIED","object":{[^{]*"metadata":{"name":"[^"]*"')
+"""The start of an event that the next one with the same start outdates."""
+
 
 class LeaseWatch(DocumentWatch):
     """A watch on Leases, with a thread of its own. It reports them by their names.
@@ -54,6 +58,9 @@ class LeaseWatch(DocumentWatch):
         self._mutex = threading.RLock()  # reentrant: a signal handler may call back into this object
         self._followed: dict[str, float | None] = {}
         """For the label of each watched Lease, the time of `unfollow`, or None."""
+        self._rests_until: dict[str, float] = {}
+        """For each followed label, from when its changes matter again."""
+        self._rest_ends: ThreadQueue[None] | None = None
         self._covers: Callable[[str], bool] = lambda label: False
         """Whether the open request includes a label."""
         self._connection: HttpConnection | None = None
@@ -63,7 +70,9 @@ class LeaseWatch(DocumentWatch):
 
     def follow(self, key: str) -> None:
         with self._mutex:
-            self._followed[label_of(key)] = None
+            self._followed[label_of(key)], self._rests_until[label_of(key)] = None, 0.0
+            if self._rest_ends is not None:
+                self._rest_ends.put(None)
             if self._covers(label_of(key)) or self._closed:
                 return
             if self._thread is None:
@@ -75,6 +84,12 @@ class LeaseWatch(DocumentWatch):
         with self._mutex:
             if label_of(key) in self._followed:
                 self._followed[label_of(key)] = monotonic()
+                self._rests_until.pop(label_of(key), None)
+
+    def rest(self, key: str, rest_s: float) -> None:
+        with self._mutex:
+            if label_of(key) in self._rests_until:
+                self._rests_until[label_of(key)] = monotonic() + rest_s
 
     def close(self) -> None:
         with self._mutex:
@@ -108,10 +123,7 @@ class LeaseWatch(DocumentWatch):
                 pause_s = LONGEST_PAUSE_S
             if monotonic() - began > 3 * CONNECT_S:
                 failures = 0
-            with contextlib.suppress(queue.Empty):
-                self._wake.get(pause_s)
-            while not self._wake.is_empty():
-                self._wake.get(0)
+            _sleep(self._wake, pause_s)
 
     def _is_idle(self) -> bool:
         with self._mutex:
@@ -140,11 +152,27 @@ class LeaseWatch(DocumentWatch):
                         self._api.access.refused()
                     raise self._api.error(self._api.finish(connection, response), is_write=False)
                 connection.wait_for_data(STREAM_S + CONNECT_S)
+                latest: dict[bytes, bytes] = {}
                 for line in response:
-                    self._handle(HttpReply(200, response.headers, line))
+                    start = found[0] if (found := _MODIFIED.match(line)) else line
+                    latest.pop(start, None)  # the events stay in their order
+                    latest[start] = line
+                    if not connection.has_backlog():
+                        for event in latest.values():
+                            self._handle(HttpReply(200, response.headers, event))
+                        latest.clear()
+                        self._rest()
             finally:
                 with self._mutex:
                     self._connection = None
+
+    def _rest(self) -> None:
+        """Let events pile up while none matters. Reading many at once costs far less than waking up for each."""
+        with self._mutex:
+            rest_s = min(self._rests_until.values(), default=0.0) - monotonic()
+            self._rest_ends = ThreadQueue() if rest_s > 0 else None
+        if self._rest_ends is not None:
+            _sleep(self._rest_ends, rest_s)
 
     def _handle(self, line: HttpReply) -> None:
         event = fields(line.json)
@@ -152,3 +180,11 @@ class LeaseWatch(DocumentWatch):
         if kind not in ("ADDED", "MODIFIED", "DELETED") or not is_lease(lease):
             raise Unavailable(f"{self._api} ended the watch: {lease.get('message') or line.excerpt}")
         self._report(lease["metadata"]["name"], None if kind == "DELETED" else document_in(lease))
+
+
+def _sleep(wake: ThreadQueue[None], timeout_s: float | None) -> None:
+    """Sleep until ``wake`` has an item, and leave it empty."""
+    with contextlib.suppress(queue.Empty):
+        wake.get(timeout_s)
+        while True:
+            wake.get(0)
