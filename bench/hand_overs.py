@@ -89,6 +89,24 @@ class BareStatements:
         self._stack.close()
 
 
+class BareRows(BareStatements):
+    """The same with a row for each claim: the least that any layout of a fair queue with leases costs."""
+
+    def __init__(self, url: str) -> None:
+        super().__init__(url)
+        self._cursor.execute("CREATE TABLE IF NOT EXISTS claims (token BIGINT AUTO_INCREMENT PRIMARY KEY, claim TEXT)")
+
+    def __enter__(self) -> None:
+        self._cursor.execute(f"INSERT INTO claims (claim) VALUES ('{'c' * CLAIM_BYTES}')")
+        self._token = self._cursor.lastrowid
+        self._cursor.execute("SELECT GET_LOCK('rows', 3600)")
+        self._cursor.execute("SELECT MIN(token) FROM claims")
+
+    def __exit__(self, *exc: object) -> None:
+        self._cursor.execute(f"DELETE FROM claims WHERE token = {self._token}")
+        self._cursor.execute("SELECT RELEASE_LOCK('rows')")
+
+
 def measured(team: Team, url: str, size: int, make: Callable[[], Any], seconds: float) -> dict[str, float]:
     """Return the rate of one contest, and the costs of each of its hand-overs.
 
@@ -117,6 +135,7 @@ def table(name: str) -> str:
         if name == "mysql":
             contests["GET_LOCK", MANY] = functools.partial(Contender, name, "GET_LOCK", url)
             contests["the bare statements", MANY] = functools.partial(BareStatements, url)
+            contests["the same with a row for each claim", MANY] = functools.partial(BareRows, url)
         contests |= {("holdfast", size): functools.partial(Counting, url) for size in (FEW, MANY)}
         for _ in range(ROUNDS):
             for (lock, size), make in contests.items():
