@@ -31,7 +31,7 @@ CALL_S = 5.0
 IDLE_S = 5.0
 """How long the connection is kept while no claim uses it."""
 
-NEAR = 16
+NEAR = 32
 """A claim with this many waiters ahead opens no connection. It polls, so that a long queue leaves the server room."""
 
 LEAST_PAUSE_S = 0.001
