@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 from ..._util import forks
 from .async_running import AsyncRunningStore
 from .base import StoreLifetime, remake
 
-_make = remake  # older pickles call it by this name
+
+def _make(*arguments: Any) -> StoreLifetime:
+    return remake(*arguments)  # Earlier releases know only this name, so pickles must have it.
 
 
 class AsyncStoreBase(StoreLifetime):
     """The base of the asyncio `ShardedStore`."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._reduce(_make)
 
     def _reset(self) -> None:
         self._opened: dict[asyncio.AbstractEventLoop, AsyncRunningStore] = {}

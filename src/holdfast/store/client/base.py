@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import weakref
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -38,8 +39,8 @@ class StoreLifetime(pickling.OneInProcess):
         _all.add(running)
         weakref.finalize(self, _forget, running).atexit = False
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        again = partial(remake, type(self), self._name, self._map, self._client, self._options)
+    def _reduce(self, make: Callable[..., StoreLifetime]) -> tuple[Any, ...]:
+        again = partial(make, type(self), self._name, self._map, self._client, self._options)
         return pickling.reduce("store", again, self._closed)
 
 

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import contextlib
 import threading
+from typing import Any
 
 from ..._runtime.threads import drive, refuse_subinterpreter
 from ..._util import exits, forks
 from .base import StoreLifetime, remake, stores
 from .running import RunningStore
 
-_make = remake  # older pickles call it by this name
+
+def _make(*arguments: Any) -> StoreLifetime:
+    return remake(*arguments)  # Earlier releases know only this name, so pickles must have it.
 
 
 class StoreBase(StoreLifetime):
     """The base of the blocking `ShardedStore`."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._reduce(_make)
 
     def _reset(self) -> None:
         self._opened: RunningStore | None = None
