@@ -197,6 +197,7 @@ class NodeSubscribers(Generic[K]):
     def __init__(self, targets: Mapping[K, RedisTarget], subscription: NodeSubscription[K]) -> None:
         self._targets, self._subscription = targets, subscription
         self._subscribers: dict[K, Subscriber[K]] = {}
+        self._is_closed = False
 
     @property
     def threads(self) -> dict[K, threading.Thread]:
@@ -205,14 +206,19 @@ class NodeSubscribers(Generic[K]):
     def start(self) -> None:
         for node in list(self._targets):
             if node not in self._subscribers:
-                self._subscribers[node] = Subscriber(self._subscription, node, partial(self._open, node))
-                self._subscribers[node].start()
+                subscriber = Subscriber(self._subscription, node, partial(self._open, node))
+                # Other threads may start or close meanwhile, and none may be left that `close` does not stop.
+                if self._subscribers.setdefault(node, subscriber) is subscriber:
+                    if self._is_closed:
+                        subscriber.stop()
+                    subscriber.start()
 
     def _open(self, node: K, timeout_s: float) -> RedisConnection:
         return RedisConnection(self._targets[node], timeout_s)  # a node's URL may have changed
 
     def close(self) -> None:
         """Tell all threads to end, without waiting until they have."""
+        self._is_closed = True
         for subscriber in list(self._subscribers.values()):
             subscriber.stop()
 
