@@ -85,3 +85,16 @@ def test_a_claim_that_has_vanished_frees_its_advisory_lock_and_the_thread() -> N
         eventually(lambda: waiter.locks.release.called)
         eventually(lambda: waiter.link._advisory_waits._place is None)
         waiter.enter("next")
+
+
+def test_a_claim_that_returns_while_the_thread_lets_go_of_it_has_to_poll() -> None:
+    locks, may_go_on = mock.Mock(), threading.Event()
+    locks.wait.side_effect = lambda *arguments: may_go_on.wait(60)
+    waits = AdvisoryWaits(lambda timeout_s: locks, lambda *place: "ahead", lambda turnstile: None)
+    with contextlib.closing(waits):
+        assert waits.join(LOCK, "a", 0)
+        eventually(lambda: locks.wait.called)
+        waits.leave("a")
+        is_woken = waits.join(LOCK, "a", 0)
+        may_go_on.set()
+    assert not is_woken

@@ -73,7 +73,8 @@ class AdvisoryWaits:
         """Have the thread wake a claim when its turn comes. Return False if the claim has to poll instead."""
         with self._mutex:
             if self._place is not None:
-                return self._place.claim_id == claim_id
+                # A claim that only seemed to have expired may be back before the thread has let go of it.
+                return self._place.claim_id == claim_id and not self._has_left
             if waiters_ahead >= NEAR and self._locks is None:
                 return False
             self._place, self._has_left, self._is_idle = WaitingClaim(turnstile, claim_id), False, False
