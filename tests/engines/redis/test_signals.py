@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import threading
+from typing import Any
+
 import pytest
 
 from holdfast._transport.operations import run
@@ -50,3 +53,20 @@ def test_a_subscription_is_sharded_if_the_server_can_do_that(reply: object, verb
 def test_a_slot_that_moves_ends_the_connection(reply: object) -> None:
     with pytest.raises(Unavailable, match="hash slot moved"):
         Channels({b"x": "group:x"}, sharded=True).notice(reply)
+
+
+def test_a_signal_handler_that_interrupts_a_removal_does_not_hold_up_the_subscriber() -> None:
+    sent: list[bytes] = []
+
+    class Interrupted(dict[bytes, str]):
+        def pop(self, *arguments: Any) -> Any:
+            super().pop(*arguments)
+            subscriber = threading.Thread(target=lambda: sent.append(channels.changes()))
+            subscriber.start()
+            subscriber.join(60)
+            assert sent == [pack("UNSUBSCRIBE", "x")]
+
+    channels = Channels(Interrupted({b"inbox": "", b"x": "group:x"}))
+    channels.changes()
+    channels.remove(b"x")
+    assert sent

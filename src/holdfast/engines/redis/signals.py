@@ -48,8 +48,8 @@ class Channels(NodeSubscription[str]):
             self._addresses[channel] = address
 
     def remove(self, channel: bytes) -> None:
-        with self._mutex:
-            self._addresses.pop(channel, None)
+        # A signal handler that ran here with the mutex would keep the subscriber from delivering its signals.
+        self._addresses.pop(channel, None)
 
     def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
         if not self._may_publish:
@@ -66,8 +66,8 @@ class Channels(NodeSubscription[str]):
         if self._requested == self._addresses.keys():
             return b""
         with self._mutex:
-            new, old = self._addresses.keys() - self._requested, self._requested - self._addresses.keys()
-            self._requested = set(self._addresses)
+            before, self._requested = self._requested, set(self._addresses)
+            new, old = self._requested - before, before - self._requested
             self.confirmed -= old
         subscribe = pack(self._prefix + b"SUBSCRIBE", *new) if new else b""
         return subscribe + (pack("UNSUBSCRIBE", *old) if old else b"")
