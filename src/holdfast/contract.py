@@ -23,6 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from ._util.pickling import by_name
@@ -94,6 +95,10 @@ class Capabilities:
     """How long a claim that nobody renews may outlast its ``remaining_s``."""
     anchors_partitions: bool = False
     """Whether the claim on a partition may last as long as its member's, unless it is released."""
+
+
+with_all_features = partial(Capabilities, fair=True, weighted=True, signals=True, cells=True, groups=True)
+"""Makes the `Capabilities` of an engine that lacks no feature. What it survives, and its limits, are still to give."""
 
 
 @dataclass(slots=True)

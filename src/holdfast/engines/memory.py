@@ -10,20 +10,15 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
-from ..contract import LISTEN_S, Capabilities, Deliver, Request
+from ..contract import LISTEN_S, Deliver, Request, with_all_features
 from ..model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from .memory_state import MemoryState
 
 T = TypeVar("T")
 
-CAPABILITIES = Capabilities(
+CAPABILITIES = with_all_features(
     engine="memory",
     scope="process",
-    fair=True,
-    weighted=True,
-    signals=True,
-    cells=True,
-    groups=True,
     survives_restart=False,
     token_survives_failover=True,
     token_source="each fencing token is the process's clock in µs, or the previous token + 1 if that is higher",

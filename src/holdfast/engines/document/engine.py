@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from ...contract import Capabilities, Request
+from ...contract import Request, with_all_features
 from ...errors import OutcomeUnknown
 from ...model import (
     CellReply,
@@ -56,14 +56,9 @@ class DocumentEngine:
         self.namespace = namespace
         self.continuity = store.continuity
         self.identity = f"{store.identity}#{namespace}"
-        self.capabilities = Capabilities(
+        self.capabilities = with_all_features(
             engine=store.name,
             scope=store.scope,
-            fair=True,
-            weighted=True,
-            signals=True,
-            cells=True,
-            groups=True,
             survives_restart=True,
             token_survives_failover=True,
             token_source="each fencing token is the time in µs, or the previous token + 1 if that is higher",

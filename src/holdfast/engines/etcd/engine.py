@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from ...continuity import Continuity
-from ...contract import AsyncLink, BlockingLink, Capabilities, Request
+from ...contract import AsyncLink, BlockingLink, Request, with_all_features
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from ..common.batches import by_turnstile
 from .cells import check_size
@@ -45,14 +45,9 @@ class EtcdEngine:
         self._space = space_of(namespace)
         self.identity = f"{self.target.identity}#{namespace}"
         self.continuity = Continuity()
-        self.capabilities = Capabilities(
+        self.capabilities = with_all_features(
             engine="etcd",
             scope="fleet",
-            fair=True,
-            weighted=True,
-            signals=True,
-            cells=True,
-            groups=True,
             survives_restart=True,
             token_survives_failover=True,
             token_source="the etcd revision at which the claim's key was created",

@@ -16,7 +16,7 @@ from operator import itemgetter
 from typing import Any
 from urllib.parse import quote
 
-from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request
+from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request, with_all_features
 from ...core import turnstile as rule
 from ...model import (
     NEVER_S,
@@ -41,14 +41,9 @@ from .schema import BYTEA, TEXT, BinaryRow
 from .system import REAL, System
 from .target import Postgres as Postgres
 
-CAPABILITIES = Capabilities(
+CAPABILITIES = with_all_features(
     engine="postgres",
     scope="fleet",
-    fair=True,
-    weighted=True,
-    signals=True,
-    cells=True,
-    groups=True,
     survives_restart=True,
     token_survives_failover=True,
     token_source="fencing tokens are the server's clock in µs, or the lock's last token + 1 if that is higher",

@@ -14,7 +14,7 @@ from ..._transport.operations import as_operation
 from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk, pack, wait_command
 from ..._util import clock
 from ...continuity import Continuity
-from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request
+from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Request, with_all_features
 from ...errors import Misuse, OutcomeUnknown
 from ...model import (
     RESIZABLE,
@@ -55,14 +55,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-CAPABILITIES = Capabilities(
+CAPABILITIES = with_all_features(
     engine="redis",
     scope="fleet",
-    fair=True,
-    weighted=True,
-    signals=True,
-    cells=True,
-    groups=True,
     survives_restart=False,
     token_survives_failover=True,
     token_source="fencing tokens are the server's clock in µs, or the last token + 1 if that is higher",

@@ -16,7 +16,7 @@ from urllib.parse import quote, unquote
 from ..._transport.urls import warn_if_relative
 from ..._util.clock import wall
 from ...continuity import Continuity
-from ...contract import Capabilities, Request
+from ...contract import Request, with_all_features
 from ...errors import Misuse, Unsupported
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from . import cells, clock
@@ -30,14 +30,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-CAPABILITIES = Capabilities(
+CAPABILITIES = with_all_features(
     engine="sqlite",
     scope="machine",
-    fair=True,
-    weighted=True,
-    signals=True,
-    cells=True,
-    groups=True,
     survives_restart=True,
     token_survives_failover=True,
     token_source="fencing tokens are the machine's time in µs, or the last token + 1 if that is higher",

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from ...continuity import Continuity
-from ...contract import AsyncLink, BlockingLink, Capabilities, Request
+from ...contract import AsyncLink, BlockingLink, Request, with_all_features
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from ..common.batches import by_turnstile
 from .async_links import AsyncZooKeeperLink
@@ -44,14 +44,9 @@ class ZooKeeperEngine:
         self.namespace = namespace
         self.identity = f"{self.target.identity}#{namespace}"
         self.continuity = Continuity()
-        self.capabilities = Capabilities(
+        self.capabilities = with_all_features(
             engine="zookeeper",
             scope="fleet",
-            fair=True,
-            weighted=True,
-            signals=True,
-            cells=True,
-            groups=True,
             survives_restart=True,
             token_survives_failover=True,
             token_source="fencing tokens are the id of the transaction that created the claim's znode (czxid)",
