@@ -28,7 +28,7 @@ from ..model import (
     is_named,
 )
 from .common import cell_change
-from .common.cell_change import CellHead
+from .common.cell_change import CellHead, PutArguments
 from .common.queue_change import NO_TOMBSTONES, ClaimQueue, QueueChange, QueueTime, Tombstone
 
 T = TypeVar("T")
@@ -174,7 +174,7 @@ class MemoryState:
         cell = self.cells.get(name)
         if cell is None:
             return CellReply(False)
-        done = cell_change.put(cell.head, cell.entries, fence, version, op_id, value, changes)
+        done = cell_change.put(cell.head, cell.entries, PutArguments(fence, version, op_id, value, changes))
         if done.head is not None:
             cell.head = done.head
             for key, entry in done.entries.items():

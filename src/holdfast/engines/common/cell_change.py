@@ -40,6 +40,20 @@ class CellHead(NamedTuple):
         return op_id, "".join("01"[one] for one in reply.applied)
 
 
+class PutArguments(NamedTuple):
+    """One write to a cell.
+
+    ``value`` is the new value, or None to keep the old one. ``changes`` updates the entries. A repeated write is
+    recognised by its ``op_id``, which must not be empty.
+    """
+
+    fence: Fence
+    version: int
+    op_id: str
+    value: bytes | None
+    changes: Sequence[Change]
+
+
 class CellPut(NamedTuple):
     """The decision on a put: what to reply, and what to store."""
 
@@ -69,24 +83,16 @@ def open_cell(head: CellHead | None, fence: Fence) -> tuple[CellReply, CellHead]
     return CellReply(accepted, head.version, head.fence.token, value, (), False, fence.turnstile), head
 
 
-def put(
-    head: CellHead | None,
-    existing: Container[str],
-    fence: Fence,
-    version: int,
-    op_id: str,
-    value: bytes | None,
-    changes: Sequence[Change],
-) -> CellPut:
+def put(head: CellHead | None, existing: Container[str], write: PutArguments) -> CellPut:
     """Apply a compare-and-swap write to a cell. Return the reply for the writer, and the new state to save.
 
     The writer's ``fence`` and ``version`` must both equal those in ``head``, the current state. Even a higher token is
     refused: a new lock holder must call `open_cell` first.
 
-    ``value`` is the new value, or None to keep the old one. ``changes`` updates the entries. ``existing`` has the keys
-    of the stored entries, or at least those among `keys_to_look_up`. A retry with the same ``op_id``, which must not be
-    empty, gets the earlier reply again.
+    ``existing`` has the keys of the stored entries, or at least those among `keys_to_look_up`. A retry with the same
+    ``op_id`` gets the earlier reply again.
     """
+    fence, version, op_id, value, changes = write
     if head is None:
         return CellPut(CellReply(False))
     if head.fence == fence and head.last_put[0] == op_id:

@@ -24,7 +24,7 @@ from ...model import (
     is_named,
 )
 from ..common import cell_change
-from ..common.cell_change import CellHead, CellPut
+from ..common.cell_change import CellHead, CellPut, PutArguments
 from ..common.queue_change import QueueChange
 from . import renewals
 from .client import DocumentClient
@@ -141,7 +141,7 @@ class DocumentEngine:
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
         def operate(head: CellHead | None, entries: Mapping[str, bytes]) -> CellPut:
-            return cell_change.put(head, entries, fence, version, op_id, value, changes)
+            return cell_change.put(head, entries, PutArguments(fence, version, op_id, value, changes))
 
         return _request("put", lambda client, until: client.cells.change(cell, operate, until))
 

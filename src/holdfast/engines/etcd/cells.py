@@ -21,7 +21,7 @@ from ...errors import Misuse, OutcomeUnknown, other_layout
 from ...model import CellReply, CellSnapshot, Change, Fence
 from ..common import cell_change
 from ..common.batches import by_size
-from ..common.cell_change import CellHead
+from ..common.cell_change import CellHead, PutArguments
 from .queue import quoted
 from .replies import KeyValue, RangeResponse, checked
 from .requests import KeyRange, after, changed_at, delete, get, nested, put, txn, under
@@ -56,21 +56,19 @@ class CellOperations:
                 return reply
         raise _changed_too_often(cell)
 
-    def put(
-        self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
-    ) -> Operation[CellReply]:
+    def put(self, cell: str, write: PutArguments) -> Operation[CellReply]:
         base = self._base(cell)
-        asked = cell_change.keys_to_look_up(changes)
+        asked = cell_change.keys_to_look_up(write.changes)
         reads = [_get(base + b"f"), *(_get(_entry(base, key), keys_only=True) for key in asked)]
         for _ in range(TRIES):
             (header, *entries), _ = yield from _read(reads)
             existing = {key for key, found in zip(asked, entries, strict=True) if found.kvs}
-            done = cell_change.put(_head(header), existing, fence, version, op_id, value, changes)
+            done = cell_change.put(_head(header), existing, write)
             if done.head is None:
                 return done.reply
             operations = [_set(_entry(base, key), entry) for key, entry in done.entries.items()]
-            if value is not None:
-                operations.append(put(base + b"v", value))
+            if write.value is not None:
+                operations.append(put(base + b"v", write.value))
             if (yield from _write(base, header, done.head, operations)):
                 return done.reply
         raise _changed_too_often(cell)

@@ -13,6 +13,7 @@ from ...continuity import Continuity
 from ...contract import AsyncLink, BlockingLink, Request, with_all_features
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from ..common.batches import by_turnstile
+from ..common.cell_change import PutArguments
 from .cells import check_size
 from .links import AsyncEtcdLink, EtcdLink
 from .listing import list_page, look
@@ -92,7 +93,7 @@ class EtcdEngine:
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
         check_size(value, changes, MAX_PUT_BYTES)
-        return _request("put", lambda link: link.cells.put(cell, fence, version, op_id, value, changes))
+        return _request("put", lambda link: link.cells.put(cell, PutArguments(fence, version, op_id, value, changes)))
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
         return _request("read", lambda link: link.cells.read(cell, keys, with_value))

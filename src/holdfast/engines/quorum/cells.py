@@ -7,10 +7,10 @@ sees that write. Nodes that missed a write get a copy of the whole cell.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from ...errors import OutcomeUnknown
-from ...model import CellReply, Change, Fence
+from ...model import CellReply
+from ..common.cell_change import PutArguments as PutArguments
 from . import cell_openings
 from . import cell_scripts as scripts
 from .cell_copies import (
@@ -41,16 +41,6 @@ from .rounds import (
 )
 
 _DONE, _BEHIND = 1, 3
-
-
-class PutArguments(NamedTuple):
-    """The arguments of one write to a cell. A node recognizes a repeated write by its ``op_id``."""
-
-    fence: Fence
-    version: int
-    op_id: str
-    value: bytes | None
-    changes: Sequence[Change]
 
 
 def _done(replies: Replies) -> list[int]:

@@ -9,9 +9,9 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Sequence
 
-from ...model import CellReply, CellSnapshot, Change, Fence
+from ...model import CellReply, CellSnapshot, Fence
 from ..common import cell_change
-from ..common.cell_change import CellHead
+from ..common.cell_change import CellHead, PutArguments
 
 # The key under which a cell's value is stored among its entries.
 _VALUE = ""
@@ -28,20 +28,13 @@ def open_cell(db: sqlite3.Connection, name: str, fence: Fence) -> CellReply:
     return reply
 
 
-def put(
-    db: sqlite3.Connection,
-    name: str,
-    fence: Fence,
-    version: int,
-    op_id: str,
-    value: bytes | None,
-    changes: Sequence[Change],
-) -> CellReply:
-    existing = {key for key in cell_change.keys_to_look_up(changes) if db.execute(_EXISTS, (name, key)).fetchone()}
-    done = cell_change.put(_head(db, name, with_value=False), existing, fence, version, op_id, value, changes)
+def put(db: sqlite3.Connection, name: str, write: PutArguments) -> CellReply:
+    asked = cell_change.keys_to_look_up(write.changes)
+    existing = {key for key in asked if db.execute(_EXISTS, (name, key)).fetchone()}
+    done = cell_change.put(_head(db, name, with_value=False), existing, write)
     if done.head is not None:
-        if value is not None:
-            _set(db, name, _VALUE, value)
+        if write.value is not None:
+            _set(db, name, _VALUE, write.value)
         for key, entry in done.entries.items():
             _set(db, name, key, entry)
         _set_head(db, name, done.head)

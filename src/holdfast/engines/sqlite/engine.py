@@ -19,6 +19,7 @@ from ...continuity import Continuity
 from ...contract import Request, with_all_features
 from ...errors import Misuse, Unsupported
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
+from ..common.cell_change import PutArguments
 from . import cells, clock
 from .links import LongOperation, SqliteLink
 from .process import SqliteProcess, in_transaction
@@ -187,7 +188,7 @@ class SqliteEngine:
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
         size = len(value or b"") + sum(len(change.value or b"") + 256 for change in changes)
-        body = self._cell(cells.put, cell, fence, version, op_id, value, changes)
+        body = self._cell(cells.put, cell, PutArguments(fence, version, op_id, value, changes))
         return in_transaction("put", LongOperation(body) if size > LARGE_BYTES else body)
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:

@@ -16,7 +16,7 @@ from ...errors import Misuse, Unavailable, other_layout
 from ...model import CellReply, CellSnapshot, Change, Fence
 from ..common import cell_change
 from ..common.batches import by_size
-from ..common.cell_change import CellHead
+from ..common.cell_change import CellHead, PutArguments
 from .queue import node_name, unquote
 from .requests import (
     BadVersionError,
@@ -73,12 +73,10 @@ class CellOperations:
                 return reply
         raise _changed_too_often(cell)
 
-    def put(
-        self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
-    ) -> Operation[CellReply]:
+    def put(self, cell: str, write: PutArguments) -> Operation[CellReply]:
         state, base = self.state, self.state.cell_path(cell)
         value_path = f"{base}/{VALUE}"
-        paths = {change.key: _entry(base, change.key) for change in changes}
+        paths = {change.key: _entry(base, change.key) for change in write.changes}
         # Creating and overwriting a node are different requests, so every key is looked up.
         reads = [Exists(path, None) for path in (value_path, *paths.values())]
         sync: list[Any] = []
@@ -86,13 +84,13 @@ class CellOperations:
             found, *stats = (yield [*sync, GetData(base, None), *reads])[len(sync) :]
             has_value, *has_entries = (state.checked(stat) is not None for stat in stats)
             existing = {key for key, exists in zip(paths, has_entries, strict=True) if exists}
-            done = cell_change.put(self._head(found), existing, fence, version, op_id, value, changes)
+            done = cell_change.put(self._head(found), existing, write)
             if done.head is not None:
                 steps = [SetData(base, _pack(done.head), found[1].version)]
                 for key, entry in done.entries.items():
                     steps += self._set(paths[key], entry, key in existing)
-                if value is not None:
-                    steps += self._set(value_path, value, has_value)
+                if write.value is not None:
+                    steps += self._set(value_path, write.value, has_value)
                 (written,) = yield [Transaction(steps)]
                 if state.has_succeeded(written, *_CHANGED_MEANWHILE):
                     return done.reply

@@ -18,6 +18,7 @@ from ...continuity import Continuity
 from ...contract import AsyncLink, BlockingLink, Request, with_all_features
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from ..common.batches import by_turnstile
+from ..common.cell_change import PutArguments
 from .async_links import AsyncZooKeeperLink
 from .cells import check_size
 from .links import ClaimOperation, ZooKeeperLink
@@ -96,7 +97,7 @@ class ZooKeeperEngine:
     ) -> Request[CellReply]:
         path = f"{self.target.chroot}{node_name(self.namespace)}{node_name(cell)}"
         check_size(path, value, changes, MAX_PUT_BYTES)
-        return _request("put", lambda link: link.cells.put(cell, fence, version, op_id, value, changes))
+        return _request("put", lambda link: link.cells.put(cell, PutArguments(fence, version, op_id, value, changes)))
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
         return _request("read", lambda link: link.cells.read(cell, keys, with_value))

@@ -61,7 +61,8 @@ class _CellCall:
     def apply(self, head: CellHead | None, entries: dict[str, bytes]) -> tuple[CellReply, CellHead | None]:
         if not self.op_id:
             return cell_change.open_cell(head, self.fence)
-        done = cell_change.put(head, entries, self.fence, self.version, self.op_id, self.op_id.encode(), self.changes)
+        write = cell_change.PutArguments(self.fence, self.version, self.op_id, self.op_id.encode(), self.changes)
+        done = cell_change.put(head, entries, write)
         entries.update({key: entry for key, entry in done.entries.items() if entry is not None})
         return done.reply, done.head or head
 
