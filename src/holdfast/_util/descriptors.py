@@ -18,6 +18,13 @@ from . import forks
 T = TypeVar("T")
 
 
+def point_at_nothing(fd: int) -> None:
+    """Free the socket ``fd`` in this process alone, and keep its number from going to another file."""
+    null = os.open(os.devnull, os.O_RDWR)
+    os.dup2(null, fd, inheritable=False)
+    os.close(null)
+
+
 def _identity(fd: int) -> tuple[int, int] | None:
     try:
         found = os.fstat(fd)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections import deque
 from collections.abc import Callable
 from typing import Any, cast
@@ -297,12 +296,8 @@ class SharedRedisConnection(WholeReads):
         """Drop the connection in a forked child. The parent can still use it."""
         if self.closed:
             return
-        sock = self.transport.get_extra_info("socket")
-        null = os.open(os.devnull, os.O_RDWR)
-        # Closing the transport would change the selector that the parent shares, or end its TLS session. This frees the
-        # socket, and keeps its number from going to another file.
-        os.dup2(null, sock.fileno(), inheritable=False)
-        os.close(null)
+        # Closing the transport would change the selector that the parent shares, or end its TLS session.
+        descriptors.point_at_nothing(self.transport.get_extra_info("socket").fileno())
         _abandoned.append(self)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import socket
 import ssl
 from collections.abc import Callable, Sequence
@@ -262,10 +261,7 @@ class SharedEtcdConnection(WholeReads):
 
     def abandon(self) -> None:
         if self.transport is not None and not self.transport.is_closing():
-            sock = self.transport.get_extra_info("socket")
-            null = os.open(os.devnull, os.O_RDWR)
-            os.dup2(null, sock.fileno(), inheritable=False)
-            os.close(null)
+            descriptors.point_at_nothing(self.transport.get_extra_info("socket").fileno())
         _abandoned.append(self)
 
 

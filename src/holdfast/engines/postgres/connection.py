@@ -6,7 +6,6 @@ Calls go directly to libpq, because psycopg's layer on top would add noticeably 
 from __future__ import annotations
 
 import contextlib
-import os
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -446,9 +445,7 @@ _abandoned: list[PostgresConnection] = []
 
 def abandon(connection: PostgresConnection) -> None:
     """Drop a connection in a forked child. The parent can still use it."""
-    null = os.open(os.devnull, os.O_RDWR)
-    os.dup2(null, connection.fileno, inheritable=False)
-    os.close(null)
+    descriptors.point_at_nothing(connection.fileno)
     connection.closed = True
     connection.waiters.clear()  # the calls are the parent's, and must not be cancelled
     _abandoned.append(connection)
