@@ -77,5 +77,10 @@ class ThreadQueue(Generic[T]):
                         self._arrived.release()
                 return item
 
+    def wait(self, timeout_s: float | None) -> None:
+        """Wait for an item, and discard it. Return after ``timeout_s`` seconds if none comes."""
+        with contextlib.suppress(queue.Empty):
+            self.get(timeout_s)
+
     def is_empty(self) -> bool:
         return self._items.empty()

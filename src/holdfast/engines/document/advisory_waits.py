@@ -6,7 +6,6 @@ the next waiter wakes up. It then reads the stored queue, which alone decides wh
 
 from __future__ import annotations
 
-import contextlib
 import queue
 import threading
 from collections.abc import Callable
@@ -148,8 +147,7 @@ class AdvisoryWaits:
             if monotonic() - began < SLICE_S / 2 and self._ahead(*place) == ahead:
                 # There was nothing to block on: the claim ahead never waited or is on another node of a cluster, or
                 # advisory locks cannot be had. So this thread polls.
-                with contextlib.suppress(queue.Empty):
-                    self._left.get(min(WAITING_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
+                self._left.wait(min(WAITING_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
 
     def _wait(self, mine: str, ahead: str) -> None:
         try:

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import functools
 import os
-import queue
 import threading
 import time
 from collections import deque
@@ -129,8 +128,7 @@ class DocumentLink:
             return time.sleep(step.pause_s)
         rings: ThreadQueue[None] = ThreadQueue()
         step.alarm.on_ring(lambda: rings.put(None))
-        with contextlib.suppress(queue.Empty):
-            rings.get(None if step.timeout_s == NEVER_S else step.timeout_s)
+        rings.wait(None if step.timeout_s == NEVER_S else step.timeout_s)
         return True
 
     def _run_in_background(self, operation: Steps[None]) -> None:

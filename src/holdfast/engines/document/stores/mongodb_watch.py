@@ -96,11 +96,7 @@ class MongoWatch(DocumentWatch):
             except (PyMongoError, HoldfastError) as error:
                 log.debug("cannot watch MongoDB, and will try again: %s", error)
             if self._followed <= keys:
-                self._pause()
-
-    def _pause(self) -> None:
-        with contextlib.suppress(Exception):
-            self._wake.get(POLL_S)
+                self._wake.wait(POLL_S)
 
     def _listen(self, documents: Any, keys: set[str]) -> None:
         """Report the documents with these keys, and then their changes, until the stream ends or lacks a key."""

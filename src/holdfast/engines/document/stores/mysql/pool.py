@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import queue
 import threading
 from collections.abc import Callable
 
@@ -38,8 +36,7 @@ class ShrinkingPool(ConnectionPool[MySqlConnection]):
 
     def _shrink(self) -> None:
         while True:
-            with contextlib.suppress(queue.Empty):
-                self._closing.get(SPARE_S)
+            self._closing.wait(SPARE_S)
             descriptors.check()
             for oldest in list(self._idle):
                 is_due = monotonic() - oldest.idle_since > (SPARE_S if len(self._idle) > 1 else LAST_S)
