@@ -69,6 +69,15 @@ def bulk(value: str | bytes) -> bytes:
     return b"$%d\r\n%b\r\n" % (len(data), data)
 
 
+def pack_milliseconds(seconds: float) -> bytes:
+    return bulk(repr(seconds * 1000))
+
+
+def pack_inbox(inbox: str) -> bytes:
+    """Encode the channel of an inbox. A detached claim has none."""
+    return bulk(f"{CHANNELS}{inbox}" if inbox else "")
+
+
 def pack(*args: str | bytes) -> bytes:
     """Encode a Redis command. The first argument is its name."""
     return b"*%d\r\n%b" % (len(args), b"".join(map(bulk, args)))

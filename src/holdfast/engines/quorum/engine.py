@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Generic, TypeVar
 
-from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk
+from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk, pack_inbox, pack_milliseconds
 from ...continuity import Continuity
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request
 from ...errors import Unsupported
@@ -163,7 +163,7 @@ class QuorumEngine:
         packed = [bulk(b"%d" % (2 + 3 * len(batch))), NODE_KEYS]
         packed += [self._base_keys(turnstile) for turnstile, _ in batch]
         for _, claim in batch:
-            packed += (bulk(claim.id), _milliseconds(claim.ttl_s), _channel(claim.inbox))
+            packed += (bulk(claim.id), pack_milliseconds(claim.ttl_s), pack_inbox(claim.inbox))
         body = ScriptCall(scripts.RENEW, 3 + 6 * len(batch), b"".join(packed))
         claims = [
             (claim.id, self._attempt(turnstile, claim, 0, True), self._tokens.get(claim.id, 0))
@@ -242,8 +242,8 @@ class _ClaimAttempt:
             bulk(claim.id),
             bulk(b"%d" % number),
             _YES if waits else _NO,
-            _milliseconds(claim.ttl_s),
-            _channel(claim.inbox),
+            pack_milliseconds(claim.ttl_s),
+            pack_inbox(claim.inbox),
             bulk(claim.owner),
             bulk(claim.payload),
             shard,
@@ -263,11 +263,3 @@ class _ClaimAttempt:
 
 def _request(op: str, start: Callable[[QuorumNodes], Operation[Any]], claim_id: str = "") -> Request[Any]:
     return Request(op, QuorumOperation(start, claim_id), lambda outcome: outcome)
-
-
-def _milliseconds(seconds: float) -> bytes:
-    return bulk(repr(seconds * 1000))
-
-
-def _channel(inbox: str) -> bytes:
-    return bulk(f"{CHANNELS}{inbox}" if inbox else "")

@@ -11,7 +11,7 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._transport.operations import as_operation
-from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk, pack, wait_command
+from ..._transport.redis.protocol import ScriptCall, bulk, pack, pack_inbox, pack_milliseconds, wait_command
 from ..._util import clock
 from ...continuity import Continuity
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Request, with_all_features
@@ -123,7 +123,7 @@ class RedisEngine:
         self.continuity.signals_admit = not (self.acks or self._is_overseen or clustered)
         self._markers = Markers(self._keys, self.continuity)
         self._enter_arguments = lru_cache(maxsize=1 << 10)(self._pack_enter_arguments)
-        self._inbox = lru_cache(maxsize=1 << 10)(_pack_inbox)
+        self._inbox = lru_cache(maxsize=1 << 10)(pack_inbox)
         self._listing = TurnstileListing(self._keys)
         self._choice = LayoutChoice(expects_older)
         self._locks = LockRequests(
@@ -223,7 +223,7 @@ class RedisEngine:
         return b"".join((
             _YES if nowait else _NO,
             bulk(b"%d" % weight),
-            _pack_milliseconds(ttl_s),
+            pack_milliseconds(ttl_s),
             bulk(b"%d" % capacity),
             self._announces if announces else _NO,
             self._inbox(inbox),
@@ -275,7 +275,7 @@ class RedisEngine:
         packed = [bulk(b"%d" % (5 * len(batch)))]
         packed += [self._keys.pack(turnstile.address) for turnstile, _ in batch]
         for _, claim in batch:
-            packed += (bulk(claim.id), _pack_milliseconds(claim.ttl_s), self._inbox(claim.inbox))
+            packed += (bulk(claim.id), pack_milliseconds(claim.ttl_s), self._inbox(claim.inbox))
         body = ScriptCall(scripts.RENEW, 1 + 8 * len(batch), b"".join(packed))
         return Request("renew", body, parse_renewed([claim.id for _, claim in batch]))
 
@@ -380,14 +380,6 @@ def _has_admitted(found: dict[str, ClaimStatus]) -> bool:
 
 def _is_accepted(reply: CellReply) -> bool:
     return reply.accepted
-
-
-def _pack_inbox(inbox: str) -> bytes:
-    return bulk(f"{CHANNELS}{inbox}" if inbox else "")
-
-
-def _pack_milliseconds(seconds: float) -> bytes:
-    return bulk(repr(seconds * 1000))
 
 
 def _pack_fence(fence: Fence) -> bytes:
