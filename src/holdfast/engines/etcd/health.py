@@ -42,8 +42,7 @@ def read_facts(engine: EtcdEngine, timeout_s: float, measure_s: float) -> Engine
     members = ClusterMembers(engine.target)
     nodes = ask_each([(name, partial(_ask_member, members, at, timeout_s)) for at, name in enumerate(members.names)])
     facts: dict[str, str] = {}
-    link = engine.blocking_link()
-    try:
+    with contextlib.closing(engine.blocking_link()) as link:
         trips_s = measure(lambda: link.call(engine.ping(), timeout_s), measure_s / 2)
         read = engine.read("holdfast doctor", ())
         pairs_s: list[float] = []
@@ -51,8 +50,6 @@ def read_facts(engine: EtcdEngine, timeout_s: float, measure_s: float) -> Engine
             pairs_s = measure(lambda: (link.call(read, timeout_s), link.call(read, timeout_s)), measure_s / 2)
         except Misuse as refused:
             facts["refused"] = str(refused)
-    finally:
-        link.close()
     nodes = [*nodes, NodeFacts("the cluster", trips_s=trips_s, pairs_s=pairs_s)]
     target, tls = engine.target, engine.target.tls
     access = ServerAccess(
@@ -67,12 +64,9 @@ def read_facts(engine: EtcdEngine, timeout_s: float, measure_s: float) -> Engine
 @hide_variables
 def _ask_member(members: ClusterMembers, member: int, timeout_s: float) -> NodeFacts:
     members.current = member
-    connection = EtcdConnection(members, timeout_s)
-    try:
+    with contextlib.closing(EtcdConnection(members, timeout_s)) as connection:
         run(members.check_access(member), lambda requests: connection.exchange(requests, timeout_s))
         status, member_list = connection.exchange([_STATUS, MEMBERS], timeout_s)
-    finally:
-        connection.close()
     facts: dict[str, str] = {}
     unread: dict[str, str] = {}
     if isinstance(status, PermissionDenied):
@@ -119,14 +113,12 @@ def _metrics(target: EtcdTarget, member: int, timeout_s: float) -> tuple[dict[st
     else:
         context = target.tls.new_context("http/1.1")
         connection = http.client.HTTPSConnection(host, port, timeout=timeout_s, context=context)
-    try:
+    with contextlib.closing(connection):
         sent, started = wall(), monotonic()
         connection.request("GET", "/metrics")
         reply = connection.getresponse()
         took_s = monotonic() - started
         text = reply.read(MAX_METRICS_BYTES).decode(errors="replace")
-    finally:
-        connection.close()
     if reply.status != 200:
         raise ValueError(f"etcd answered GET /metrics with the HTTP status {reply.status} {reply.reason}")
     clock: ClockOffset | None = None

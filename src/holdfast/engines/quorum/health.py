@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from contextlib import closing
 from functools import partial
 
 from ..._transport.redis.connections import RedisConnection
@@ -30,12 +31,9 @@ def read_facts(engine: QuorumEngine, timeout_s: float, measure_s: float) -> Engi
 
 
 def _read_node(target: RedisTarget, timeout_s: float, measure_s: float) -> NodeFacts:
-    connection = RedisConnection(target, timeout_s)
-    try:
+    with closing(RedisConnection(target, timeout_s)) as connection:
         facts = read_connected(connection, CALL, NEEDS, timeout_s, measure_s)
         (stored,) = connection.exchange(pack("HMGET", f"{CHANNELS}quorum:node", "run"), 1, timeout_s)
-    finally:
-        connection.close()
     says, unread = dict(facts.says), dict(facts.unread)
     if type(stored) is ErrorReply:
         unread["counts"] = stored.text

@@ -11,6 +11,7 @@ import http.client
 import json
 import re
 import socket
+from contextlib import closing
 from functools import partial
 from typing import Any
 
@@ -56,8 +57,7 @@ def read_facts(engine: ZooKeeperEngine, timeout_s: float, measure_s: float) -> E
     """Read the settings and state of each ZooKeeper server, and measure the response times."""
     target = engine.target
     facts: dict[str, str] = {}
-    link = _HealthLink(target, engine.namespace, engine.continuity)
-    try:
+    with closing(_HealthLink(target, engine.namespace, engine.continuity)) as link:
         trips_s = measure(lambda: link.call(engine.ping(), timeout_s), measure_s / 2)
         granted_s = link.session.granted_s
         read = engine.read("holdfast doctor", ())
@@ -69,8 +69,6 @@ def read_facts(engine: ZooKeeperEngine, timeout_s: float, measure_s: float) -> E
             facts["refused"] = str(refused)
         if target.chroot:
             facts["chroot"] = "stands" if link.call(_CHROOT_EXISTS, timeout_s) else "missing"
-    finally:
-        link.close()
     facts |= {"session_asked_s": f"{target.session_timeout_s:g}", "session_granted_s": f"{granted_s:g}"}
     tls = bool(target.options.get("use_ssl"))
     nodes = ask_each([(host, partial(_ask_server, host, tls, timeout_s)) for host in target.hosts.split(",")])
@@ -123,7 +121,7 @@ def _ask_server(host: str, tls: bool, timeout_s: float) -> NodeFacts:
     else:
         facts["mode"] = _line_after("Mode: ", srvr)
         facts["version"] = _line_after("Zookeeper version: ", srvr).partition("-")[0]
-        facts["latency_ms"] = srvr.partition("max: ")[2].partition("\n")[0].strip()
+        facts["latency_ms"] = _line_after("max: ", srvr)
     conf = _ask_word(host, "conf", timeout_s)
     if conf is not None:
         pairs = dict(line.split("=", 1) for line in conf.splitlines() if "=" in line)
@@ -189,10 +187,7 @@ def _ask_admin_server(host: str, facts: dict[str, str], unread: dict[str, str], 
 
 
 def _ask_admin(host: str, command: str, timeout_s: float) -> dict[str, Any]:
-    connection = http.client.HTTPConnection(_address(host)[0], ADMIN_PORT, timeout=min(timeout_s, 1.0))
-    try:
+    with closing(http.client.HTTPConnection(_address(host)[0], ADMIN_PORT, timeout=min(timeout_s, 1.0))) as connection:
         connection.request("GET", f"/commands/{command}")
         reply: dict[str, Any] = json.loads(connection.getresponse().read(MAX_BYTES))
         return reply
-    finally:
-        connection.close()
