@@ -15,7 +15,16 @@ from ...errors import Misuse
 from ...lab.bench.waiting import STRATEGIES, WaitingRow, measure
 from .measuring import engine_to_measure, machine
 from .output import show_table, show_text
-from .parameters import URL, DurationType, Parsed, list_option, names_of, number_option, time_option
+from .parameters import (
+    DurationType,
+    Parsed,
+    flag_option,
+    list_option,
+    names_of,
+    number_option,
+    own_engine_option,
+    time_option,
+)
 from .pictures import save_svg
 from .progress import progress_bar
 from .verbs import VerbGroup
@@ -73,11 +82,7 @@ def numbers_of(text: str) -> list[int]:
 
 
 @command.command("waiting", help=WAITING, short_help="Measure the cost of each way of waiting for a lock.")
-@click.option(
-    "--engine",
-    type=URL,
-    help="Benchmark the engine at this URL, such as redis://host.  [default: a temporary SQLite file]",
-)
+@own_engine_option("Benchmark")
 @list_option(
     "--waiters",
     type=Parsed(numbers_of),
@@ -113,7 +118,7 @@ def numbers_of(text: str) -> list[int]:
     show_default=True,
     help="Hold the lock for this many milliseconds after each acquisition.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the results as JSON, with times in seconds.")
+@flag_option("--json", "as_json", help="Print the results as JSON, with times in seconds.")
 @click.option(
     "--chart",
     type=click.Path(dir_okay=False),

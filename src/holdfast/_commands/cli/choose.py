@@ -21,7 +21,7 @@ from ..choose.shipped import FigureSource, source
 from .keys import stdin_keys
 from .measuring import engine_to_measure, machine
 from .output import say
-from .parameters import FILE, URL
+from .parameters import FILE, flag_option, own_engine_option
 from .questions import all_answers, as_options
 from .verbs import VerbGroup
 
@@ -83,19 +83,11 @@ def command() -> None: ...
 
 @command.command("lock", help=LOCK, short_help="Recommend an engine and settings for locks.")
 @as_options(lock_questions.QUESTIONS)
-@click.option(
-    "--measure",
-    is_flag=True,
-    help="Benchmark locks on your own engine now, instead of using the results that come with holdfast.",
+@flag_option(
+    "--measure", help="Benchmark locks on your own engine now, instead of using the results that come with holdfast."
 )
-@click.option(
-    "--engine",
-    type=URL,
-    help=(
-        "With --measure, benchmark the engine at this URL, such as redis://host.  [default: a temporary SQLite file]"
-    ),
-)
-@click.option("--json", "as_json", is_flag=True, help="Print the recommendation as JSON.")
+@own_engine_option("With --measure, benchmark")
+@flag_option("--json", "as_json", help="Print the recommendation as JSON.")
 def lock(measure: bool, engine: SecretUrl | None, as_json: bool, **given: Any) -> None:
     if engine is not None and not measure:
         raise Misuse("--engine names the server that --measure benchmarks: add --measure, or leave out --engine")
@@ -154,15 +146,14 @@ def deployments_of(url: str) -> tuple[str, ...]:
     ),
 )
 @as_options([one for one in rings.QUESTIONS if one.name != "nodes"])
-@click.option(
+@flag_option(
     "--measure",
-    is_flag=True,
     help=(
         "Benchmark the consistent-hashing algorithms now, with your nodes and with keys read from stdin. By "
         "default, the benchmark results that come with holdfast are used."
     ),
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the recommendation as JSON.")
+@flag_option("--json", "as_json", help="Print the recommendation as JSON.")
 def ring(nodes: str | None, measure: bool, as_json: bool, **given: Any) -> None:
     named: Mapping[str, Node] = {}
     if nodes is not None:

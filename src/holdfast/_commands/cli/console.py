@@ -13,6 +13,7 @@ from ...errors import needing
 from ...sync import Client
 from .engine_options import looking_options
 from .output import say
+from .parameters import flag_option
 from .verbs import Verb
 
 HELP = """\
@@ -43,15 +44,14 @@ TLS in front of it, or forward the port by ssh.
     help="Also accept browser requests that reach the console under this host name. Repeatable.",
 )
 @click.option("--store", "stores", multiple=True, metavar="NAME", help="Show the nodes of this store. Repeatable.")
-@click.option(
+@flag_option(
     "--changes",
-    is_flag=True,
     help=(
         "Let users make changes from the page: evict a lock's holder, or move all data off a node of a "
         "store. They need the console's access token for this."
     ),
 )
-@click.option("--probe", is_flag=True, help="Acquire a test lock each second, and show how long that takes.")
+@flag_option("--probe", help="Acquire a test lock each second, and show how long that takes.")
 @click.option("--browser/--no-browser", default=True, help="Open the page in a browser, if this machine has a desktop.")
 @looking_options
 def command(client: Client, where: str, browser: bool, **options: Any) -> None:

@@ -12,7 +12,7 @@ from ...sync import connect
 from ..jobs import demo
 from .engine_options import name_engine
 from .output import say, show_table, show_text
-from .parameters import URL
+from .parameters import flag_option, own_engine_option
 from .verbs import Verb
 
 HELP = """\
@@ -36,20 +36,15 @@ Exit code: 1 if a check fails.
 
 
 @click.command("demo", cls=Verb, help=HELP)
-@click.option(
+@flag_option(
     "--spoil",
-    is_flag=True,
     help=(
         "Deliberately record a wrong hash for one of the files that the demo hashes. This shows that the demo "
         "notices wrong results."
     ),
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the report as JSON on stdout.")
-@click.option(
-    "--engine",
-    type=URL,
-    help="Run the demo on the engine at this URL, such as redis://host.  [default: a temporary SQLite file]",
-)
+@flag_option("--json", "as_json", help="Print the report as JSON on stdout.")
+@own_engine_option("Run the demo on")
 def command(engine: SecretUrl | None, spoil: bool, as_json: bool) -> None:
     if engine is None:
         say("using an SQLite file in a temporary folder for the locks; they work only on this machine")

@@ -19,7 +19,7 @@ from ...errors import Misuse
 from .doctor_output import as_document, print_report
 from .engine_options import look_only, name_engine
 from .output import UNSAFE
-from .parameters import URL, DurationType, as_duration, list_option, time_option
+from .parameters import URL, DurationType, as_duration, flag_option, list_option, time_option
 from .verbs import Verb
 
 HELP = """\
@@ -84,18 +84,15 @@ changes nothing. docs/doctor.md explains all findings.
     metavar="CHECK,…",
     help="Do not let the named checks affect the exit code. Problems that they find are still shown, as notes.",
 )
-@click.option(
+@flag_option(
     "--strict",
-    is_flag=True,
     help=(
         "Exit with code 78 if any finding is unsafe, risky or unknown. By default, only unsafe findings cause this "
         "exit code."
     ),
 )
-@click.option(
-    "--all", "everything", is_flag=True, help="Also show the checks that passed, and the configuration of each server."
-)
-@click.option("--json", "as_json", is_flag=True, help="Print the report as JSON.")
+@flag_option("--all", "everything", help="Also show the checks that passed, and the configuration of each server.")
+@flag_option("--json", "as_json", help="Print the report as JSON.")
 def command(
     url: SecretUrl | None,
     namespace: str,

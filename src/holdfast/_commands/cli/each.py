@@ -41,7 +41,7 @@ from .each_output import (
 )
 from .engine_options import Options, engine_options, ttl_option
 from .output import say
-from .parameters import CMD, DurationType, number_option, time_option
+from .parameters import CMD, DurationType, flag_option, number_option, time_option
 from .streams import has_input, is_terminal
 from .verbs import Verb
 
@@ -142,26 +142,19 @@ def only_looks(options: Options) -> bool:
     type=DurationType(above_zero=True),
     help="Stop CMD if it runs longer than TIME (90, 90s, 5m), and count it as failed.",
 )
-@click.option(
-    "--keep-going",
-    "-k",
-    is_flag=True,
-    help="Go on after an item has failed for good, as make -k does, instead of stopping the job.",
+@flag_option(
+    "--keep-going", "-k", help="Go on after an item has failed for good, as make -k does, instead of stopping the job."
 )
-@click.option("--retry-dead", is_flag=True, help="Retry the items that have failed for good (the dead-letter list).")
-@click.option(
+@flag_option("--retry-dead", help="Retry the items that have failed for good (the dead-letter list).")
+@flag_option(
     "--again",
-    is_flag=True,
     help="Run a finished job again from the start: delete its recorded results, and run all lines of the input.",
 )
 @click.option(
     "--input", "source", type=click.File("rb"), metavar="FILE", help="Read the items from FILE instead of stdin."
 )
-@click.option(
-    "--null",
-    "-0",
-    is_flag=True,
-    help="Input items are separated by NUL bytes instead of newlines, as in the output of find -print0.",
+@flag_option(
+    "--null", "-0", help="Input items are separated by NUL bytes instead of newlines, as in the output of find -print0."
 )
 @time_option(
     "--wait",
@@ -171,39 +164,32 @@ def only_looks(options: Options) -> bool:
         "forever for a terminal, 1m for /dev/null, no wait for a pipe or file."
     ),
 )
-@click.option("--dry-run", is_flag=True, help="Print the commands that are left to run, and run none of them.")
-@click.option(
-    "--keep-order",
-    is_flag=True,
-    help=("Start the items and print their output in the order of the input. Also works with --results."),
+@flag_option("--dry-run", help="Print the commands that are left to run, and run none of them.")
+@flag_option(
+    "--keep-order", help="Start the items and print their output in the order of the input. Also works with --results."
 )
-@click.option(
+@flag_option(
     "--ungroup",
     "-u",
-    is_flag=True,
     help="Print the output of CMD at once, even if lines of several CMDs mix, and also that of failed tries.",
 )
-@click.option(
+@flag_option(
     "--collect",
-    is_flag=True,
     help=(
         "Record the output of CMD, up to 4 KiB for each item. With --batch, CMD must print one line for each "
         "item, in the order of the items."
     ),
 )
-@click.option(
+@flag_option(
     "--results",
-    is_flag=True,
     help=(
         "Print the result of each finished item as a line of JSON. If you also give CMD, the job runs first, "
         "and the output of CMD is recorded as with --collect."
     ),
 )
-@click.option(
-    "--dead", is_flag=True, help="Print a line of JSON for each item that has failed for good (the dead-letter list)."
-)
-@click.option("--delete", is_flag=True, help="Delete the job with all its records, to free their space.")
-@click.option("--json", "as_json", is_flag=True, help="Print the summary as JSON on stdout.")
+@flag_option("--dead", help="Print a line of JSON for each item that has failed for good (the dead-letter list).")
+@flag_option("--delete", help="Delete the job with all its records, to free their space.")
+@flag_option("--json", "as_json", help="Print the summary as JSON on stdout.")
 @partial(engine_options, only_looks=only_looks)
 def command(
     client: Client,

@@ -10,7 +10,7 @@ import click
 
 from ..._util.secret_url import SecretUrl
 from .output import say
-from .parameters import DURATION, URL, DurationType
+from .parameters import URL, DurationType, time_option
 
 ENGINE_HELP = (
     "The URL of the engine, such as redis://host or sqlite:///path. Write file:PATH or env:NAME to "
@@ -29,7 +29,7 @@ TTL_HELP = (
     "[default: 15s; on ZooKeeper, the session timeout]"
 )
 
-ttl_option = click.option("--ttl", type=DURATION, metavar="TIME", help=TTL_HELP)
+ttl_option = time_option("--ttl", help=TTL_HELP)
 
 Options = Mapping[str, Any]
 """The values of a command's options, and of its arguments, by their names in Python."""
@@ -45,12 +45,8 @@ def engine_options(
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)
     @click.option("--namespace", default="", envvar="HOLDFAST_NAMESPACE", metavar="NAME", help=NAMESPACE_HELP)
-    @click.option(
-        "--patience",
-        type=DurationType(most=86400.0, above_zero=True),
-        envvar="HOLDFAST_PATIENCE",
-        metavar="TIME",
-        help=PATIENCE_HELP,
+    @time_option(
+        "--patience", type=DurationType(most=86400.0, above_zero=True), envvar="HOLDFAST_PATIENCE", help=PATIENCE_HELP
     )
     @functools.wraps(command)
     def with_client(

@@ -11,7 +11,7 @@ from ...sync import Client
 from ...sync.eviction import TIMEOUT_S, evict, find_claims
 from .engine_options import looking_options
 from .output import printable, say
-from .parameters import time_option
+from .parameters import flag_option, time_option
 from .verbs import Verb
 
 HELP = """\
@@ -48,10 +48,9 @@ KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partitio
 @click.option(
     "--token", type=int, help="Evict only the holder or waiter with this token, which `holdfast status` shows."
 )
-@click.option(
+@flag_option(
     "--all",
     "include_waiting",
-    is_flag=True,
     help=(
         "Evict the processes that wait for NAME as well as those that hold it. Waiting processes that are still "
         "running will queue again."

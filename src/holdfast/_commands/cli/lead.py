@@ -12,7 +12,7 @@ from ..leadership.policy import RestartPolicy
 from ..leadership.runner import LeaderRunner
 from .engine_options import engine_options, ttl_option
 from .output import say
-from .parameters import CMD, FILE, grace_option, number_option, time_option
+from .parameters import CMD, FILE, flag_option, grace_option, number_option, time_option
 from .verbs import Verb
 
 HELP = """\
@@ -45,9 +45,8 @@ with --once the one of CMD.
 @click.argument("cmd", nargs=-1, required=True, type=CMD)
 @ttl_option
 @grace_option
-@click.option(
+@flag_option(
     "--stops-children",
-    is_flag=True,
     help="CMD stops its own children, as a Celery worker does: send them SIGTERM only after CMD has ended.",
 )
 @click.option(
@@ -116,9 +115,8 @@ with --once the one of CMD.
         "read it with `holdfast probe FILE`."
     ),
 )
-@click.option(
+@flag_option(
     "--once",
-    is_flag=True,
     help=(
         "When CMD ends, exit with its exit code and let another machine become the leader. By default, CMD is "
         "restarted."

@@ -136,6 +136,17 @@ def number_option(*names: str, type: Any = int, **settings: Any) -> Callable[[F]
     return click.option(*names, type=type, metavar="N", show_default=True, **settings)
 
 
+def flag_option(*names: str, help: str) -> Callable[[F], F]:
+    """Return an option that takes no value. The command gets whether it was given."""
+    return click.option(*names, is_flag=True, help=help)
+
+
+def own_engine_option(purpose: str) -> Callable[[F], F]:
+    """Return ``--engine`` for a verb that makes an engine of its own by default. The help begins with ``purpose``."""
+    text = f"{purpose} the engine at this URL, such as redis://host.  [default: a temporary SQLite file]"
+    return click.option("--engine", type=URL, help=text)
+
+
 grace_option = time_option(
     "--grace", default="10s", help="Give CMD this much time to exit after SIGTERM, then send SIGKILL."
 )

@@ -16,7 +16,7 @@ from ...placement.base import Placement
 from ...placement.nodes_file import load
 from .keys import check_separators, for_output, nodes_option, placement_options, stdin_keys
 from .output import printable, say, show_text
-from .parameters import list_option, number_option
+from .parameters import flag_option, list_option, number_option
 from .pictures import save_svg, svg_option
 from .share_table import show_shares
 from .streams import has_input
@@ -69,10 +69,8 @@ With --json, each line of the output is {"key": …, "nodes": […]}, and the su
 @list_option(
     "--exclude", "-x", metavar="a,b", help="Treat these nodes as down, and place their keys on the other nodes."
 )
-@click.option(
-    "--summary", "-s", is_flag=True, help="Show how many keys each node has, instead of the node of each key."
-)
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@flag_option("--summary", "-s", help="Show how many keys each node has, instead of the node of each key.")
+@flag_option("--json", "as_json", help="Print the result as JSON.")
 @svg_option
 def command(
     given: tuple[str, ...],

@@ -20,7 +20,7 @@ from ...placement.nodes_file import load
 from ...placement.plan import KeyStep
 from .keys import check_separators, for_output, nodes_option, placement_options, stdin_keys
 from .output import printable, say, show_text
-from .parameters import number_option
+from .parameters import flag_option, number_option
 from .pictures import save_svg, svg_option
 from .share_table import show_moves
 from .streams import has_input
@@ -55,13 +55,12 @@ Plan.from_dict(…).apply(…).
 @nodes_option("--after", help="The nodes after the change: a file that lists them, or comma-separated names.")
 @placement_options
 @number_option("--replicas", "-r", type=click.IntRange(1), default=1, help="Plan for N copies of each key.")
-@click.option(
+@flag_option(
     "--summary",
     "-s",
-    is_flag=True,
     help="Show which share of the keys moves between each pair of nodes, instead of listing every key that moves.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the whole plan for moving the keys as JSON.")
+@flag_option("--json", "as_json", help="Print the whole plan for moving the keys as JSON.")
 @svg_option
 def command(
     before: str,

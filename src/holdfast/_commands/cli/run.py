@@ -12,7 +12,7 @@ from ..processes.run import run
 from ..processes.run_lock import MOST_HOLDERS
 from .engine_options import engine_options, ttl_option
 from .output import LEASE_LOST, NOT_ACQUIRED, say
-from .parameters import CMD, DURATION, ParamType, grace_option
+from .parameters import CMD, Parsed, flag_option, grace_option, number_option, time_option
 from .verbs import Verb
 
 HELP = f"""\
@@ -38,21 +38,14 @@ Exit codes: the one of CMD; {NOT_ACQUIRED} lock not acquired; {LEASE_LOST} lease
 """
 
 
-class HoldersType(ParamType[int]):
-    """The type of ``-n``, whose error has a hint for users of flock."""
-
-    name = "integer"
-
-    def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        if not (str(value).isdecimal() and 1 <= int(value) <= MOST_HOLDERS):
-            hint = "to give up at once, as flock -n does, use --timeout 0"
-            self.fail(
-                f"{value!r} is not a number from 1 to {MOST_HOLDERS} (-n is how many processes may hold the lock "
-                f"at once); {hint}",
-                param,
-                ctx,
-            )
-        return int(value)
+def parse_holders(text: str) -> int:
+    """Parse the value of ``-n``. The error has a hint for users of flock."""
+    if not (text.isdecimal() and 1 <= int(text) <= MOST_HOLDERS):
+        raise Misuse(
+            f"{text!r} is not a number from 1 to {MOST_HOLDERS} (-n is how many processes may hold the lock at once); "
+            "to give up at once, as flock -n does, use --timeout 0"
+        )
+    return int(text)
 
 
 class RunVerb(Verb):
@@ -72,60 +65,35 @@ class RunVerb(Verb):
 @click.argument("name")
 @click.argument("cmd", nargs=-1, required=True, type=CMD)
 @ttl_option
-@click.option(
+@time_option(
     "-w",
     "--timeout",
-    type=DURATION,
-    metavar="TIME",
     help="Give up if the lock is not free after TIME.  [default: no limit, or the period of --once-per]",
 )
-@click.option(
+@time_option(
     "--once-per",
-    type=DURATION,
-    metavar="TIME",
     help="Run CMD once in each period, such as each day (1d). If it has succeeded in this one, exit with 0.",
 )
-@click.option("--at-most-once", is_flag=True, help="With --once-per: do not repeat a run that failed or was killed.")
+@flag_option("--at-most-once", help="With --once-per: do not repeat a run that failed or was killed.")
 @click.option("--tz", metavar="ZONE", help="With --once-per: the time zone of the periods.  [default: the machine's]")
-@click.option(
-    "--slack",
-    type=DURATION,
-    metavar="TIME",
-    help="With --once-per: starts this close count as one.  [default: 30s, or a quarter of a short period]",
+@time_option(
+    "--slack", help="With --once-per: starts this close count as one.  [default: 30s, or a quarter of a short period]"
 )
 @grace_option
-@click.option(
+@number_option(
     "-n",
     "--holders",
-    type=HoldersType(),
-    metavar="N",
+    type=Parsed(parse_holders, "integer"),
     help="Let up to N processes hold the lock at the same time.  [default: 1]",
 )
-@click.option(
-    "-s",
-    "--shared",
-    is_flag=True,
-    help="Hold the lock together with any number of processes that use --shared.",
-)
-@click.option(
-    "-x",
-    "--exclusive",
-    is_flag=True,
-    help=("Hold the lock alone, also against --shared.  [default]"),
-)
-@click.option(
-    "-q",
-    "--quiet",
-    is_flag=True,
-    help="Print only errors. A busy lock is none.",
-)
-@click.option(
+@flag_option("-s", "--shared", help="Hold the lock together with any number of processes that use --shared.")
+@flag_option("-x", "--exclusive", help="Hold the lock alone, also against --shared.  [default]")
+@flag_option("-q", "--quiet", help="Print only errors. A busy lock is none.")
+@number_option(
     "-E",
     "--busy-exit",
     type=click.IntRange(0, 255),
     default=NOT_ACQUIRED,
-    show_default=True,
-    metavar="N",
     help="The exit code if the lock is not acquired within --timeout.",
 )
 @engine_options

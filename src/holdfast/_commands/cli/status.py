@@ -17,6 +17,7 @@ from ..status.listing import find
 from ..status.overview import Overview, gather, look_at, look_at_turnstiles
 from .engine_options import looking_options
 from .output import console_for_results, printable
+from .parameters import flag_option
 from .verbs import Verb
 
 HELP = """\
@@ -43,18 +44,15 @@ PAGE = 1000
 
 @click.command("status", cls=Verb, help=HELP)
 @click.argument("prefix", default="")
-@click.option(
-    "--all", "everything", is_flag=True, help="Do not shorten the output: list every lock, member and partition."
-)
-@click.option(
+@flag_option("--all", "everything", help="Do not shorten the output: list every lock, member and partition.")
+@flag_option(
     "--failovers",
-    is_flag=True,
     help=(
         "Show only the latest failovers (new election leaders and partition owners), each with a timeline of "
         "what happened."
     ),
 )
-@click.option("--json", "as_json", is_flag=True, help="Print the status as one JSON document.")
+@flag_option("--json", "as_json", help="Print the status as one JSON document.")
 @looking_options
 def command(client: Client, prefix: str, everything: bool, failovers: bool, as_json: bool) -> None:
     session = client.session

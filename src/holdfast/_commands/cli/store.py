@@ -19,7 +19,7 @@ from . import store_data
 from .engine_options import engine_options, looking_options
 from .formatting import span
 from .output import printable, say, show_table, show_text
-from .parameters import number_option, time_option
+from .parameters import flag_option, number_option, time_option
 from .progress import progress_lines
 from .share_table import show_moves
 from .store_options import NODE_URL, Nodes, changes, static_nodes, store_options, unique_nodes
@@ -67,9 +67,8 @@ for _verb in store_data.VERBS:
         "time. N cannot be changed later."
     ),
 )
-@click.option(
+@flag_option(
     "--adopt",
-    is_flag=True,
     help=(
         "Keep the data that is already on these servers, and only register the store again. Use this if the "
         "store's configuration was lost, or to move the configuration to another --engine. Node names, "
@@ -93,7 +92,7 @@ def create(client: Client, name: str, nodes: Nodes, adopt: bool, **options: int)
 @command.command("plan", short_help="Show what a change of nodes would move.")
 @click.argument("name")
 @changes
-@click.option("--json", "as_json", is_flag=True, help="Print in full, as JSON, which data would move between nodes.")
+@flag_option("--json", "as_json", help="Print in full, as JSON, which data would move between nodes.")
 @looking_options
 def plan(client: Client, name: str, wanted: dict[str, Any] | None, as_json: bool) -> None:
     """Show how much data a change of the store's nodes would move, and between which nodes. Nothing is changed."""
@@ -142,8 +141,8 @@ def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: floa
 @command.command("status", short_help="Show the nodes of a store and their states.")
 @click.argument("name")
 @static_nodes
-@click.option("--json", "as_json", is_flag=True, help="Print the status as JSON.")
-@click.option("--metrics", is_flag=True, help="Print gauges for each node in the text format of Prometheus.")
+@flag_option("--json", "as_json", help="Print the status as JSON.")
+@flag_option("--metrics", help="Print gauges for each node in the text format of Prometheus.")
 @looking_options
 def status(client: Client | None, name: str, map: StoreMap | None, as_json: bool, metrics: bool) -> None:
     """Show the state of each node of a store. While nodes are being added or removed, also show the
@@ -166,9 +165,8 @@ def status(client: Client | None, name: str, map: StoreMap | None, as_json: bool
 @command.command("repair", short_help="Compare all copies, and update those that are out of date.")
 @click.argument("name")
 @static_nodes
-@click.option(
+@flag_option(
     "--accept-loss",
-    is_flag=True,
     help=(
         "Put nodes that have lost their data back into service, even if no other node has a copy to restore it "
         "from. That data is then gone for good. Deleted keys may return."

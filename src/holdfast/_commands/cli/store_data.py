@@ -27,7 +27,7 @@ from ...store.maintenance.status import UNMARKED
 from ...sync import Client
 from .engine_options import looking_options
 from .output import printable, say
-from .parameters import FILE
+from .parameters import FILE, flag_option
 from .progress import PROGRESS_S, progress_lines
 from .questions import at_a_terminal
 from .store_options import static_nodes
@@ -86,10 +86,9 @@ def _opened(client: Client | None, name: str, map: StoreMap | None) -> ShardedSt
 @click.command("keys", cls=Verb, short_help="List the keys of a store.")
 @click.argument("name")
 @click.argument("prefix", default="")
-@click.option(
+@flag_option(
     "--json",
     "as_json",
-    is_flag=True,
     help="Print each key as a JSON object. A key that is not valid text is base64-encoded, in the field key64.",
 )
 @_with_store
@@ -128,17 +127,16 @@ def export(store: ShardedStore, prefix: str) -> None:
 @click.command("import", cls=Verb, short_help="Write data from an export or a Redis server into a store.")
 @click.argument("name")
 @click.argument("source", type=FILE)
-@click.option("--replace", is_flag=True, help="Replace values that the store has for the same keys.")
-@click.option("--dry-run", is_flag=True, help="Say what would be written, and write nothing.")
+@flag_option("--replace", help="Replace values that the store has for the same keys.")
+@flag_option("--dry-run", help="Say what would be written, and write nothing.")
 @click.option(
     "--prefix", default="", help="When importing from a Redis server, copy only the keys that begin with this prefix."
 )
-@click.option(
+@flag_option(
     "--delete",
-    is_flag=True,
     help="When importing from a Redis server, also delete previously imported keys that the server no longer has.",
 )
-@click.option("--yes", is_flag=True, help="With --delete, do not ask before most or all imported keys are deleted.")
+@flag_option("--yes", help="With --delete, do not ask before most or all imported keys are deleted.")
 @functools.partial(_with_store, creates=True)
 def import_(
     store: ShardedStore, source: str, replace: bool, dry_run: bool, prefix: str, delete: bool, yes: bool

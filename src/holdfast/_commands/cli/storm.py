@@ -30,7 +30,7 @@ from ...lab.storm.targets import SITES, TTL_S, StormTarget, existing_target, sta
 from ...lab.storm.workloads import WORKLOADS
 from ..processes.signals import ENDING, handling
 from .output import say
-from .parameters import URL, DurationType, list_option, names_of, number_option, time_option
+from .parameters import URL, DurationType, flag_option, list_option, names_of, number_option, time_option
 from .questions import at_a_terminal
 from .verbs import Verb
 
@@ -143,9 +143,7 @@ def _listed(known: dict[str, str]) -> str:
     "--cluster", "clusters", type=names_of(CLUSTERS), help="Start these clusters, and put each through events."
 )
 @list_option("--event", "events", type=names_of(EVENTS), help="Put clusters through only these events.")
-@click.option(
-    "--yes", is_flag=True, help="Do not ask for confirmation before testing an engine that runs on another machine."
-)
+@flag_option("--yes", help="Do not ask for confirmation before testing an engine that runs on another machine.")
 def command(
     engines: Sequence[str],
     seconds: float,

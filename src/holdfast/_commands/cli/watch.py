@@ -17,7 +17,7 @@ from ..status.follow import StatusEvent, StatusFollower
 from .engine_options import looking_options
 from .formatting import clock, span
 from .output import printable
-from .parameters import DurationType, time_option
+from .parameters import DurationType, flag_option, time_option
 from .streams import can_overwrite
 from .terminal import TerminalControl
 from .verbs import Verb
@@ -47,7 +47,7 @@ EVENTS = 6
     default="1s",
     help="How often to refresh the display of locks and elections. Changes may appear sooner.",
 )
-@click.option("--json", "as_json", is_flag=True, help="Print each event as a JSON document on one line.")
+@flag_option("--json", "as_json", help="Print each event as a JSON document on one line.")
 @looking_options
 def command(client: Client, prefix: str, interval: float, as_json: bool) -> None:
     follower = StatusFollower(client.session, prefix, interval)
