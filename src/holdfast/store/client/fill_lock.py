@@ -15,7 +15,7 @@ from __future__ import annotations
 import contextlib
 import weakref
 from collections.abc import AsyncGenerator, Generator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
@@ -27,9 +27,7 @@ from .single_flight import RECHECK_S
 
 if TYPE_CHECKING:
     from ...aio.client import Client as AsyncClient
-    from ...aio.lease import Lease as AsyncLease
     from ...sync.client import Client
-    from ...sync.lease import Lease
 
 REACH_S = 1.0
 """How long to wait for the engine. If it does not answer, callers skip the lock for `RETRY_S`."""
@@ -49,13 +47,6 @@ def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
         return None
     _retry_at[client] = monotonic() + RETRY_S
     return 0.0
-
-
-def _note(client: Client | AsyncClient, error: HoldfastError | None) -> None:
-    if isinstance(error, Unavailable):
-        _retry_at[client] = monotonic() + RETRY_S
-    else:
-        _retry_at.pop(client, None)
 
 
 class _Wait:
@@ -84,7 +75,7 @@ def _lock_name(store: str, key: Key) -> str:
 @contextlib.contextmanager
 def fill_lock(client: Client | None, store: str, key: Key, wait_s: float) -> Generator[None]:
     """Hold the lock of ``key``. The block runs without it if there is no client, no answer, or ``wait_s`` passes."""
-    lease = None if client is None else _acquire(client, _lock_name(store, key), wait_s)
+    lease = None if client is None else drive(_acquire(client, _lock_name(store, key), wait_s, is_async=False))
     try:
         yield
     finally:
@@ -93,30 +84,10 @@ def fill_lock(client: Client | None, store: str, key: Key, wait_s: float) -> Gen
                 lease.release()
 
 
-def _acquire(client: Client, name: str, wait_s: float) -> Lease | None:
-    first_wait_s, lease, error = _first_wait_s(client, wait_s), None, None
-    if first_wait_s is None:
-        return None
-    try:
-        # A computation that asks for its own key must not wait for itself.
-        wait, lock, session = _Wait(first_wait_s, wait_s), client.lock(name, reentrant=True), client.session
-        while lease is None:
-            try:
-                lease = lock.acquire(timeout_s=wait.timeout_s)
-            except AcquireTimeout:
-                look = session.call(session.engine.look(Turnstile("lock", name, 1)))
-                if not wait.goes_on(drive(look)):
-                    break
-    except HoldfastError as failed:
-        error = failed
-    _note(client, error)
-    return lease
-
-
 @contextlib.asynccontextmanager
 async def async_fill_lock(client: AsyncClient | None, store: str, key: Key, wait_s: float) -> AsyncGenerator[None]:
     """Do the same as `fill_lock`, for asyncio."""
-    lease = None if client is None else await _async_acquire(client, _lock_name(store, key), wait_s)
+    lease = None if client is None else await _acquire(client, _lock_name(store, key), wait_s, is_async=True)
     try:
         yield
     finally:
@@ -125,20 +96,27 @@ async def async_fill_lock(client: AsyncClient | None, store: str, key: Key, wait
                 await lease.release()
 
 
-async def _async_acquire(client: AsyncClient, name: str, wait_s: float) -> AsyncLease | None:
-    first_wait_s, lease, error = _first_wait_s(client, wait_s), None, None
+async def _acquire(client: Client | AsyncClient, name: str, wait_s: float, *, is_async: bool) -> Any:
+    """Return a lease of the client's own API, or None to go on without the lock."""
+    first_wait_s = _first_wait_s(client, wait_s)
     if first_wait_s is None:
         return None
+    lease: Any = None
     try:
-        wait, lock, session = _Wait(first_wait_s, wait_s), client.lock(name, reentrant=True), client.session
+        wait, session = _Wait(first_wait_s, wait_s), client.session
+        # A computation that asks for its own key must not wait for itself.
+        lock: Any = client.lock(name, reentrant=True)
         while lease is None:
             try:
-                lease = await lock.acquire(timeout_s=wait.timeout_s)
+                acquired = lock.acquire(timeout_s=wait.timeout_s)
+                lease = await acquired if is_async else acquired
             except AcquireTimeout:
-                look = session.call(session.engine.look(Turnstile("lock", name, 1)))
-                if not wait.goes_on(await look):
+                if not wait.goes_on(await session.call(session.engine.look(Turnstile("lock", name, 1)))):
                     break
-    except HoldfastError as failed:
-        error = failed
-    _note(client, error)
+    except Unavailable:
+        _retry_at[client] = monotonic() + RETRY_S
+        return None
+    except HoldfastError:
+        pass  # the engine is not known to be down, so the next caller tries the lock again
+    _retry_at.pop(client, None)
     return lease
