@@ -12,10 +12,10 @@ import marshal
 import mmap
 import os
 import struct
-import tempfile
 import zlib
 from typing import NamedTuple
 
+from .._util.descriptors import nameless_file
 from ..core.claim_state import REFUTED
 from ..model import Claim, Turnstile
 
@@ -71,11 +71,7 @@ class SharedTable:
     @classmethod
     def make(cls) -> SharedTable:
         """Create an empty table."""
-        if hasattr(os, "memfd_create"):
-            fd = os.memfd_create("holdfast")
-        else:
-            with tempfile.TemporaryFile() as file:
-                fd = os.dup(file.fileno())
+        fd = nameless_file("holdfast")
         os.ftruncate(fd, (1 + ROWS) * ROW_BYTES)
         # `TABLE_FD` is reserved for passing the table to the helper.
         table = cls(fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, TABLE_FD + 1))

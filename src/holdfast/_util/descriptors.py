@@ -87,6 +87,16 @@ def watch_socket(sock: socket.socket) -> None:
     watch(sock, detach)
 
 
+def nameless_file(label: str) -> int:
+    """Return the descriptor of a new file that has no path, in memory where possible. ``label`` shows in /proc."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(label)
+    import tempfile
+
+    with tempfile.TemporaryFile() as file:
+        return os.dup(file.fileno())
+
+
 def leak(owner: object) -> None:
     """Keep ``owner`` from ever being finalized, even at exit, when it would use descriptors that are not its own."""
     import ctypes

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from ..._util.clock import monotonic
 from ...core.claim_state import ClaimState
 from ...sync.lease import Lease
-from .process_table import Family, ProcessTable, tick
+from .process_table import Family, ProcessTable, send, tick
 
 LATE_S = 2.0
 """The most that is left of a command's grace once its lock was taken away, since its successor runs already."""
@@ -97,8 +97,7 @@ class Child:
     def send(self, signum: int) -> None:
         """Send a signal to the command itself. `Popen.send_signal` could take its exit code from the waiting thread."""
         if self.process.returncode is None:
-            with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.kill(self.pid, signum)
+            send(self.pid, signum)
 
     def follow_lease(self) -> float:
         """Update the deadline. Return the seconds until the command has to be stopped, which is now at 0 or less."""

@@ -7,6 +7,8 @@ import os
 import subprocess
 import sys
 
+from ..._util.descriptors import nameless_file
+
 LINE_BYTES, LINES = 96, 2048
 """The room for notes: a line for each running command. `each` has at most 1,024."""
 
@@ -24,7 +26,7 @@ class Guard:
     def __init__(self, lifeline: int | None, since: int) -> None:
         self._lines: dict[str, int] = {}
         self._free = list(range(0, LINE_BYTES * LINES, LINE_BYTES))
-        with open(_nameless_file(), "r+b") as file:
+        with open(nameless_file("commands"), "r+b") as file:
             file.truncate(LINE_BYTES * LINES)
             self._notes = mmap.mmap(file.fileno(), 0)
             code = f"import sys; sys.path.append({os.path.dirname(os.path.abspath(__file__))!r}); import process_table"
@@ -59,12 +61,3 @@ class Guard:
             self.process.kill()
         self.process.communicate()
         self._notes.close()
-
-
-def _nameless_file() -> int:
-    if sys.platform == "linux" and hasattr(os, "memfd_create"):
-        return os.memfd_create("commands")
-    import tempfile
-
-    with tempfile.TemporaryFile() as file:
-        return os.dup(file.fileno())
