@@ -28,7 +28,7 @@ from typing import Any, ClassVar, cast
 from ..errors import Misuse, shown
 from ._kernel import Finder, Table, mix, native
 from .base import Placement, SlotChange
-from .hashing import DEFAULT_HASH, GOLDEN, MASK, is_whole
+from .hashing import DEFAULT_HASH, GOLDEN, MASK, check_whole, is_whole
 from .node import Node
 
 MAX_CAPACITY = 1 << 24
@@ -102,8 +102,7 @@ class Anchor(Placement):
     def __init__(
         self, nodes: Iterable[str] | Mapping[str, float | Node] = (), *, capacity: int = 1024, hash: str = DEFAULT_HASH
     ) -> None:
-        if not is_whole(capacity) or not 1 <= capacity <= MAX_CAPACITY:
-            raise Misuse(f"capacity must be a whole number from 1 to {MAX_CAPACITY}, not {shown(capacity)}")
+        check_whole("capacity", capacity, 1, MAX_CAPACITY)
         self._capacity = capacity
         super().__init__(nodes, hash=hash)
 

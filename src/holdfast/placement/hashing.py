@@ -128,6 +128,13 @@ def is_whole(value: object) -> TypeGuard[int]:
     return isinstance(value, int) and not isinstance(value, bool)
 
 
+def check_whole(name: str, value: object, least: int, most: int, *, most_is: str = "", hint: str = "") -> None:
+    """Raise `Misuse` unless the argument ``name`` is a whole number within its limits. The rest is for the message."""
+    if not is_whole(value) or not least <= value <= most:
+        limit = f"{most} ({most_is})" if most_is else most
+        raise Misuse(f"{name} must be a whole number from {least} to {limit}, not {shown(value)}{hint and f': {hint}'}")
+
+
 def key_bytes(key: Key) -> bytes:
     """Return the bytes of a key that are hashed. Text is encoded in UTF-8; integers and UUIDs count as their text.
 

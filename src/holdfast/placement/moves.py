@@ -7,7 +7,7 @@ from itertools import islice
 from typing import NamedTuple, TypeVar
 
 from ..errors import Misuse, shown
-from .hashing import Key, is_whole
+from .hashing import Key, check_whole
 from .node import Node
 from .view import PlacementView
 
@@ -49,9 +49,7 @@ def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> No
                 f"cannot plan the data migration: there are no nodes {when} the change; at least one node is "
                 "needed both before and after"
             )
-    most = max(len(before), len(after))
-    if not is_whole(replicas) or not 1 <= replicas <= most:
-        raise Misuse(f"replicas must be a whole number from 1 to {most} (the number of nodes), not {shown(replicas)}")
+    check_whole("replicas", replicas, 1, max(len(before), len(after)), most_is="the number of nodes")
 
 
 def _rules(placement: PlacementView) -> dict[str, object]:

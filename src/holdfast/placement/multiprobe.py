@@ -16,10 +16,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from heapq import heapify, heapreplace
 from typing import ClassVar, cast
 
-from ..errors import Misuse, shown
 from ._kernel import Finder, Ring, Table, mix, native, xxh64
 from .base import Placement, SlotChange
-from .hashing import DEFAULT_HASH, GOLDEN, MASK, is_whole
+from .hashing import DEFAULT_HASH, GOLDEN, MASK, check_whole
 from .node import Node
 
 MAX_PROBES = 1000
@@ -92,11 +91,8 @@ class MultiProbe(Placement):
     def __init__(
         self, nodes: Iterable[str] | Mapping[str, float | Node] = (), *, probes: int = 21, hash: str = DEFAULT_HASH
     ) -> None:
-        if not is_whole(probes) or not 1 <= probes <= MAX_PROBES:
-            raise Misuse(
-                f"probes must be a whole number from 1 to {MAX_PROBES}, not {shown(probes)}: it is how many "
-                "positions on the hash ring are tried for each key"
-            )
+        hint = "it is how many positions on the hash ring are tried for each key"
+        check_whole("probes", probes, 1, MAX_PROBES, hint=hint)
         self._probes = probes
         super().__init__(nodes, hash=hash)
 

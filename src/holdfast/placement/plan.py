@@ -20,7 +20,7 @@ from typing import Any, cast
 from ..errors import Misuse, shown
 from ..model import check_name
 from ._kernel import hash_key
-from .hashing import FOREIGN_HASHES, Key, hasher_of, is_whole, key_bytes
+from .hashing import FOREIGN_HASHES, Key, check_whole, hasher_of, is_whole, key_bytes
 from .moves import CIRCLE, Move, RangeMoves, check_pair, fair_copies, key_moves, range_moves
 from .node import Node
 from .view import PlacementView
@@ -166,11 +166,7 @@ class Plan:
         To resume after a crash, pass the last number as ``done``. The interrupted step is repeated, so ``move`` must
         cope with data that was already moved.
         """
-        if not is_whole(done) or not 0 <= done <= len(self.steps):
-            raise Misuse(
-                f"done must be a whole number from 0 to {len(self.steps)} (the number of steps in this plan), "
-                f"not {shown(done)}"
-            )
+        check_whole("done", done, 0, len(self.steps), most_is="the number of steps in this plan")
         return self._run_steps(move, done)
 
     def _run_steps(self, move: Callable[[Step], object], done: int) -> Iterator[int]:

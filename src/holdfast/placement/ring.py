@@ -17,10 +17,10 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import ClassVar, cast
 
-from ..errors import Misuse, shown
+from ..errors import Misuse
 from ._kernel import Finder, Ring, Table, points_of
 from .base import Placement, SlotChange
-from .hashing import DEFAULT_HASH, is_whole
+from .hashing import DEFAULT_HASH, check_whole
 from .node import Node
 
 LAST = (1 << 64) - 1
@@ -53,11 +53,8 @@ class HashRing(Placement):
         points: int = 160,
         hash: str = DEFAULT_HASH,
     ) -> None:
-        if not is_whole(points) or not 1 <= points <= MAX_POINTS:
-            raise Misuse(
-                f"points must be a whole number from 1 to {MAX_POINTS}, not {shown(points)}: it is the number of "
-                "virtual nodes that each node gets on the hash ring"
-            )
+        hint = "it is the number of virtual nodes that each node gets on the hash ring"
+        check_whole("points", points, 1, MAX_POINTS, hint=hint)
         self._points = points
         super().__init__(nodes, hash=hash)
 
@@ -71,11 +68,8 @@ class HashRing(Placement):
         nodes: Mapping[str, Node] = table.state.nodes
         if not nodes:
             raise self._refuse_empty()
-        if not is_whole(n) or not 1 <= n <= len(nodes):
-            raise Misuse(
-                f"n must be a whole number from 1 to {len(nodes)} (the number of nodes), not {shown(n)}: n is how "
-                "many nodes to return for each range of hashes"
-            )
+        hint = "n is how many nodes to return for each range of hashes"
+        check_whole("n", n, 1, len(nodes), most_is="the number of nodes", hint=hint)
         owners: dict[int, str] = {}
         for name in sorted(nodes):
             # Of equal points, the first name wins.
