@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import TypeVar
@@ -69,7 +70,7 @@ class StatusTables:
 
     def elections(self, elections: Sequence[ElectionStatus]) -> Iterator[RenderableType]:
         table = self._table("name", "who", "state", "since", "lease", "token", wide=("payload",))
-        shown, rest = self._bounded([(one, member) for one in elections for member in _participants(one)])
+        shown, rest = self._bounded([(one, member) for one in elections for member in one.members])
         for election, member in shown:
             leads = member is election.leader
             since_s = election.since_s if leads and election.since_s is not None else member.claim.age_s
@@ -205,10 +206,6 @@ def _plain(columns: tuple[str, ...], rows: list[tuple[str, ...]]) -> Iterator[st
         yield "  " + "  ".join(map(set_cell_size, row, widths)).rstrip()
 
 
-def _participants(election: ElectionStatus) -> list[MemberStatus]:
-    return [*([election.leader] if election.leader else []), *election.candidates]
-
-
 def _more(rest: int, what: str) -> Iterator[RenderableType]:
     """Yield a line about rows that a table leaves out, such as ``… and 7 more members``."""
     if rest:
@@ -249,12 +246,8 @@ def _unsettled(one: PartitionsStatus) -> Iterator[str]:
     """Yield lines on the partitions that were declined, have no owner, or are changing owner."""
     for partition, names in one.declined.items():
         yield f"partition {partition} was declined by {printable(', '.join(names))}"
-    moves: dict[tuple[str, str], int] = {}
-    for place in one.places:
-        if place.handing_over or not place.owner:
-            pair = place.owner, place.wanted
-            moves[pair] = moves.get(pair, 0) + 1
-    for (owner, wanted), number in sorted(moves.items(), key=lambda item: -item[1]):
+    moves = Counter((place.owner, place.wanted) for place in one.places if place.handing_over or not place.owner)
+    for (owner, wanted), number in moves.most_common():
         to = f" to go to {printable(wanted)}" if wanted and wanted != owner else ""
         yield f"{count(number, 'partition')} {'of ' + printable(owner) if owner else 'without an owner'}{to}"
 

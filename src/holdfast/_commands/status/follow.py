@@ -182,8 +182,7 @@ def _memberships(was: Overview, now: Overview) -> Iterator[tuple[str, str, str]]
 
 def _members(view: Overview) -> Iterator[tuple[str, dict[str, MemberStatus]]]:
     for election in view.elections:
-        leader = (election.leader,) if election.leader else ()
-        yield f"election:{election.name}", {member.claim.id: member for member in (*leader, *election.candidates)}
+        yield f"election:{election.name}", {member.claim.id: member for member in election.members}
     for group in view.groups:
         yield f"group:{group.name}", {member.claim.id: member for member in group.members}
     for one in view.partitions:

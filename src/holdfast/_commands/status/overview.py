@@ -45,6 +45,11 @@ class ElectionStatus:
     payload: bytes = b""
     state: str = ""
 
+    @property
+    def members(self) -> tuple[MemberStatus, ...]:
+        """The leader, if there is one, and then the candidates."""
+        return (self.leader, *self.candidates) if self.leader else self.candidates
+
 
 @dataclass(frozen=True, slots=True)
 class GroupStatus:
