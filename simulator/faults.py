@@ -1,4 +1,8 @@
-"""Defines `Fault`, and draws those that strike at a step of a protocol instead of at a time."""
+"""Defines `Fault`, and draws those that strike at a step of a protocol instead of at a time.
+
+These strike at chosen kinds of request, round or signal, for 0.3 to 2.5 TTLs: before the request is sent, after the
+server has applied it, before the reply is read, or before it is used.
+"""
 
 from __future__ import annotations
 

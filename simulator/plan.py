@@ -2,6 +2,22 @@
 
 A plan is generated from a random seed, and can be saved as JSON. If a run fails, its plan can be simplified step by
 step to find a smaller example of the failure.
+
+Each seed has one or two TTLs, and holds of up to eight of them. Three of four have three or four hosts, and one in ten
+idles for up to 30 hours. Each has its own subset of these faults:
+
+- clocks: drift by up to 0.49 %, so that two differ by less than a lease's margin of 1 %; wall clocks of hosts jump, and
+  those of servers step back, by up to an hour.
+- network: messages are delayed, reordered, lost, duplicated, or blocked in one direction.
+- hosts: are paused, killed at any await, and restarted; waits are interrupted.
+- servers: are paused and restarted; connections for signals break.
+- an operator: evicts holders and waiters, with the code of ``holdfast evict``.
+- a quorum: a minority restarts with an empty disk.
+- PostgreSQL: a crash undoes the commits that were not on disk; transactions deadlock.
+- SQLite: a process stops or dies in a write, or before its signals; the disk fails; the machine sleeps, reboots or
+  loses power.
+- a store: nodes pause, refuse writes, or restart with old data or none; one is away for up to 2.6 graces, or all are,
+  after one has missed writes.
 """
 
 from __future__ import annotations

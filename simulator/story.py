@@ -1,4 +1,8 @@
-"""Explains a failed run in a few lines: the violation, the events from the first wrong belief on, and a command."""
+"""Explains a failed run in a few lines: the violation, the events from the first wrong belief on, and a command.
+
+With the wrong belief come its request and the faults around it. There is none if an engine admits too many and tells
+each the truth, for cells and stores, or if the run is endless or replays differently. Then the last events are shown.
+"""
 
 from __future__ import annotations
 

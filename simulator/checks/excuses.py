@@ -2,6 +2,76 @@
 
 Every check runs in every run. A violation passes only if `EXCUSES` lists an assumption for its check, and a fault broke
 that assumption for the violation's name at the violation's time.
+
+An excuse that no seed needs is deleted. A fault records a *breach* of these assumptions:
+
+- Clocks keep time; the engine's is not set back. Broken by: a clock that stops, leaps or steps back. Until: one TTL
+  after the clock is right again.
+- The engine keeps its claims; there is one primary; each node keeps its disk; the machine stays up. Broken by: a
+  restart without data, a failover, a wiped node, a reboot. Until: one TTL after the fault.
+- No holder or waiter is evicted. Broken by: the operator. Until: one TTL after the eviction.
+- Nobody is killed or paused; the network delivers; the engine answers; no message is slow. Broken by: these faults; a
+  message that takes 25 times the least delay, or a quarter of a TTL. Until: one TTL, ``patience_s`` and 3 s after the
+  fault.
+- A lease outlasts a few slow messages or lost races. Broken by: a slow message or a lost compare-and-swap, if the TTL
+  is below 300 times the least delay (1,000 on several servers). Until: as in the previous item; one TTL after a lost
+  race.
+
+No breach excuses a token that comes twice, a write past a fence, an orphan or a lack of progress. The bounds of
+``agreement``, ``grants``, barriers and worker ids count from the last breach. A delay and a step back of the engine's
+clock also cover the names of the last two TTLs, since a step back revives a claim that Redis still stores.
+
+The following belong to the promises themselves, so the checks accept them without a fault. The reason is in brackets.
+
+- ``tokens``: any token of the old lock of ``Both``, and of sticky and attached leases (the first is recorded late; the
+  others share a token by design).
+- ``fairness``: any order outside ``lock``, ``long-holds``, ``semaphore``, ``rwlock``, ``crowd``, ``contention``,
+  ``election`` and ``cells`` (the others have no order, or the API does not say when a claim was queued).
+- ``fault_free``: no lease is lost: a loss with ``on_unsure="stop"`` or ``max_hold_s`` (those options ask for an early
+  end).
+- a released claim is gone: a release that a crash of PostgreSQL undid (the server has lost that write).
+- an evicted waiter never acquires: a waiter whose rival ahead has another token after the eviction (that rival expired
+  and entered again, so the waiter may have been admitted in between).
+- a leader does not become a candidate again: a candidate that entered during the look (a claim that expired before its
+  client learned of the admission enters anew, with the same id).
+- hand-overs: a third leader in between, while another hand-over is under way (a named successor may be replaced).
+- ``once-per``: ``Misuse`` on a host whose clock is two hours behind another's (a record from the future is refused on
+  purpose).
+- barriers, latches: a count that includes a party that was killed or got an error (such a party cannot tell).
+- held and waiting time: an error of 0.1 s, the time of a signal, 2 %, and on a store without an exact clock the
+  difference of the hosts' clocks (PostgreSQL does not note a shorter wait; dates then come from the hosts).
+- ``lost-leaders``: that the step of work during which a leadership is lost ends; that an expired claim is not removed
+  (a paused host may resume its work before its renewer; the engine drops such a claim).
+- ``mistakes``: a second member once the first is lost; a second run after ``keep_s`` (what they clash with is gone).
+- even shares: uneven ones while a partition is declined (that overrides the balance).
+- the API's promises: ``Misuse`` after a close, and after a failed second acquire in a block (the API says so).
+- ``agreement``: a claim that its client gave up, for a fifth of the longest TTL; a detached one until it expires (a
+  client ends a lease earlier than the engine does).
+- ``agreement``: after a step back, such a claim while no live client waits in its queue (a lease that the step made
+  longer is cut when it is next touched).
+- ``agreement``: on PostgreSQL, a fault that lasts two pings beyond the last lost message (only its ping tells a
+  listener that it is cut off).
+- ``agreement``: on a quorum, news that is late by the pause between polls, at most 0.4 TTL (a waiter that is not woken
+  finds a free lock by polling).
+- ``agreement``: on SQLite, news that is late by 0.5 ms for each claim (a crowd can overflow the socket for signals many
+  times a second).
+- ``agreement``: on a document store, news that is late by the pause between polls and 0.3 s for drift, and on a slow
+  one by two writes of each task (clients poll, and each of the others may get its write in first).
+- ``agreement``: on a document store, a partition's claim as long as that of its member (one write renews both).
+- ``agreement``: on a store without an exact clock, an expired claim until a waiter has watched it for a TTL (its age is
+  known only roughly, or not at all).
+- ``agreement``: on a document store with inboxes, a signal that a fault has cost, until the second bound (its waiter
+  learns of its turn at its next renewal or poll: within 0.4 TTL, and 12.5 s).
+- ``leftovers``, ``newcomer``: a queue with claims on a store without a clock; 30 s and the slowest reading of the clock
+  (only a client that watches such a claim can tell that it is dead).
+- SQLite's dead processes: a blocked waiter during a fault that stops it or blocks the file, and for half a TTL after
+  lost signals (the waiter cannot check then).
+
+Some faults are never drawn, because no guarantee covers them: a clock that is set back on a server or an SQLite machine
+that also loses data, whose tokens then fall; on PostgreSQL, more than one step back of an hour in an idle run, for the
+same reason; and with ``ends_with_connection``, a broken connection in a tame run. In a run of ``store-days`` with wrong
+clocks, no value has a lifetime, since clocks decide when that ends. The cells of a server that loses its locks are
+kept: they stand for data in another database.
 """
 
 from __future__ import annotations

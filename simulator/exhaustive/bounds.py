@@ -1,4 +1,16 @@
-"""The searches that the tests make. Each is complete within its own bound, and they differ in what they spend it on."""
+"""The searches that the tests make. Each is complete within its own bound, and they differ in what they spend it on.
+
+At each point, any message may arrive, any holder may release, and another client may begin. Time passes in *steps* of a
+third of the TTL. After the last step, no fault begins, the holders release, and all finish. A *prompt* client has no
+faults. Each of these is one fault:
+
+- A signal is lost, a request is refused, or a call fails without its reply; its request may still arrive at any later
+  time.
+- A message is delayed, or an application or its background tasks stall, for any number of steps.
+- The engine evicts a claim, a call is cancelled where it waits, or the client is closed.
+
+One client is enough to find a second holder, because its belief is compared with the engine.
+"""
 
 from __future__ import annotations
 

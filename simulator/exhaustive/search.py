@@ -1,4 +1,21 @@
-"""The search: every order of events within a bound, the shortest first."""
+"""The search: every order of events within a bound, the shortest first.
+
+The real code runs once for each state of a client and each event. Two states are equal if all that they reach is equal,
+suspended coroutines included (``fingerprint``). A test compares a small search with one that merges nothing.
+
+These are its checks:
+
+- "never two believe that they hold" fails if two leases say ``is_held``, or one does while the engine has not admitted
+  it with its token; a forked child believes in its parent's lease, or sends a request for it. Only an evicted holder is
+  excused.
+- "what has ended stays ended" fails if a claim that had ended is live again, or a lease is held after it was released
+  or seen lost.
+- "``on_lost`` comes exactly once" fails if it comes twice or without a loss, or has not come for a lost lease although
+  the renewer could run.
+- "every claim is left in the end" fails if a client forgets a claim that the engine still has, before its time has run
+  out; a client never finishes; or messages can go back and forth for ever. A detached claim is excused until it is
+  attached, and so is one whose leave a closing client has tried.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,14 @@
-"""The scenes that are searched: one key, three or four nodes, and up to two clients beside the maintenance."""
+"""The scenes that are searched: one key, three or four nodes, and up to two clients beside the maintenance.
+
+The search of a scene is complete within these bounds:
+
+- Any request of a client that its round no longer waits for arrives at any later time, or never. One scene lets a round
+  time out.
+- A round reaches the nodes in the order of their names, with anything in between. A client's round may pass over any
+  node.
+- The first actor is paused once or twice, for any time. Nothing happens during an operation of a *quick* client.
+- An operation gives up after six rounds. In most scenes with a purge, the slow client cannot reach one of the nodes.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,29 @@
-"""What simulated clients do. Each recipe has a file, listed in ``protocols``."""
+"""What simulated clients do. Each recipe has a file, listed in ``protocols``.
+
+Each workload's class says what its hosts do. Besides the common checks, these are made:
+
+- ``lock``, ``long-holds``, ``sticky``, ``contention``, ``rwlock``, ``crowd``, ``semaphore``: no update is lost; the
+  larger of two sizes is never exceeded.
+- ``lock-uses``, ``rwlock-uses``, ``threads``, ``extend``, ``claimants``, ``detach``: the API's promises; the order of
+  hooks; whose work may reenter; how long leases last.
+- ``mistakes``: each is refused with its reason, and changes nothing.
+- ``several``, ``both``: no deadlock; all or none.
+- ``rate``: no period has too many calls.
+- ``once``, ``once-per``, ``queued-once``: no second run while a record lasts; no tick is dropped; results are the
+  key's.
+- ``barrier``, ``latch``, ``worker-ids``: a round has exactly its parties; no count or opening is lost; no free number
+  is skipped.
+- ``evictions``, ``hand-over``: only the one that is meant leaves, in time; the named successor leads.
+- ``election``, ``leader-records``, ``lost-leaders``: observers see leaders and updates in order; no whole step of work
+  follows a loss.
+- ``cells``, ``cell-entries``: linearizability; a put is atomic.
+- ``group``, ``health``, ``ring``: watchers end with the true members; only the dead are suspected; no outage drops a
+  live node.
+- ``router``: one failing node fails no repeatable call, and any other is sent once; trials, the budget,
+  ``max_avoided``.
+- ``partitions``, ``balancing``: no checkpoint is lost; the shares are right in the end.
+- ``store``, ``store-list``, ``store-restores``, ``store-hours``, ``store-days``: each key is linearizable, through
+  losses of data, snapshots and purges.
+- ``store-cache``, ``store-counter``, ``strict-counter``: reads are at most five seconds old; each count is unique, and
+  none is lost.
+"""

@@ -11,6 +11,20 @@ this list:
 - `transport`: the connections to the nodes, and what a client knows about their health.
 - `node`: how a node carries out requests, as Redis scripts and in Python.
 - `data`: the types for the map, for records and for requests, and a cache of values that were read.
+
+These files describe a part of the protocol at their top:
+
+- stamps and fences: ``data/record.py``.
+- ``cas``, tokens, and writes that a fence has refused: ``protocol/caspaxos.py``.
+- ``update`` and ``incr``: taking turns; in a cache: ``protocol/update_queue.py``; ``protocol/cache_updates.py``.
+- a cache's reads and writes: ``protocol/register.py``, ``protocol/fast_reads.py``.
+- slow and silent nodes: ``transport/node_health.py``.
+- telling new servers from emptied ones, and restarts from snapshots: ``maintenance/founding.py``; ``data/beat.py``.
+- changes of nodes, and of their URLs: ``maintenance/mover.py``; ``client/node_urls.py``.
+
+A read with a token writes the value again under that token, with its counter and writer, the value's *version*,
+unchanged. Lifetimes and stamps follow the median of the nodes' clocks. Second requests and retries are at most a fifth
+of all, so that they do not feed an overload.
 """
 
 from typing import TYPE_CHECKING

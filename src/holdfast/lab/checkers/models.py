@@ -1,4 +1,13 @@
-"""Sequential models of registers and cells, for the linearizability checker. A state is an immutable tuple."""
+"""Sequential models of registers and cells, for the linearizability checker. A state is an immutable tuple.
+
+- A cell has ``open`` (``token``; also ``claim`` and ``opening`` if a lease opens it again), ``put`` (``value``;
+  ``under``, the id of the ``open``; optionally ``expects``, a version), ``read`` and ``drop``. An ``open`` needs a
+  newer token or opening, and a ``put`` needs the latest ``open``. Both raise the version by one. Entries are not
+  checked. A ``put`` with ``expects`` must be refused at any other version: after a failover, two processes can share
+  one opening.
+- A register has ``write``, ``read``, ``cas`` (``expects``, ``value``), ``incr``, and with a ``token`` also ``fenced
+  write`` and ``fenced read``.
+"""
 
 from __future__ import annotations
 

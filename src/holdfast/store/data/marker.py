@@ -1,4 +1,10 @@
-"""`NodeMarker`, which each node keeps beside its records. A node without one is new, or has lost its data. No I/O."""
+"""`NodeMarker`, which each node keeps beside its records. A node without one is new, or has lost its data. No I/O.
+
+A marker contains the store, the epoch of the map, the node's state, the run ID of its server, and its *incarnation*,
+which changes when the node loses its data. An answer does not count if the marker is missing, belongs to another store,
+says that the node is empty, or comes from an earlier run of a server that does not sync each write to disk. If the
+node's epoch is later than that of the client's map, the client loads the new map and counts again.
+"""
 
 from __future__ import annotations
 

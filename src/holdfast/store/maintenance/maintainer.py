@@ -3,6 +3,13 @@
 Every client runs a `StoreMaintainer`, and does the quick steps as soon as it sees that they are needed. Slow work,
 which goes through all records, is done by the one client that gets the `RepairTurn` for it. It does no harm if two
 clients do the same after all, because each request names the epoch and the incarnation that it is meant for.
+
+All nodes are probed about once a second, and ``diagnose`` decides what they need: to join, to be filled, to get their
+hints, or to be compared. The turn is a lease of five seconds, so only the probes grow with the number of clients.
+
+Nodes are compared by a checksum of every partition, at least every ten minutes, and each gets only what it lacks. A
+node is compared within seconds if it is known to have missed a write, has hints waiting, or was restarted. One that was
+put back from a snapshot has no vote until it is filled.
 """
 
 from __future__ import annotations

@@ -1,7 +1,47 @@
 """Frees the memory of keys that were deleted or have expired, once all their replicas agree.
 
-A key goes in two steps: its record becomes a bare fence, and then the fence is dropped. Before each step, all replicas
-must show the same on both sides of a barrier. The argument is in ``docs/project/architecture.md``.
+This follows the deletion of CASPaxos. No clock is part of the argument why nothing old wins. Clocks decide when a value
+expires, and when a purge is *attempted*: an hour after the key ended.
+
+Each node has a *generation*, which it shows with its records, and a *floor*. A write carries the lowest generation of
+the replies that it rests on, and a node refuses it below its floor. A barrier (see ``barrier``) gives the nodes a
+generation above all that they have shown, and then raises their floors to it. So afterwards they accept no write, retry
+or copy that rests on anything read before. A hint is no write: it only names a key to copy.
+
+A purge takes two steps. Before each, it reads all replicas of the key, passes a barrier, and reads them again. It goes
+on only if all have the same stamp and none has changed, and a node obeys only if its record is still that one. Nothing
+is purged between the two reads: a new generation comes before them, and a node obeys only the client that gave it its
+latest one.
+
+1. The tombstone, or the expired value, becomes a *bare fence*. No replica has anything older, and the fence refuses it,
+   so the tombstone has nothing left to outvote. Writers still see the fence, and exceed it.
+2. The fence is dropped. Since the second barrier, nobody can write the tombstone or anything older. A new write may now
+   get a lower stamp, and wins all the same, since what is left on other replicas has no stamp. A promise always changes
+   a bare fence, so none is dropped.
+
+A write that a floor refuses goes through CASPaxos. If it may be on some node and is not the newest record, its outcome
+is unknown.
+
+A node that is away holds up the purge of its keys. An operator can leave it out, if each key keeps a write quorum. The
+barrier then includes all other nodes, and records there that this one needs the new floor. Each read quorum includes
+one of them, so the node has no vote until it is filled.
+
+A fill (``NodeCopier.fill``) gives the node an incarnation of its own, passes a barrier, deletes all its records, and
+copies from so many others that they have each acknowledged write. One request grants the vote, if incarnation and epoch
+are still those of the fill. A write that the node acknowledged before its loss is on a source by the barrier, or is
+refused there and never gets a quorum. A promise counts only under a generation that its client knew before, so the same
+holds for it.
+
+A move stops all purges, so old replicas only ever lose. A fill copies from the old and the new ones, however far its
+map says the move is; only the mover, who knows, needs just the old ones. A write that follows a new map first asks the
+present nodes for their floor, and the mover passes that floor on to the new nodes.
+
+A cache heeds no floors. Its nodes drop a tombstone after an hour, and one of an expired value as soon as no older value
+could live. So a node that was compared half an hour before another is read last, and is emptied and filled. So is a
+node of a strict store that only releases without floors have compared, whose generation is 0.
+
+Expired values keep only their header. A sorted set lists the large ones by their expiry, and probes and writes cut off
+those that are due. The probes of a full node go through all keys for the small ones.
 """
 
 from __future__ import annotations
