@@ -9,9 +9,9 @@ idles for up to 30 hours. Each has its own subset of these faults:
 - clocks: drift by up to 0.49 %, so that two differ by less than a lease's margin of 1 %; wall clocks of hosts jump, and
   those of servers step back, by up to an hour.
 - network: messages are delayed, reordered, lost, duplicated, or blocked in one direction.
-- hosts: are paused, killed at any await, and restarted; waits are interrupted.
-- servers: are paused and restarted; connections for signals break.
-- an operator: evicts holders and waiters, with the code of ``holdfast evict``.
+- hosts are paused, killed at any await, and restarted; waits are interrupted.
+- servers are paused and restarted; connections for signals break.
+- an operator evicts holders and waiters, with the code of ``holdfast evict``.
 - a quorum: a minority restarts with an empty disk.
 - PostgreSQL: a crash undoes the commits that were not on disk; transactions deadlock.
 - SQLite: a process stops or dies in a write, or before its signals; the disk fails; the machine sleeps, reboots or

@@ -8,7 +8,7 @@ outlasted both of its bounds:
 * ``settle_s`` since the last disturbance of its name (a fault, or a very slow message), which is the time that a
   client needs to find out by itself what it was not told.
 
-For a holder, the second bound is its TTL and the first bound.
+For a holder, the second bound is its TTL plus the first bound.
 """
 
 from __future__ import annotations

@@ -27,8 +27,7 @@ The following belong to the promises themselves, so the checks accept them witho
   others share a token by design).
 - ``fairness``: any order outside ``lock``, ``long-holds``, ``semaphore``, ``rwlock``, ``crowd``, ``contention``,
   ``election`` and ``cells`` (the others have no order, or the API does not say when a claim was queued).
-- ``fault_free``: no lease is lost: a loss with ``on_unsure="stop"`` or ``max_hold_s`` (those options ask for an early
-  end).
+- ``fault_free``: a loss with ``on_unsure="stop"`` or ``max_hold_s`` (those options ask for an early end).
 - a released claim is gone: a release that a crash of PostgreSQL undid (the server has lost that write).
 - an evicted waiter never acquires: a waiter whose rival ahead has another token after the eviction (that rival expired
   and entered again, so the waiter may have been admitted in between).

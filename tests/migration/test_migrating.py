@@ -22,12 +22,12 @@ def test_the_old_and_the_new_side_of_the_page_s_code_run(redis_url: str, zookeep
     for module in ("redis", "redis_lock", "kazoo", "tooz"):
         pytest.importorskip(module)
     found = [block.text for block in blocks(PAGE) if block.kind == "python" and not block.wanted]
-    assert len(found) == 6
+    assert len(found) == 5
     text = "\n".join(found).replace("redis://localhost", redis_url)
     (tmp_path / "page.py").write_text(text.replace("localhost:2181", zookeeper_url.removeprefix("zookeeper://")))
     done = subprocess.run([sys.executable, "page.py"], check=False, cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
-    assert "asia" in done.stdout
+    assert done.stdout.count("leading") == 2
 
 
 def test_redis_py_s_lock_ends_while_its_holder_works_and_without_a_timeout_never(redis_url: str) -> None:

@@ -2,6 +2,22 @@
 
 Each checker is a pure function. It takes the events that the test recorded, and returns a `Verdict` that lists any
 violations. docs/project/checkers.md describes them.
+
+In these cases a checker accepts what it would otherwise report. The reason is in brackets.
+
+- all that count holders: a hold ends at its kill or deadline; a lease that was over before its ``own`` was never held
+  (its holder could not act).
+- all that count holders: an evicted holder is gone from the start of the eviction, if it notices within one TTL; a sure
+  waiter gets no excuse (it learns at its next renewal).
+- ``tokens``: holders whose order is unknown are not compared (holders may learn of their permits in any order).
+- ``fairness``: waiters do not count that were not confirmed, give up, die, or return with another token (they had no
+  place, or lost it).
+- ``fairness``: not applied on a quorum (it promises no order).
+- ``orphans``: each open ``ask`` explains one claim (its token may be unknown).
+- ``progress``: only time without faults counts; killed callers are exempt; an error is an answer (faults may delay
+  anything).
+- ``writes``, ``linearizable``: an unknown outcome may take effect or not; a refused ``open`` may have been in effect
+  for a while (no reply came, or none to the first attempt).
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""The deployments that a storm can start, and the events that apply to each."""
+"""The deployments that a storm can start, and the events that apply to each.
+
+- ``sentinel``: a primary, a replica and three sentinels; like all Redis servers here, with ``appendfsync always``.
+- ``sentinel-wait``: the same, with ``wait_replicas=1`` in the URL; it is away while it has no replica.
+- ``redis-cluster``: three primaries; the first has a replica and all slots but two.
+- ``quorum``: three independent Redis servers, of which the first stands in for the primary.
+- ``etcd``, ``zookeeper``, ``mongodb``: three members.
+- ``postgres``: a primary and a synchronous standby; the storm promotes the standby, and lets a server go on alone, as a
+  failover manager would.
+"""
 
 from __future__ import annotations
 

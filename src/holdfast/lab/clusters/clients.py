@@ -2,6 +2,11 @@
 
 The process reads its URLs from its input, and then one line before each step. It prints a line after each.
 It uses only the public API, and believes what ``is_held`` says.
+
+Two processes have three idle and three busy clients each, whose URLs list the servers in different orders. They lead
+and stand by in elections, keep locks and write their cells, try each other's locks, take turns at one, and race for a
+new name every two seconds. About every second, each connects a *newcomer*, which tries the kept locks and joins the
+race. Leases are looked at ten times a second, until one lease after the event.
 """
 
 from __future__ import annotations

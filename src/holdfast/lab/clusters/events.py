@@ -1,4 +1,22 @@
-"""What happens to a deployment. Each event returns once the deployment serves again."""
+"""What happens to a deployment. Each event returns once the deployment serves again.
+
+- ``failover``: ``SENTINEL FAILOVER``, ``CLUSTER FAILOVER``, etcd's transfer of leadership, ``replSetStepDown``, or a
+  clean stop of PostgreSQL and a promotion.
+- ``rolling``: each server is stopped cleanly and started again; the primary last, after a planned failover where there
+  is one.
+- ``replace``: a member without data takes the place and address of a follower; then comes a planned failover.
+- ``reshard``: every slot that has keys moves to another primary, four keys a second.
+- ``login``: etcd's tokens (JWT) expire every 8 s; on the other servers, a login lasts as long as its connection.
+- ``kill``, ``hang``: the primary gets SIGKILL or SIGSTOP, and stays away.
+- ``cut``: the primary, one sentinel and one process of clients are cut off from the rest, until 27.5 s after another
+  member has taken over.
+- ``follower``: a follower gets SIGSTOP, and stays away.
+- ``return``, ``wake``: as ``kill`` and ``hang``, but the old primary is back as soon as it has been replaced; nobody
+  fences PostgreSQL's.
+- ``empty``, ``recovery``: all members are killed, and start without data; ``recovery`` has ``recovery_s=15`` in the
+  URL.
+- ``restore``: all members are killed, and start from a snapshot of their disks, taken before the leaders were elected.
+"""
 
 from __future__ import annotations
 

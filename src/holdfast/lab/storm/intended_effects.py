@@ -5,6 +5,25 @@
   than one TTL to notice. Evicting a waiter changes nothing.
 - **flush**: each holder loses its lock at that moment, unless it needs more than one TTL to notice. All cells become
   empty, so only writes after the last flush must survive. Tokens must still rise.
+
+These are all the excuses that only storms have, by checker, with the reason in brackets:
+
+- all that count holders: a flush ends each hold, also one asked for before it, that is over within one TTL (or the
+  period of its rate limit); tokens must still rise (the server has forgotten them).
+- all that count holders: the partitions' ``assign`` lock and claims of weight 0 are not recorded (the lock's hook runs
+  after its release; weight 0 excludes nobody).
+- ``writes``, ``linearizable``: cells begin anew at a flush, and a call that overlaps it may be on either side (the data
+  was removed on purpose).
+- ``writes``: losses in plain files are only reported (files have no fence).
+- ``progress``: not applied to ``holds``, ``group``, ``rate`` and ``partitions`` (they wait by design, or acquire
+  nothing).
+- ``agreement``: a difference may last ``agree_s``, longer for a rate limit; oversleeping counts from ``agree_s`` after
+  ``calm`` (a lease must expire, a client must reconnect, and a fault may have cost a signal).
+- ``agreement``: a look counts for 0.5 s at most, and only with a new report; the bounds grow by the time of ten reads
+  (machines are busy, and stores slow).
+- ``agreement``: on a quorum, a waiter need not be listed, or admitted in order (it has no queue).
+- ``agreement``: an ended lease, if the process stood still from its deadline until 0.5 s or less before the return, or
+  the storm took the lease away (it may have ended after the last check).
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ This follows the deletion of CASPaxos. No clock is part of the argument why noth
 expires, and when a purge is *attempted*: an hour after the key ended.
 
 Each node has a *generation*, which it shows with its records, and a *floor*. A write carries the lowest generation of
-the replies that it rests on, and a node refuses it below its floor. A barrier (see ``barrier``) gives the nodes a
+the replies that it rests on, and a node refuses it below its floor. A *barrier* gives the nodes a
 generation above all that they have shown, and then raises their floors to it. So afterwards they accept no write, retry
 or copy that rests on anything read before. A hint is no write: it only names a key to copy.
 
