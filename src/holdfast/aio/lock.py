@@ -87,7 +87,7 @@ class Lock(Acquired[Lease]):
             if waits and (spec.key in held.by_key or spec.turnstile.kind == "rwlock"):
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
-                lease, sticky = StickyLease(session, use := StickyUse(), spec.on_unsure), session.sticky_leases  # type: ignore[arg-type]
+                lease, sticky = StickyLease(session, use := StickyUse(), spec.on_unsure), session.sticky_leases
                 is_held = sticky.reuse(use, spec) or await sticky.acquire(use, spec, waits_s, waits=waits)
             else:
                 lease = Lease(session, claim_state := leases.new_claim_state(session, spec), spec.on_unsure)

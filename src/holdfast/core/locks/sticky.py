@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import weakref
+from typing import TYPE_CHECKING
 
 from ..._util import forks
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
@@ -180,6 +181,10 @@ class StickyBase(LeaseBase):
     __slots__ = ()
 
     _claim_state: StickyUse  # type: ignore[assignment]
+
+    if TYPE_CHECKING:
+
+        def __init__(self, session: Session, claim_state: StickyUse, on_unsure: str = "pass") -> None: ...
 
     def _release_if_collected(self) -> None:
         # Unlike `__del__`, this runs no code after a release. Python would swallow a time limit or Ctrl-C there.
