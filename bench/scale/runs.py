@@ -58,7 +58,9 @@ def clients_until_refused() -> int:
         for count in range(1, 2 * CONNECTIONS["postgres"]):
             try:
                 stack.enter_context(join(site.url, "taken"))
-            except holdfast.Unavailable:
+            except holdfast.Unavailable as error:
+                if "too many clients" not in str(error):  # a slow moment is no limit of the server
+                    raise
                 return count
     raise AssertionError("PostgreSQL has refused no client")
 
