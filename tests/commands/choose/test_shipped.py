@@ -91,7 +91,8 @@ def test_ways_that_are_not_advised_are_those_that_hand_over_less_or_ask_more() -
     for one in found.values():
         assert one.calls_per_handover > queue.calls_per_handover
         assert one.handovers_per_s < 1.5 * queue.handovers_per_s
-        assert one.longest_wait_s > queue.longest_wait_s
+        # Adaptive joins the same queue after a millisecond, so only noise tells their waits apart.
+        assert one.longest_wait_s > (0.8 if one.strategy == "Adaptive" else 2) * queue.longest_wait_s
 
 
 TESTED_BY = {
