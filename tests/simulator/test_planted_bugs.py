@@ -131,7 +131,7 @@ def goes_while_it_is_used(patch: pytest.MonkeyPatch) -> None:
     def gone(self: ShareBase[Any], partitions: Sequence[int]) -> None:
         revoke(self, partitions)
         for partition in partitions:
-            self._held[partition].release_by = self._session.runtime.now()
+            self._held[partition].release_by = self.session.runtime.now()
 
     patch.setattr(ShareBase, "_revoke", gone)
 

@@ -14,7 +14,7 @@ from holdfast.contract import BlockingLink
 from holdfast.engines.memory import MemoryEngine
 from holdfast.engines.sqlite.engine import SqliteEngine
 from holdfast.errors import Misuse
-from holdfast.model import CHECK, Change, Claim, Fence, Signal, Snapshot, Turnstile
+from holdfast.model import CHECK, Change, Claim, Fence, Page, Signal, Snapshot, Turnstile
 
 NAMES = ("a", "it's \x00 odd ☃ %_*", "ab")
 TURNSTILES = tuple(
@@ -71,6 +71,8 @@ class Pair:
 
 def _plain(answer: Any) -> Any:
     """Return a reply without the capacity of semaphores: while it changes, that of a former claim may be shown."""
+    if isinstance(answer, Page):
+        return sorted((one.turnstile.address, _plain(one.turnstile), *one[1:]) for one in answer.found), answer.next
     if isinstance(answer, list):
         return [_plain(one) for one in answer]
     is_semaphore = isinstance(answer, (Snapshot, Turnstile)) and answer.kind == "semaphore"
@@ -123,7 +125,7 @@ def test_a_random_life_of_turnstiles_is_the_same_on_both(pair: Pair, seed: int) 
         elif what < 0.92:
             pair.ask("look", turnstile)
         elif what < 0.96:
-            pair.ask("list", chance.choice(("", "lock:", "lock:a", "none", "semaphore:it's \x00")))
+            pair.ask("page", chance.choice(("", "lock:", "lock:a", "none", "semaphore:it's \x00")))
         else:
             pair.now += chance.choice((0.01, 0.4, 2.0, 1000.0))
     assert {"ADMITTED", "WAITING", "BUSY"} <= states

@@ -612,7 +612,7 @@ def test_a_client_neither_follows_nor_disturbs_the_seeded_generator_of_the_progr
         for _ in range(2):
             random.seed(42)
             seeded = random.getstate()
-            client = StoreClientState(map, DEFAULTS, asynchronous=False)
+            client = StoreClientState(map, DEFAULTS, None, asynchronous=False, founds=True)
             drawn |= {client.random(), client.registers.new_writer()}
             assert random.getstate() == seeded
     finally:
