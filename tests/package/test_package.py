@@ -112,7 +112,7 @@ def test_an_installation_outside_the_checkout_runs_the_readme(built: Built, tmp_
     """Only this test fetches packages, as a user's pip does: the build tools, and what the command needs."""
     run(sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv")
     python = tmp_path / "venv" / "bin" / "python"
-    address = built.wheel.as_uri() if source == "the wheel" else f"git+{ROOT.as_uri()}"
+    address = built.wheel.as_uri() if source == "the wheel" else f"git+file://localhost{ROOT}"
     run(sys.executable, "-m", "pip", "--python", python, "install", "--quiet", f"holdfast[cli] @ {address}")
     home = {"HOME": str(tmp_path), "XDG_STATE_HOME": str(tmp_path), "HOLDFAST_URL": f"sqlite:///{tmp_path}/locks.db"}
     readme = (ROOT / "README.md").read_text()
