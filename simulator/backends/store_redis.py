@@ -45,7 +45,7 @@ class RedisStoreServer(StoreServer):
 
     def execute(self, request: NodeRequest) -> Any:
         self._has_changed = True
-        packed = PackedRequests(packing.pack, NAME, (request,))
+        packed = PackedRequests(NAME, (request,))
         answers, _ = self._data.execute(b"".join(map(self._command, packed.bodies)), len(packed.bodies))
         replies = NodeReplies(packed)
         for index, reply in enumerate(answers):

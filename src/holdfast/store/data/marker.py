@@ -8,6 +8,7 @@ node's epoch is later than that of the client's map, the client loads the new ma
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import NamedTuple
 
 from ...errors import other_layout
@@ -95,6 +96,7 @@ def _prefix(node: str) -> str:
     return f"{xxh64(node.encode(), 0):016x}-"
 
 
+@lru_cache(maxsize=256)  # a node sends the same marker with almost every reply
 def unpack(data: bytes) -> NodeMarker:
     """Parse a marker. Raise `Misuse` if it has the layout of another release."""
     if not data.startswith(LAYOUT + b" "):

@@ -148,6 +148,15 @@ def write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest: 
         raise
 
 
+def retry(
+    run: OperationRun, key: RecordKey, record: Record, votes: VoteCount, generation: int, token: int | None = None
+) -> Operation[Record]:
+    """Complete the plain write of ``record``, which got these ``votes`` under ``generation``, and never write twice."""
+    change = ConditionalWrite(record.value, record.expires_ms, token=token)
+    change.refused(record.stamp, votes, generation)
+    return write(run, key, change, votes.highest)
+
+
 def _write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest: WriteStamp) -> Operation[Record]:
     context = run.context
     while True:

@@ -13,12 +13,11 @@ from typing import Any, Final
 
 from ...placement.hashing import xxh64
 from ..data.map import StoreMap
-from ..data.marker import SERVING
+from ..data.marker import SERVING, unpack
 from ..data.record import unpack_value
 from ..data.requests import Answers, NodeRequests, Operation, ReadValues, Round, ValuesReply, all_answered
 from ..data.validation import K
 from ..transport.node_health import NodeHealth
-from .read_tally import unpack_marker
 from .register import RegisterProtocol
 
 MISSED: Final[Any] = object()
@@ -109,7 +108,7 @@ class FastReads:
         reply: Any = None if isinstance(answer, Exception) or not self._health.is_current(name) else answer[0]
         if type(reply) is not ValuesReply or reply.marker is None or map is not self._map:
             return None
-        marker = unpack_marker(reply.marker)
+        marker = unpack(reply.marker)
         if (marker.store, marker.epoch, marker.state) != (map.store, map.epoch, SERVING):
             return None
         return reply if map.strict or not self._health.lags(name, marker.compared_ms) else None

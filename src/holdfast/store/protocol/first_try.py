@@ -11,11 +11,11 @@ from typing import Any, Generic, TypeVar
 
 from ..data.floor import NO_FLOOR
 from ..data.map import StoreMap
-from ..data.marker import SERVING
+from ..data.marker import SERVING, unpack
 from ..data.record import KEPT, Record, RecordKey
 from ..data.requests import Answers, NodeRequests, ReadRecords, RecordsReply, WriteRecords, WriteReply
 from ..transport.node_health import NodeHealth
-from .read_tally import ReadTally, replies_needed, unpack_marker
+from .read_tally import ReadTally, replies_needed
 from .write_tallies import KeyedRecord, WriteTally
 
 T = TypeVar("T", ReadTally, WriteTally)
@@ -79,7 +79,7 @@ class FirstRead(FirstTry[ReadTally]):
     def _accept(self, name: str, reply: Any) -> bool:
         if type(reply) is not RecordsReply or reply.marker is None:
             return False
-        marker, floor = unpack_marker(reply.marker), reply.floor
+        marker, floor = unpack(reply.marker), reply.floor
         if (marker.store, marker.epoch, marker.state) != (self.map.store, self.map.epoch, SERVING):
             return False
         if self._incarnations.get(name, marker.incarnation) != marker.incarnation:

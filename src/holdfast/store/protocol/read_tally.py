@@ -7,7 +7,6 @@ acknowledged (or was filled since), and has missed no purge (`data.floor`).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import lru_cache
 from typing import Any
 
 from ...errors import Misuse, Unavailable
@@ -30,9 +29,6 @@ from ..data.requests import (
     WriteReply,
 )
 from ..transport.node_health import NodeHealth
-
-# A node sends the same marker with almost every reply.
-unpack_marker = lru_cache(maxsize=256)(markers.unpack)
 
 _RESULTS = frozenset((RecordsReply, WriteReply, FenceReply))
 
@@ -250,7 +246,7 @@ class ReadTally(QuorumTally):
                 self._fallback.append((name, self._sent[name], reply.records))
 
     def _marker(self, name: str, reply: RecordsReply) -> NodeMarker | None:
-        marker = None if reply.marker is None else unpack_marker(reply.marker)
+        marker = None if reply.marker is None else markers.unpack(reply.marker)
         if marker is None or marker.store != self._map.store:
             self.troubles[name] = _refused(name, NodeRefusal(FOREIGN, marker.store) if marker else None)
             return None

@@ -22,7 +22,6 @@ from . import cache_updates, caspaxos, update_queue
 from . import copies as copies_of
 from .copies import CopyRules
 from .operation_run import OperationContext, OperationRun
-from .write_tallies import VoteCount
 
 SAME_MS = -1
 """The ``expires_ms`` by which a compare-and-set keeps the key's expiry time."""
@@ -108,12 +107,12 @@ class RegisterProtocol(OperationContext):
             for item, heads in zip(items, found, strict=True)
         ]
         counts = yield from run.write(list(zip(keys, records, strict=True)))
-        stamps, generation = [record.stamp for record in records], run.generation
+        generation = run.generation
         for index, votes in enumerate(counts):
             if not votes.won:
                 with others_written(len(items) > 1):
-                    stamps[index] = yield from self._ensure(run, keys[index], records[index], votes, generation)
-        return stamps
+                    records[index] = yield from caspaxos.retry(run, keys[index], records[index], votes, generation)
+        return [record.stamp for record in records]
 
     def put(self, item: WriteItem, token: int, until: float) -> Operation[WriteStamp]:
         """Write under a token. Raise `StaleToken` if a later holder has already read or written the key."""
@@ -124,7 +123,7 @@ class RegisterProtocol(OperationContext):
         # a later holder has come since the read, its quorum refuses this write, or has a newer record than it.
         record = self._record(item, stamp)._replace(fence=stamp)
         (votes,) = yield from run.write([(key, record)])
-        return (yield from self._ensure(run, key, record, votes, run.generation, token))
+        return stamp if votes.won else (yield from caspaxos.retry(run, key, record, votes, run.generation, token)).stamp
 
     def cas(self, item: WriteItem, version: WriteStamp | None, until: float) -> Operation[tuple[bool, Record]]:
         """Write if the key still has ``version``. Return whether it was written, and the key's record afterwards."""
@@ -203,21 +202,6 @@ class RegisterProtocol(OperationContext):
     def _live(self, record: Record) -> Record | None:
         return None if record.value_at(self.wall_ms()) is None else record
 
-    def _ensure(
-        self,
-        run: OperationRun,
-        key: RecordKey,
-        record: Record,
-        votes: VoteCount,
-        generation: int,
-        token: int | None = None,
-    ) -> Operation[WriteStamp]:
-        if votes.won:
-            return record.stamp
-        change = caspaxos.ConditionalWrite(record.value, record.expires_ms, token=token)
-        change.refused(record.stamp, votes, generation)
-        return (yield from caspaxos.write(run, key, change, votes.highest)).stamp
-
     def _set_by_clock(self, items: Sequence[WriteItem], until: float) -> Operation[list[WriteStamp]]:
         keys, run = self._record_keys([item.key for item in items]), self.begin(until)
         records = [self._record(item, self._clock_stamp(NONE)) for item in items]
@@ -230,14 +214,13 @@ class RegisterProtocol(OperationContext):
                 counts = yield from run.write([(keys[index], records[index]) for index in rest])
                 generation = run.generation
                 for index, votes in zip(rest, counts, strict=True):
-                    if votes.overtaken or votes.lost:
+                    is_late = votes.overtaken or votes.lost
+                    if is_late and map.strict and not votes.nowhere:
+                        # Some node may have stored the write, and a higher stamp could overwrite another client's newer
+                        # value. CASPaxos first checks whether it took effect.
+                        records[index] = yield from caspaxos.retry(run, keys[index], records[index], votes, generation)
+                    elif is_late:
                         late[index] = votes.highest
-                        if map.strict and not votes.nowhere:
-                            # Some node may have stored the write, and a higher stamp could overwrite another client's
-                            # newer value. CASPaxos first checks whether it took effect.
-                            change = caspaxos.ConditionalWrite(records[index].value, records[index].expires_ms)
-                            change.refused(records[index].stamp, votes, generation)
-                            records[index] = yield from caspaxos.write(run, keys[index], change, late.pop(index))
             if not late or (run.left_s <= 0 and not map.strict):
                 break
             if map.strict:

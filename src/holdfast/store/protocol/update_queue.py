@@ -39,7 +39,7 @@ def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
     turn, tries, last = Turn(node, key, context.new_writer()), 0, 0
     while True:
         within_s = max(0.0, min(health.try_s((node,)), run.left_s))
-        answers: Answers = yield Round({node: (TakeTurn(key, turn.client, TURN_MS, WAIT_MS),)}, _answered, within_s)
+        answers: Answers = yield Round({node: (TakeTurn(key, turn.client, TURN_MS, WAIT_MS),)}, bool, within_s)
         answer = answers.get(node)
         if answer is None or isinstance(answer, Exception) or not answer[0]:
             return turn
@@ -58,10 +58,6 @@ def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
 def end(turn: Turn) -> Operation[None]:
     """Leave the queue, without waiting for the reply."""
     yield Round({turn.node: (EndTurn(turn.key, turn.client),)}, _at_once, 1.0)
-
-
-def _answered(answers: Answers) -> bool:
-    return bool(answers)
 
 
 def _at_once(answers: Answers) -> bool:

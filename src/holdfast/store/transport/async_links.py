@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ..._transport.operations import run_async
 from ...errors import HoldfastError, Misuse, Unavailable
 from ..data.map import StoreMap
-from ..data.requests import FetchNewMap, NodeRequest, NodeRequests, Operation, PackedRequest, Round
+from ..data.requests import FetchNewMap, NodeRequest, NodeRequests, Operation, Round
 from .round_progress import NodeReplies, PackedRequests, RoundProgress
 from .servers import CONNECT_S, NodeServers, run_id_of
 
@@ -56,7 +56,6 @@ class AsyncStoreLink:
 
     def _start(self) -> None:
         self._redis: AsyncNodeConnections[str] | None = None
-        self._pack: Callable[..., PackedRequest]
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
 
@@ -93,7 +92,7 @@ class AsyncStoreLink:
                 continue
             redis = self._redis or self._use_redis()
             if packed is None or packed.requests != some:
-                packed = PackedRequests(self._pack, self._servers.name, some)
+                packed = PackedRequests(self._servers.name, some)
             connection = redis.get(node)
             if connection is None:
                 progress.connecting(node, some)
@@ -103,9 +102,7 @@ class AsyncStoreLink:
 
     def _use_redis(self) -> AsyncNodeConnections[str]:
         from ..._transport.redis.nodes.async_connections import AsyncNodeConnections
-        from ..node.packing import pack
 
-        self._pack = pack
         self._redis = AsyncNodeConnections(self._servers)
         return self._redis
 

@@ -13,7 +13,7 @@ from ..._util import descriptors
 from ..._util.clock import monotonic
 from ...errors import HoldfastError, Unavailable
 from ..data.map import StoreMap
-from ..data.requests import FetchNewMap, NodeRequests, Operation, PackedRequest, Round
+from ..data.requests import FetchNewMap, NodeRequests, Operation, Round
 from .round_progress import NodeReplies, PackedRequests, RoundProgress
 from .servers import CONNECT_S, NodeServers, run_id_of
 
@@ -38,7 +38,6 @@ class StoreConnections:
         self.idle_since = 0.0
         self._servers, self._newer_map = servers, newer_map
         self._redis: NodeConnections[str] | None = None
-        self._pack: Callable[..., PackedRequest]
         # Each node's replies so far in the present round.
         self._replies: dict[str, NodeReplies] = {}
         self._unsent: set[str] = set()  # nodes whose requests cannot be sent until their connection is open
@@ -78,7 +77,7 @@ class StoreConnections:
                 continue
             redis = self._redis or self._use_redis()
             if packed is None or packed.requests != some:
-                packed = PackedRequests(self._pack, servers.name, some)
+                packed = PackedRequests(servers.name, some)
             self._replies[node] = NodeReplies(packed)
             error = redis.send(node, packed.bodies)
             if error is NOT_CONNECTED:
@@ -93,9 +92,7 @@ class StoreConnections:
     def _use_redis(self) -> NodeConnections[str]:
         # A store in SQLite files works without the package redis, so import this only when it is needed.
         from ..._transport.redis.nodes.connections import NodeConnections
-        from ..node.packing import pack
 
-        self._pack = pack
         self._redis = NodeConnections(self._servers)
         return self._redis
 

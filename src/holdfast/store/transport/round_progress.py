@@ -6,7 +6,6 @@ ask more nodes, or to stop.
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -18,12 +17,12 @@ from ..data.requests import (
     NodeRefusal,
     NodeRequest,
     NodeRequests,
-    PackedRequest,
     RecordsReply,
     Round,
     ValuesReply,
     WriteRecords,
 )
+from ..node.packing import pack
 from .node_health import MOST_TRY_S, NodeHealth
 
 LEAST_WAIT_S = 0.001
@@ -154,9 +153,7 @@ class PackedRequests:
 
     __slots__ = ("bodies", "packed", "requests", "size")
 
-    def __init__(
-        self, pack: Callable[[str, NodeRequest], PackedRequest], store: str, requests: Sequence[NodeRequest]
-    ) -> None:
+    def __init__(self, store: str, requests: Sequence[NodeRequest]) -> None:
         self.requests = requests
         if len(requests) == 1:
             self.packed = [pack(store, requests[0])]
@@ -200,17 +197,12 @@ class NodeReplies:
             start += count
             if type(answer) is RecordsReply or type(answer) is ValuesReply:
                 # The server has restarted since it wrote the marker, and may have lost data.
-                if answer.marker is not None and _run_id_in(answer.marker) != run_id:
+                if answer.marker is not None and marker.unpack(answer.marker).run_id != run_id:
                     answer = NodeRefusal(UNKNOWN_NODE)
             elif isinstance(answer, HoldfastError):
                 failure = answer
             answers.append(answer)
         return answers if failure is None else node_error(name, failure, answers)
-
-
-@functools.lru_cache(maxsize=256)
-def _run_id_in(packed_marker: bytes) -> str:
-    return marker.unpack(packed_marker).run_id
 
 
 def node_error(name: str, error: HoldfastError, answers: Sequence[Any]) -> HoldfastError:
