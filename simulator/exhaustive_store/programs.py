@@ -10,7 +10,6 @@ from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.store.data.map import Server
 from holdfast.store.data.marker import EMPTY, RETURNED
 from holdfast.store.data.record import GRACE_MS
-from holdfast.store.maintenance.access import RepairCounts
 from holdfast.store.maintenance.copying import NodeCopier
 from holdfast.store.maintenance.diagnosis import AGED
 from holdfast.store.maintenance.mover import DataMover
@@ -79,7 +78,7 @@ class _NoTurn:
 async def _copier(client: Client) -> tuple[NodeCopier, NodeSurvey]:
     survey, turn = NodeSurvey(client, founds=False), _NoTurn()
     await survey.probe()
-    return NodeCopier(client, survey, turn, RepairCounts(), 1), survey  # type: ignore[arg-type]
+    return NodeCopier(client, survey, turn, 1), survey  # type: ignore[arg-type]
 
 
 async def load_map(client: Client) -> None:

@@ -276,8 +276,10 @@ def test_copies_that_are_alike_are_not_sent_again(nodes: Nodes, map: StoreMap, m
     fill(nodes, map)
     nodes.now_s += GRACE_MS / 1000 / 4
     before = nodes.marker("a")
+    nodes.done.clear()
     rounds(maintainer, lambda: nodes.marker("a") != before)
-    assert maintainer.counts.sent == 0
+    assert any(isinstance(order, SumRecords) for _, order in nodes.done)
+    assert not any(isinstance(order, WriteRecords) and order.records for _, order in nodes.done)
 
 
 def test_what_was_deleted_while_a_node_was_away_does_not_come_back_with_it(

@@ -66,7 +66,7 @@ def test_a_node_that_joins_gets_its_share_and_nothing_else_moves(nodes: Nodes) -
     map, mover = change_to(nodes, before, after)
     assert map == before.begun(after).finished()
     assert all_there(nodes, map)
-    assert mover.counts.sent == sum("f" in set_of(map, key) for key in KEYS) > 0
+    assert mover.copies == sum("f" in set_of(map, key) for key in KEYS) > 0
     assert sum(step.size for step in plan.steps) == sum("f" in map.sets(p)[0] for p in range(32))
 
 
@@ -346,7 +346,7 @@ def test_progress_is_told(nodes: Nodes) -> None:
     assert book.progress.done == 0 < book.progress.of
     drive(mover.carry_out())
     assert book.progress.done == book.progress.of == mover.partitions > 0
-    assert book.progress.copies == mover.counts.sent
+    assert book.progress.copies == mover.copies
 
 
 def test_no_node_that_evicts_keys_joins_a_strict_store(nodes: Nodes) -> None:

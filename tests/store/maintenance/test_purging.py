@@ -216,7 +216,7 @@ def test_the_status_names_the_node_that_holds_up_purging() -> None:
     assert "--without" not in status_of(store.repair(), store.map, None).purging
 
 
-@pytest.mark.parametrize(("without", "why"), [("x", "has no node 'x'"), ("ab", "fewer than 2 nodes")])
+@pytest.mark.parametrize(("without", "why"), [("x", "there is no node 'x'"), ("ab", "fewer than 2 nodes")])
 def test_only_so_many_nodes_can_be_left_out_that_a_quorum_knows_of_it(without: str, why: str) -> None:
     with pytest.raises(Misuse, match=why):
         check_without(Store().map, without)

@@ -10,7 +10,7 @@ import pytest
 from holdfast.errors import Misuse, Unavailable
 from holdfast.store.data.map import StoreMap
 from holdfast.store.data.record import GRACE_MS, NONE, Record, WriteStamp
-from holdfast.store.data.requests import RaiseFence, ReadRecords, StoreHints, WriteRecords
+from holdfast.store.data.requests import RaiseFence, ReadHints, ReadRecords, StoreHints, WriteRecords
 from holdfast.store.maintenance.repair import PAGE, CopyJob, CopyPage, copy_page, deliver_page, drop_page
 from holdfast.store.maintenance.sending import MapOutdated
 from tests.support.store_access import MemoryAccess, Nodes, place, put, serving
@@ -33,12 +33,12 @@ def nodes(map: StoreMap) -> Nodes:
 def copy(nodes: Nodes, map: StoreMap, sources: Sequence[str], targets: Sequence[str]) -> CopyPage:
     everywhere = range(map.partitions)
     job = CopyJob(map, dict.fromkeys(everywhere, sources), dict.fromkeys(everywhere, targets), MemoryAccess(nodes, map))
-    total = CopyPage(0, 0)
+    total = CopyPage(0)
     for source in sources:
         cursor = 0
         while True:
             done = nodes.run(copy_page(job, source, cursor))
-            total = CopyPage(0, total.seen + done.seen, total.sent + done.sent, total.size + done.size)
+            total = CopyPage(0, total.sent + done.sent, total.size + done.size)
             cursor = done.cursor
             if not cursor:
                 break
@@ -157,14 +157,14 @@ def test_hints_are_delivered_and_forgotten(nodes: Nodes, map: StoreMap, is_cache
     done = nodes.run(deliver_page(job, "a", "c", 0))
     assert (done.sent, nodes.holders(map, "old")) == (5, {})
     assert all(nodes.record("c", map, f"k{number}").value == b"x" for number in range(5))
-    assert nodes.run(deliver_page(job, "a", "c", 0)).seen == 0
+    assert not nodes.do("a", ReadHints("c", 0, PAGE)).records
 
 
 def test_hints_for_a_node_that_left_are_forgotten(nodes: Nodes, map: StoreMap) -> None:
     nodes.do("a", StoreHints(map.origin, "gone", [(place(map, "k"), Record(WriteStamp(0, 3, 1), b"x"))]))
     job = CopyJob(map, {}, {}, MemoryAccess(nodes, map))
     assert nodes.run(deliver_page(job, "a", "gone", 0)).sent == 0
-    assert nodes.run(deliver_page(job, "a", "gone", 0)).seen == 0
+    assert not nodes.do("a", ReadHints("gone", 0, PAGE)).records
 
 
 def test_clearing_drops_what_is_not_kept_and_nothing_else(nodes: Nodes, map: StoreMap) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import secrets
 from collections.abc import Callable, Generator, Iterable, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -16,7 +16,7 @@ from ...errors import Misuse, Unavailable
 from ...placement.descriptions import in_words
 from ...placement.plan import Plan
 from ...sync.client import Client
-from ..data.map import PARTITIONS, Server, Servers, StoreMap, placement_of, servers_of
+from ..data.map import PARTITIONS, Server, Servers, StoreMap, placement_of, server_named, servers_of
 from ..data.marker import NEW
 from ..maintenance import changes, map_cell
 from ..maintenance.access import EFFORT
@@ -203,10 +203,10 @@ class StoreAdmin:
             present = self.map if cell is None else cell.map
             changed = present.with_urls(urls)
             with self._connect(present, checks=False) as access:
-                checked = drive(check_servers(access, present, {name: changed.servers[name] for name in urls}))
+                behind = drive(check_servers(access, present, {name: changed.servers[name] for name in urls}))
                 if cell is not None:
                     drive(cell.write(changed))
-                drive(adopt_servers(access, changed, checked))
+                drive(adopt_servers(access, changed, behind))
         self._map = changed
         return changed
 
@@ -218,11 +218,9 @@ class StoreAdmin:
         Raise `Unavailable` if it does not answer, and `Misuse` if it does not have this node's data.
         """
         map = self.map
-        if node not in map.servers:
-            raise Misuse(f"the store {map.name!r} has no node {node!r}; its nodes are {', '.join(map.servers)}")
-        server = map.servers[node] if url is None else servers_of({node: url})[node]
+        own = server_named(map.servers, node)
         with self._connect(map, checks=False) as access:
-            access.add_servers({node: server})
+            access.add_servers(servers_of({node: own if url is None else url}))
             drive(distrust(access, map, node))
 
     def wait(
@@ -306,14 +304,9 @@ class StoreAdmin:
         finally:
             drive(cell.close())
 
-    @contextmanager
-    def _connect(self, map: StoreMap, *, checks: bool = True) -> Generator[RunningStore]:
+    def _connect(self, map: StoreMap, *, checks: bool = True) -> closing[RunningStore]:
         """Connect to the nodes. ``checks=False`` skips the first probe, which may write to them."""
-        access = RunningStore(map, _OPTIONS, None, founds=False, checks=checks)
-        try:
-            yield access
-        finally:
-            access.close()
+        return closing(RunningStore(map, _OPTIONS, None, founds=False, checks=checks))
 
     def _progress(self) -> ChangeProgress | None:
         return None if self._client is None else drive(map_cell.progress(self._client.session, self._name))

@@ -26,7 +26,7 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     Raise `Misuse` if the nodes belong to different stores, or their data does not match the map. Raise `Unavailable` if
     too few answer.
     """
-    replies, silent = await access.execute(probe_all(map, settings=False))
+    replies, silent = await access.execute(probe_all(map, map.servers, settings=False))
     if len(silent) >= map.write:
         raise Unavailable("; ".join(str(error) for error in silent.values()))
     markers = {name: unpack(reply.marker) for name, reply in replies.items() if reply.marker}

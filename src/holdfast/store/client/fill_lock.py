@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
 from ...errors import AcquireTimeout, HoldfastError, Unavailable
-from ...model import Snapshot, Turnstile
+from ...model import Turnstile
 from ...placement.hashing import xxh64
 from ..data.validation import Key, key_of
 from .single_flight import RECHECK_S
@@ -47,25 +47,6 @@ def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
         return None
     _retry_at[client] = monotonic() + RETRY_S
     return 0.0
-
-
-class _Wait:
-    """One caller's wait for another process to compute the value."""
-
-    def __init__(self, first_wait_s: float, wait_s: float) -> None:
-        self._until = monotonic() + wait_s
-        self._holder: int | None = None
-        self.timeout_s = first_wait_s
-
-    def goes_on(self, queue: Snapshot) -> bool:
-        """Return False after the timeout, or if the holder has changed, since the previous one probably failed."""
-        now = monotonic()
-        holder = max((claim.token for claim in queue.admitted), default=self._holder)
-        if now >= self._until or self._holder not in (None, holder):
-            return False
-        self._holder = holder
-        self.timeout_s = min(self._until - now, RECHECK_S)
-        return True
 
 
 def _lock_name(store: str, key: Key) -> str:
@@ -98,21 +79,27 @@ async def async_fill_lock(client: AsyncClient | None, store: str, key: Key, wait
 
 async def _acquire(client: Client | AsyncClient, name: str, wait_s: float, *, is_async: bool) -> Any:
     """Return a lease of the client's own API, or None to go on without the lock."""
-    first_wait_s = _first_wait_s(client, wait_s)
-    if first_wait_s is None:
+    timeout_s = _first_wait_s(client, wait_s)
+    if timeout_s is None:
         return None
     lease: Any = None
+    first_holder: int | None = None
     try:
-        wait, session = _Wait(first_wait_s, wait_s), client.session
+        until, session = monotonic() + wait_s, client.session
         # A computation that asks for its own key must not wait for itself.
         lock: Any = client.lock(name, reentrant=True)
         while lease is None:
             try:
-                acquired = lock.acquire(timeout_s=wait.timeout_s)
+                acquired = lock.acquire(timeout_s=timeout_s)
                 lease = await acquired if is_async else acquired
             except AcquireTimeout:
-                if not wait.goes_on(await session.call(session.engine.look(Turnstile("lock", name, 1)))):
+                queue = await session.call(session.engine.look(Turnstile("lock", name, 1)))
+                holder = max((claim.token for claim in queue.admitted), default=first_holder)
+                timeout_s = min(until - monotonic(), RECHECK_S)
+                # If the holder has changed, the first one has probably failed.
+                if timeout_s <= 0 or first_holder not in (None, holder):
                     break
+                first_holder = holder
     except Unavailable:
         _retry_at[client] = monotonic() + RETRY_S
         return None

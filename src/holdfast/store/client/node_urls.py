@@ -4,30 +4,23 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
 from ..._transport.redis.nodes.group import ServerIdentity
 from ...errors import Misuse, Unavailable
 from ..data.map import Server, Servers, StoreMap, address
 from ..data.marker import SERVING, NodeMarker, belongs_elsewhere, unpack
-from ..data.requests import ProbeNode, ProbeReply, WriteRecords
+from ..data.requests import ProbeReply, WriteRecords
 from ..maintenance.node_states import fall_behind
-from ..maintenance.probing import PROBE_WITHIN_S
+from ..maintenance.probing import PROBE_WITHIN_S, probe_all
 from ..maintenance.sending import send_all
 from .running import RunningStore
 
-
-class CheckedServer(NamedTuple):
-    """The server at a new URL: its marker, and whether its address differs or it restarted since it wrote that."""
-
-    marker: NodeMarker
-    moved: bool
-    restarted: bool
+_WITHIN_S = 2 * PROBE_WITHIN_S
 
 
-async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -> dict[str, CheckedServer]:
-    """Check the new URLs in ``changed`` against the old ``map``.
+async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -> dict[str, NodeMarker]:
+    """Check the new URLs in ``changed`` against the old ``map``. Return the markers of the nodes to mark as behind.
 
     Raise `Unavailable` if a server does not answer, and `Misuse` if it is empty or the wrong one. Also raise `Misuse`
     if another server still runs at the old URL, because clients could then write to both.
@@ -35,10 +28,10 @@ async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -
     moved = {name for name, server in changed.items() if address(server.url) != address(map.servers[name].url)}
     before = await _running_servers(access, map, moved)
     access.add_servers(changed)
-    replies, silent = await _probe(access, map, changed)
+    replies, silent = await access.execute(probe_all(map, changed, within_s=_WITHIN_S))
     for name, error in silent.items():
         raise Unavailable(f"nothing was changed, since the new URL of the node {name} does not work: {error}")
-    found: dict[str, CheckedServer] = {}
+    behind: dict[str, NodeMarker] = {}
     for name, reply in replies.items():
         marker = _marker_of(map, name, changed[name], reply)
         former, present = before.get(name), access.servers.identities.get(name)
@@ -48,26 +41,25 @@ async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -
                 f"{':'.join(address(map.servers[name].url))}: stop it first, or clients may keep writing to "
                 "it, and the new server would miss those writes"
             )
-        found[name] = CheckedServer(marker, name in moved, restarted=marker.run_id != reply.run_id)
-    return found
+        # A node that was moved by copying its data may lack the latest writes. A restart costs it its vote anyway.
+        if name in moved and marker.run_id == reply.run_id and marker.state == SERVING:
+            behind[name] = marker
+    return behind
 
 
-async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[str, CheckedServer]) -> None:
-    """Announce the new ``map`` to all nodes, and mark those that have moved as behind."""
+async def adopt_servers(access: RunningStore, map: StoreMap, behind: Mapping[str, NodeMarker]) -> None:
+    """Announce the new ``map`` to all nodes, and mark those that are ``behind``."""
     access.use_map(map)
     # An empty write tells a node the new epoch.
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
-    # A node that was moved by copying its data may lack the latest writes.
-    for name, server in checked.items():
-        if server.moved and not server.restarted and server.marker.state == SERVING:
-            await fall_behind(access, map, name, server.marker.incarnation)
+    for name, marker in behind.items():
+        await fall_behind(access, map, name, marker.incarnation)
 
 
 async def _running_servers(access: RunningStore, map: StoreMap, names: set[str]) -> dict[str, ServerIdentity]:
     for name in names.intersection(access.servers.files):
         _refuse_copy(name, unquote(urlsplit(map.servers[name].url).path))
-    servers = {name: map.servers[name] for name in names.intersection(access.servers.targets)}
-    answered, _ = await _probe(access, map, servers)
+    answered, _ = await access.execute(probe_all(map, names.intersection(access.servers.targets), within_s=_WITHIN_S))
     return {name: access.servers.identities[name] for name in answered if name in access.servers.identities}
 
 
@@ -77,15 +69,6 @@ def _refuse_copy(name: str, former: str) -> None:
             f"the database file of the node {name} is still at {former}, its old location, and there must not "
             "be two copies: move the file to the new location instead of copying it"
         )
-
-
-async def _probe(
-    access: RunningStore, map: StoreMap, servers: Servers
-) -> tuple[dict[str, ProbeReply], dict[str, Exception]]:
-    requests = {name: [ProbeNode(map.origin)] for name in servers}
-    answers = await access.execute(send_all(requests, 2 * PROBE_WITHIN_S))
-    silent = {name: answer for name, answer in answers.items() if isinstance(answer, Exception)}
-    return {name: answer[0] for name, answer in answers.items() if name not in silent}, silent
 
 
 def _marker_of(map: StoreMap, name: str, server: Server, reply: ProbeReply) -> NodeMarker:

@@ -20,7 +20,7 @@ from ..._util.secret_url import SecretUrl, hide_variables
 from ...errors import Misuse, other_layout, shown
 from ...model import check_name
 from ...placement import Node, Rendezvous, hash_key
-from ...placement.hashing import Key, is_whole, xxh64
+from ...placement.hashing import Key, check_whole, is_whole, xxh64
 from .requests import RequestOrigin
 
 LAYOUT = 1
@@ -94,14 +94,14 @@ class StoreMap:
 
     def __post_init__(self) -> None:
         check_name(self.name, "store's name")
-        _check_whole("partitions", self.partitions, 1, MOST_PARTITIONS)
+        check_whole("partitions", self.partitions, 1, MOST_PARTITIONS)
         if not is_whole(self.replicas) or self.replicas < 1:
             raise Misuse(
                 "replicas must be a whole number from 1 upwards (the number of copies of each key), not "
                 f"{shown(self.replicas)}"
             )
-        _check_whole("write", self.write, 1, self.replicas)
-        _check_whole("read", self.read, 1, self.replicas)
+        check_whole("write", self.write, 1, self.replicas)
+        check_whole("read", self.read, 1, self.replicas)
         strict = self.read + self.write > self.replicas and 2 * self.write > self.replicas
         object.__setattr__(self, "strict", strict)
         object.__setattr__(self, "origin", RequestOrigin(self.store, self.epoch))
@@ -225,8 +225,8 @@ class StoreMap:
         """Return a copy with new URLs, by the names of nodes. No data has to move. Raise `Misuse` if a name
         is unknown.
         """
-        if unknown := urls.keys() - self.servers.keys():
-            raise Misuse(f"there is no node {min(unknown)!r} in this store; its nodes are {', '.join(self.servers)}")
+        for name in sorted(urls):
+            server_named(self.servers, name)
 
         def changed(servers: Servers) -> Servers:
             return {
@@ -303,6 +303,13 @@ def servers_of(nodes: Iterable[str] | Mapping[str, str | Server]) -> dict[str, S
     return servers
 
 
+def server_named(servers: Servers, name: str) -> Server:
+    """Return the server of the node ``name``. Raise `Misuse` if there is none."""
+    if name not in servers:
+        raise Misuse(f"there is no node {name!r} in this store; its nodes are {', '.join(servers)}")
+    return servers[name]
+
+
 def static_id(map: StoreMap) -> str:
     """Return the ID that a store with these nodes and settings has if they are a list in code."""
     text = repr((map.name, placement_of(map.nodes).fingerprint(), map.replicas, map.write, map.read, map.partitions))
@@ -377,11 +384,6 @@ def _check_addresses(servers: Servers, advice: str = "") -> None:
                 f"the nodes {other!r} and {name!r} are one server, since both URLs lead to {where}: each node "
                 f"of a store must be a separate server{advice}"
             )
-
-
-def _check_whole(what: str, given: object, least: int, most: int) -> None:
-    if not is_whole(given) or not least <= given <= most:
-        raise Misuse(f"{what} must be a whole number from {least} to {most} inclusive, not {shown(given)}")
 
 
 def _read(nodes: Mapping[str, Any]) -> dict[str, Server]:

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
-from ...errors import Misuse
 from ..data.map import Servers, StoreMap
 from ..data.requests import Operation
 from ..protocol.background import StoreClient
@@ -50,43 +48,20 @@ class StoreAccess(StoreClient, Protocol):
         ...
 
 
-@dataclass(slots=True)
-class RepairCounts:
-    """How many records a repair has examined, and how many copies and bytes it has sent."""
-
-    seen: int = 0
-    sent: int = 0
-    size: int = 0
-
-    def add(self, page: CopyPage) -> None:
-        self.seen += page.seen
-        self.sent += page.sent
-        self.size += page.size
-
-
-def check_effort(effort: float) -> None:
-    if not 0 < effort <= 1:
-        raise Misuse(
-            f"effort (the fraction of the time spent on copying data) must be above 0 and at most 1, not {effort!r}"
-        )
-
-
 async def all_pages(
     access: StoreAccess,
     page: Callable[[int], Operation[CopyPage]],
-    counts: RepairCounts,
     *,
     effort: float,
-    between: Callable[[], Awaitable[None]],
+    between: Callable[[CopyPage], Awaitable[None]],
 ) -> None:
-    """Run ``page(cursor)`` until the cursor is 0, within ``effort``. Await ``between()`` after each page."""
+    """Run ``page(cursor)`` until the cursor is 0, within ``effort``. Await ``between`` with the result of each page."""
     cursor = 0
     while True:
         started = access.now()
         done = await access.execute(page(cursor))
-        counts.add(done)
         cursor = done.cursor
-        await between()
+        await between(done)
         if not cursor:
             return
         await access.sleep((access.now() - started) * (1 / effort - 1))

@@ -13,7 +13,7 @@ from ..data.floor import NodeFloor, check_votes, merged
 from ..data.map import StoreMap
 from ..data.marker import EMPTY, NodeMarker
 from ..data.requests import Operation, RaiseFloor, ReadRecords, WriteRecords
-from .sending import checked, send_all
+from .sending import send_all, send_each
 
 
 def announce(
@@ -53,8 +53,8 @@ def sound_floors(markers: Mapping[str, NodeMarker]) -> Operation[dict[str, NodeF
 
 
 def read_floors(names: Collection[str]) -> Operation[dict[str, NodeFloor]]:
-    answers = yield from send_all(dict.fromkeys(names, (ReadRecords(()),)))
-    return {name: checked(name, answer)[0].floor for name, answer in answers.items()}
+    replies = yield from send_each(dict.fromkeys(names, ReadRecords(())))
+    return {name: reply.floor for name, reply in replies.items()}
 
 
 def raise_floors(
@@ -62,9 +62,9 @@ def raise_floors(
 ) -> Operation[None]:
     """Raise each of the ``floors`` to ``to``. Raise `Unavailable` if a node has changed since they were read."""
     requests = {
-        name: [RaiseFloor(map.origin, markers[name].incarnation, floor, merged((floor, to)))]
+        name: RaiseFloor(map.origin, markers[name].incarnation, floor, merged((floor, to)))
         for name, floor in floors.items()
     }
-    for name, answer in (yield from send_all(requests)).items():
-        if not checked(name, answer)[0]:
+    for name, is_raised in (yield from send_each(requests)).items():
+        if not is_raised:
             raise Unavailable(f"node {name} lost its data, or another client is maintaining it")

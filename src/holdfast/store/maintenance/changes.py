@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...errors import Misuse
 from ...placement.plan import Plan
-from ..data.map import Server, Servers, StoreMap, placement_of
+from ..data.map import Server, Servers, StoreMap, placement_of, server_named
 
 
 def add_node(servers: Servers, name: str, server: Server) -> Servers:
@@ -18,19 +18,13 @@ def add_node(servers: Servers, name: str, server: Server) -> Servers:
 
 def remove_node(servers: Servers, name: str) -> Servers:
     """Return ``servers`` without ``name``. The others take over its data, even if it is down."""
-    _known(servers, name)
+    server_named(servers, name)
     return {other: server for other, server in servers.items() if other != name}
 
 
 def set_weight(servers: Servers, name: str, weight: float) -> Servers:
     """Return ``servers`` with another weight for ``name``. With 0, all its data moves to the others."""
-    return {**servers, name: _known(servers, name)._replace(weight=weight)}
-
-
-def _known(servers: Servers, name: str) -> Server:
-    if name not in servers:
-        raise Misuse(f"there is no node {name!r} in this store; its nodes are {', '.join(servers)}")
-    return servers[name]
+    return {**servers, name: server_named(servers, name)._replace(weight=weight)}
 
 
 def plan(map: StoreMap, after: Servers) -> Plan:

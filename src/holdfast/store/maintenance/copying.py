@@ -13,7 +13,7 @@ from ..data.marker import RETURNED, SERVING, SETTLE_S, STALE
 from ..data.record import GRACE_MS
 from ..data.requests import Operation, Round, SumRecords, SumReply, all_answered
 from ..transport.node_health import PROBE_S
-from .access import RepairCounts, StoreAccess, all_pages
+from .access import StoreAccess, all_pages
 from .barrier import announce, shut_out
 from .diagnosis import CLAIMED_MS, DELIVER, REPAIR_MS, counts, same_incarnations, to_compare, to_fill
 from .node_states import begin_again, claim, fall_behind, serve
@@ -31,10 +31,8 @@ FILL_TRIES = 5
 class NodeCopier:
     """One piece of slow maintenance. It begins from the last probe of ``survey``, and renews ``turn`` as it goes."""
 
-    def __init__(
-        self, access: StoreAccess, survey: NodeSurvey, turn: RepairTurn, counts: RepairCounts, effort: float
-    ) -> None:
-        self._access, self._survey, self._turn, self._counts, self._effort = access, survey, turn, counts, effort
+    def __init__(self, access: StoreAccess, survey: NodeSurvey, turn: RepairTurn, effort: float) -> None:
+        self._access, self._survey, self._turn, self._effort = access, survey, turn, effort
         self._map, self._began_at = access.map, survey.probed_at
         self._before, self._replies = survey.diagnosis, survey.replies
         self._reachable = survey.reachable
@@ -158,7 +156,7 @@ class NodeCopier:
             reply: SumReply = yield from send(name, SumRecords(cursor, PAGE, not self._map.strict))
             for partition, part in reply.sums.items():
                 sums[partition] = (sums[partition] + part) % (1 << 48)
-            return CopyPage(reply.cursor, 0)
+            return CopyPage(reply.cursor)
 
         await self._pages(add_page)
         return sums
@@ -176,7 +174,7 @@ class NodeCopier:
                 yield Round({}, partial(all_answered, 1), PROBE_S / 2)
             return (yield from page(cursor))
 
-        await all_pages(self._access, patiently, self._counts, effort=self._effort, between=partial(self._pause, 0))
+        await all_pages(self._access, patiently, effort=self._effort, between=lambda _: self._pause(0))
 
     async def _pause(self, for_s: float) -> None:
         """Wait for ``for_s``. Meanwhile, and at least once, go on with the probes, and renew the turn and the claim."""

@@ -8,29 +8,19 @@ from __future__ import annotations
 
 from ..data.requests import ProbeReply
 
-NO_EVICTION = "noeviction"
-
-CACHE_POLICIES = (
-    NO_EVICTION,
-    "allkeys-lru",
-    "allkeys-lfu",
-    "volatile-lru",
-    "volatile-lfu",
-    "volatile-ttl",
-    "volatile-random",
-)
-"""The policies that spare the marker: ``volatile-…`` since it has no TTL, LRU and LFU since it is read constantly."""
+CACHE_POLICIES = ("volatile-", "allkeys-lru", "allkeys-lfu")
+"""How the policies begin that spare the marker, which has no TTL and is read constantly."""
 
 
 def eviction_trouble(node: ProbeReply, *, strict: bool) -> str:
     """Return why the node's policy is unsafe, or "". A strict store tolerates no eviction."""
     policy = node.evicts
-    if not policy or (not strict and policy in CACHE_POLICIES):
+    if not policy or (not strict and policy.startswith(CACHE_POLICIES)):
         return ""
     if strict:
         return (
             f"deletes values when its memory is full (maxmemory-policy {policy}), so acknowledged "
-            f"writes can be lost; set maxmemory-policy {NO_EVICTION}"
+            "writes can be lost; set maxmemory-policy noeviction"
         )
     return (
         f"may evict the key with the node's status when its memory is full (maxmemory-policy {policy}); set "

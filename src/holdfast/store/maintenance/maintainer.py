@@ -21,7 +21,7 @@ from ..._util.messages import get_logger
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ..data.marker import RETURNED, SERVING, SETTLE_S, STALE
 from ..transport.node_health import PROBE_S
-from .access import EFFORT, RepairCounts, StoreAccess, check_effort
+from .access import EFFORT, StoreAccess
 from .barrier import level_generations
 from .beats import keep_beats
 from .copying import NodeCopier
@@ -93,10 +93,8 @@ class StoreMaintainer(NodeSurvey):
     """A client's background worker, which probes the nodes of a store and does what they need."""
 
     def __init__(self, access: StoreAccess, *, effort: float = EFFORT, founds: bool = True) -> None:
-        check_effort(effort)
         super().__init__(access, founds=founds)
         self._effort = effort
-        self.counts = RepairCounts()
         self.compared_at: dict[str, float] = {}
         """For each node, when this client began the last comparison that left the node with all earlier writes."""
         self._due: dict[NodeNeed, float] = {}
@@ -290,7 +288,7 @@ class StoreMaintainer(NodeSurvey):
         return differed
 
     def _copier(self, turn: RepairTurn) -> NodeCopier:
-        return NodeCopier(self._access, self, turn, self.counts, self._effort)
+        return NodeCopier(self._access, self, turn, self._effort)
 
 
 def _task(need: NodeNeed) -> str:

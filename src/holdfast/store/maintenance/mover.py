@@ -22,7 +22,7 @@ from ..data.floor import merged
 from ..data.map import Servers, StoreMap
 from ..data.marker import NEW, RETURNED, SERVING, NodeMarker, belongs_elsewhere, new_incarnation, unpack
 from ..data.requests import ChangeState, JoinStore, Operation, WriteRecords, WriteReply
-from .access import EFFORT, RepairCounts, StoreAccess, all_pages, check_effort, random_id
+from .access import EFFORT, StoreAccess, all_pages, random_id
 from .barrier import raise_floors, read_floors, sound_floors
 from .diagnosis import complete, counts, diagnose, same_incarnations
 from .eviction import eviction_trouble
@@ -71,10 +71,14 @@ class DataMover:
         patience_s: float = PATIENCE_S,
         on_progress: Callable[[ChangeProgress], object] | None = None,
     ) -> None:
-        check_effort(effort)
+        if not 0 < effort <= 1:
+            raise Misuse(
+                f"effort (the fraction of the time spent on copying data) must be above 0 and at most 1, not {effort!r}"
+            )
         self._access, self._storage, self._wall = access, storage, wall
         self._effort, self._patience_s, self._on_progress = effort, patience_s, on_progress
-        self.counts = RepairCounts()
+        self.copies = self._size = 0
+        """How many records and bytes have been sent."""
         self.partitions = 0
         """How many partitions have to move."""
         self._began = wall()
@@ -105,7 +109,7 @@ class DataMover:
         await self._announce_epoch(map)
         await self._move()
         before, finished = self._storage.map, self._storage.map.finished()
-        await self._storage.write(finished, self._progress())
+        await self._storage.write(finished, self._progress(finished))
         await self._clean_up(before, finished)
         self._access.use_map(finished)
 
@@ -245,10 +249,12 @@ class DataMover:
         return {name: marker for name, marker in markers.items() if marker.epoch == map.epoch}
 
     async def _pages(self, page: Callable[[int], Operation[CopyPage]]) -> None:
-        await all_pages(self._access, page, self.counts, effort=self._effort, between=self._report)
+        await all_pages(self._access, page, effort=self._effort, between=self._report)
 
-    async def _report(self) -> None:
-        """Call ``on_progress``, and save the progress every `REPORT_S`."""
+    async def _report(self, page: CopyPage) -> None:
+        """Count a page, call ``on_progress``, and save the progress every `REPORT_S`."""
+        self.copies += page.sent
+        self._size += page.size
         if self._on_progress is not None:
             self._on_progress(self._progress(self._storage.map))
         if self._storage.map.moving and self._access.now() - self._reported_at > REPORT_S:
@@ -259,10 +265,9 @@ class DataMover:
         await self._storage.write(map, self._progress(map))
         self._access.use_map(map)
 
-    def _progress(self, map: StoreMap | None = None) -> ChangeProgress:
-        left = len(_moving(map)) if map else 0
-        done, counts = self.partitions - left, self.counts
-        return ChangeProgress(done, self.partitions, counts.sent, counts.size, self._began, self._wall())
+    def _progress(self, map: StoreMap) -> ChangeProgress:
+        done = self.partitions - len(_moving(map))
+        return ChangeProgress(done, self.partitions, self.copies, self._size, self._began, self._wall())
 
 
 def to_move(map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], client: StoreAccess) -> CopyJob:

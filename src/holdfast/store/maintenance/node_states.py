@@ -17,7 +17,7 @@ from .access import StoreAccess, random_id
 from .barrier import raise_floors
 from .diagnosis import diagnose
 from .probing import probe
-from .sending import checked, send, send_all
+from .sending import send, send_each
 
 
 async def join(access: StoreAccess, map: StoreMap, name: str, began_as: str) -> None:
@@ -33,11 +33,8 @@ async def serve(access: StoreAccess, map: StoreMap, name: str, incarnation: str,
 
 async def serve_all(access: StoreAccess, map: StoreMap, markers: Mapping[str, NodeMarker]) -> None:
     """Let all nodes of a new store serve."""
-    changes = {
-        name: [ChangeState(map.origin, marker.incarnation, SERVING, age_ms=0)] for name, marker in markers.items()
-    }
-    for name, answer in (await access.execute(send_all(changes))).items():
-        checked(name, answer)
+    changes = {name: ChangeState(map.origin, marker.incarnation, SERVING, age_ms=0) for name, marker in markers.items()}
+    await access.execute(send_each(changes))
 
 
 async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:

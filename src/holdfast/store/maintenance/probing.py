@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from statistics import median
 from typing import Any
 
@@ -22,18 +22,18 @@ PROBE_WITHIN_S = 1.0
 
 def probe(map: StoreMap) -> Operation[dict[str, ProbeReply]]:
     """Probe all nodes, and return the replies of those that answer."""
-    replies, _ = yield from probe_all(map)
+    replies, _ = yield from probe_all(map, map.servers)
     return replies
 
 
 def probe_all(
-    map: StoreMap, *, settings: bool = True, only: Sequence[str] = (), now_ms: int = 0
+    map: StoreMap, names: Iterable[str], *, settings: bool = True, now_ms: int = 0, within_s: float = PROBE_WITHIN_S
 ) -> Operation[tuple[dict[str, ProbeReply], dict[str, Exception]]]:
-    """Probe all nodes, or ``only`` these. Return the replies and the errors. After a broken connection, ask again."""
-    requests = {name: [ProbeNode(map.origin, settings, now_ms)] for name in only or map.servers}
-    answers: dict[str, Any] = yield from send_all(requests, PROBE_WITHIN_S)
+    """Probe these nodes, and return the replies and the errors. After a broken connection, ask again."""
+    requests = {name: [ProbeNode(map.origin, settings, now_ms)] for name in names}
+    answers: dict[str, Any] = yield from send_all(requests, within_s)
     broken = {name: requests[name] for name, answer in answers.items() if isinstance(answer, OutcomeUnknown)}
-    answers.update((yield from send_all(broken, PROBE_WITHIN_S)))
+    answers.update((yield from send_all(broken, within_s)))
     silent = {name: answer for name, answer in answers.items() if isinstance(answer, Exception)}
     return {name: answer[0] for name, answer in answers.items() if name not in silent}, silent
 

@@ -51,16 +51,16 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, 
 from functools import partial
 
 from ...errors import Misuse, Unavailable
-from ..data.map import StoreMap
+from ..data.map import StoreMap, server_named
 from ..data.marker import SETTLE_S, NodeMarker
 from ..data.record import NONE, Record, RecordKey, WriteStamp, newest_of
-from ..data.requests import NodeRequests, Operation, PurgeRecords, ScanRecords, ScanReply, WriteRecords
+from ..data.requests import Operation, PurgeRecords, ScanRecords, ScanReply, WriteRecords
 from .access import StoreAccess
 from .barrier import announce, shut_out
 from .diagnosis import counts, diagnose, reachable
 from .probing import probe
 from .repair import PAGE, read_heads
-from .sending import checked, send, send_all
+from .sending import send, send_each
 
 BATCH = 50_000
 """About how many keys share their barriers. The client keeps their headers in memory."""
@@ -139,7 +139,7 @@ class Purge:
                 for key in page:
                     for name, stamps in before[key].items() if _stamps(after[key]) == before[key] else ():
                         agreed[name].append((key, *stamps))
-                await execute(_send({name: [PurgeRecords(map.origin, generation, agreed[name])] for name in agreed}))
+                await execute(send_each({name: PurgeRecords(map.origin, generation, agreed[name]) for name in agreed}))
 
     def _spread(self, keys: Sequence[RecordKey], is_due: Callable[[Record], bool]) -> Operation[None]:
         """Send the replicas the tombstones that they lack. No comparison reaches a full node, but it accepts these."""
@@ -151,7 +151,7 @@ class Purge:
                 if some[name].stamp != newest.stamp:
                     lacking[name].append((key, newest._replace(value=None)))
         write = partial(WriteRecords, self._map.origin, is_cache=not self._map.strict, generation=generation)
-        yield from _send({name: [write(records)] for name, records in lacking.items()})
+        yield from send_each({name: write(records) for name, records in lacking.items()})
 
     async def _heads(self, keys: Sequence[RecordKey]) -> Heads:
         await self._pause(0)
@@ -183,8 +183,8 @@ def _replicas(map: StoreMap, present: Collection[str], without: frozenset[str]) 
 
 def check_without(map: StoreMap, without: Collection[str]) -> None:
     """Raise `Misuse` unless each key keeps a quorum that knows of it, if the nodes ``without`` lose their vote."""
-    for name in set(without) - map.servers.keys():
-        raise Misuse(f"the store {map.name!r} has no node {name!r}; its nodes are {', '.join(map.servers)}")
+    for name in without:
+        server_named(map.servers, name)
     if map.moving:
         raise Misuse(f"nothing is purged during a change of nodes: finish that first, with {map.command('apply')}")
     if not map.strict:
@@ -198,11 +198,6 @@ def check_without(map: StoreMap, without: Collection[str]) -> None:
 
 def _stamps(heads: Mapping[str, Record]) -> Stamps:
     return {name: (head.stamp, head.highest) for name, head in heads.items()}
-
-
-def _send(requests: NodeRequests) -> Operation[None]:
-    for name, answer in (yield from send_all(requests)).items():
-        checked(name, answer)
 
 
 def _pages(keys: Sequence[RecordKey]) -> Iterator[Sequence[RecordKey]]:

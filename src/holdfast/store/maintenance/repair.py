@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import partial
 from typing import NamedTuple
 
 from ...errors import Misuse, Unavailable
@@ -29,11 +28,10 @@ from ..data.requests import (
     ScanRecords,
     ScanReply,
     WriteRecords,
-    WriteReply,
 )
 from ..protocol import caspaxos
 from ..protocol.background import StoreClient, begin_run
-from .sending import BelowFloor, MapOutdated, checked, send, send_all
+from .sending import BelowFloor, MapOutdated, checked, send, send_all, send_each
 
 PAGE = 250
 """How many records one request scans. Redis needs less than a millisecond for them."""
@@ -68,10 +66,9 @@ class CopyJob(NamedTuple):
 
 
 class CopyPage(NamedTuple):
-    """The next cursor (0 at the end), and how many keys a page had, and how many copies and bytes were sent."""
+    """The next cursor (0 at the end), and how many copies and bytes were sent for one page."""
 
     cursor: int
-    seen: int
     sent: int = 0
     size: int = 0
 
@@ -80,7 +77,7 @@ def copy_page(job: CopyJob, name: str, cursor: int) -> Operation[CopyPage]:
     """Copy one page of the records of the node ``name`` to the targets that lack them."""
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))
     keys = sorted({key for key, _ in scanned.records if name in job.sources.get(key.partition, ())})
-    return CopyPage(scanned.cursor, len(scanned.records), *(yield from _copy_keys(job, keys)))
+    return CopyPage(scanned.cursor, *(yield from _copy_keys(job, keys)))
 
 
 def _copy_keys(job: CopyJob, keys: Sequence[RecordKey], tries: int = TRIES) -> Operation[tuple[int, int]]:
@@ -120,8 +117,7 @@ def read_heads(
         for name in names:
             asked[name].append(key)
     while True:
-        answers = yield from send_all({name: [ReadRecords(keys, heads=True)] for name, keys in asked.items()})
-        replies: dict[str, RecordsReply] = {name: checked(name, answers[name])[0] for name in asked}
+        replies = yield from send_each({name: ReadRecords(keys, heads=True) for name, keys in asked.items()})
         check_votes({name: reply.floor for name, reply in replies.items() if name != empty})
         least = max((reply.floor.least for reply in replies.values()), default=0)
         # Under an earlier epoch, a node could still take part in a purge that the new nodes know nothing of.
@@ -190,11 +186,10 @@ def _send_copies(
                 continue
             for name in copies.targets:
                 written[name].append((copies.key, record._replace(fence=fence)))
-        write = partial(_write, job, generation)
-        answers = yield from send_all({name: [write(some)] for name, some in written.items()})
+        replies = yield from send_each({name: _write(job, generation, some) for name, some in written.items()})
         for name, some in written.items():
-            reply: WriteReply = checked(name, answers[name])[0]
-            refused += [key for (key, _), outcome in zip(some, reply.outcomes, strict=True) if outcome == FENCED]
+            outcomes = zip(some, replies[name].outcomes, strict=True)
+            refused += [key for (key, _), outcome in outcomes if outcome == FENCED]
             sent += len(some)
         read = sum(
             len(record.value or b"") + len(copies.key.key) for copies, record in zip(batch, records, strict=True)
@@ -214,17 +209,14 @@ def next_count(count: int, size: int) -> int:
 
 
 def _read_values(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
-    asked: defaultdict[str, list[int]] = defaultdict(list)
-    for index, copies in enumerate(missing):
-        asked[copies.source].append(index)
-    requests = {name: [ReadRecords([missing[index].key for index in indexes])] for name, indexes in asked.items()}
-    answers = yield from send_all(requests)
-    records: dict[int, Record] = {}
-    for name, indexes in asked.items():
-        reply: RecordsReply = checked(name, answers[name])[0]
+    asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
+    for copies in missing:
+        asked[copies.source].append(copies.key)
+    records: dict[RecordKey, Record] = {}
+    for name, reply in (yield from send_each({name: ReadRecords(keys) for name, keys in asked.items()})).items():
         _checked_marker(job.map, name, reply, job.empty)
-        records.update(zip(indexes, reply.records, strict=True))
-    return [records[index] for index in range(len(missing))]
+        records.update(zip(asked[name], reply.records, strict=True))
+    return [records[copies.key] for copies in missing]
 
 
 def settle(job: CopyJob, key: RecordKey) -> Operation[None]:
@@ -232,8 +224,8 @@ def settle(job: CopyJob, key: RecordKey) -> Operation[None]:
     sources, targets = frozenset(job.sources[key.partition]), job.targets[key.partition]
     names = sorted(sources.union(targets))
     for _ in range(TRIES):
-        answers = yield from send_all({name: [ReadRecords([key], heads=True)] for name in names})
-        highest = highest_stamp(checked(name, answers[name])[0].records[0] for name in names)
+        replies = yield from send_each(dict.fromkeys(names, ReadRecords([key], heads=True)))
+        highest = highest_stamp(reply.records[0] for reply in replies.values())
         run = begin_run(job.client, job.map)
         record = yield from caspaxos.rewrite(run, key, highest, sources)
         answers = yield from send_all({name: [_write(job, run.generation, [(key, record)])] for name in targets})
@@ -264,7 +256,7 @@ def deliver_page(job: CopyJob, holder: str, name: str, cursor: int) -> Operation
             sent, size, count = sent + len(batch), size + written, next_count(count, written)
     if scanned.records:
         yield from send(holder, DropHints(name, [(key, record.stamp) for key, record in scanned.records]))
-    return CopyPage(scanned.cursor, len(scanned.records), sent, size)
+    return CopyPage(scanned.cursor, sent, size)
 
 
 def drop_page(
@@ -278,4 +270,4 @@ def drop_page(
     dropped = [(key, head.stamp) for key, head in scanned.records if not keeps(key.partition)]
     if dropped:
         yield from send(name, DropRecords(map.origin, dropped, incarnation))
-    return CopyPage(scanned.cursor, len(scanned.records))
+    return CopyPage(scanned.cursor)

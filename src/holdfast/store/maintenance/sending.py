@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -44,9 +44,15 @@ def send_all(requests: NodeRequests, within_s: float = WITHIN_S) -> Operation[di
     return {name: answers.get(name, silence) for name in requests}
 
 
+def send_each(requests: Mapping[str, NodeRequest]) -> Operation[dict[str, Any]]:
+    """Send one request to each of several nodes, and return their replies. Raise as `checked` does."""
+    answers = yield from send_all({name: [request] for name, request in requests.items()})
+    return {name: checked(name, answer)[0] for name, answer in answers.items()}
+
+
 def send(name: str, request: NodeRequest) -> Operation[Any]:
     """Send one request, and return the reply. Raise as `checked` does."""
-    return checked(name, (yield from send_all({name: [request]}))[name])[0]
+    return (yield from send_each({name: request}))[name]
 
 
 def checked(name: str, answer: Any) -> Sequence[Any]:

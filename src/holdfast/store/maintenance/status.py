@@ -148,9 +148,13 @@ def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
             found[name] = AWAY_TOO_LONG
         elif marker is None:
             found[name] = "was restarted, and has not joined the store again yet"
+        elif marker.state == EMPTY and to_fill(map, name, diagnosis.markers) is None:
+            found[name] = (
+                "may have lost writes, and too few intact nodes are available to restore them; start those that are "
+                f"down, or to accept the loss, run: {map.command('repair', '--accept-loss')}"
+            )
         elif marker.state == EMPTY:
-            fillable = to_fill(map, name, diagnosis.markers) is not None
-            found[name] = "is getting its data back from the other nodes" if fillable else _lost(map)
+            found[name] = "is getting its data back from the other nodes"
         elif _state(survey, name) != SERVING:
             found[name] = "gets the writes that it missed"
     return found
@@ -166,15 +170,6 @@ def _state(survey: NodeSurvey, name: str) -> str:
 
 def _is_aged(survey: NodeSurvey, name: str) -> bool:
     return any((need.what, need.node) == (AGED, name) for need in survey.diagnosis.needs)
-
-
-def _lost(map: StoreMap) -> str:
-    accept = map.command("repair", "--accept-loss")
-    return (
-        "may have lost writes, and too few intact nodes are available to restore them; start those that are down, "
-        "or to accept the loss, run: "
-        f"{accept}"
-    )
 
 
 def _node_status(survey: NodeSurvey, map: StoreMap, name: str, server: Server) -> NodeStatus:

@@ -48,7 +48,8 @@ class NodeSurvey:
         access, health = self._access, self._access.health
         asked_at = access.now()
         settings = self._memory.wants_settings(asked_at)
-        replies, self.silent = await access.execute(probe_all(access.map, settings=settings, now_ms=access.now_ms()))
+        probes = probe_all(access.map, access.map.servers, settings=settings, now_ms=access.now_ms())
+        replies, self.silent = await access.execute(probes)
         took_s = access.now() - asked_at
         replies = self._memory.with_policies(replies, asked_at, asked=settings)
         access.learn_time({name: reply.now_ms for name, reply in replies.items()}, took_s)
@@ -98,7 +99,7 @@ class NodeSurvey:
         suspects = put_back(replies, markers)
         if not suspects:
             return replies
-        again, silent = await self._access.execute(probe_all(map, settings=False, only=suspects))
+        again, silent = await self._access.execute(probe_all(map, suspects, settings=False))
         self.silent |= silent
         for name, reply in again.items():
             if name in reply.beats:
