@@ -5,7 +5,7 @@ from __future__ import annotations
 import csv
 import re
 from collections.abc import Iterator
-from itertools import islice
+from itertools import islice, takewhile
 from typing import NamedTuple
 
 from .described import CELL_ERRORS, NAME_FIELDS, TOTAL, DescribedNodes, NodeList
@@ -38,8 +38,7 @@ class Header(NamedTuple):
 
 
 def find_header(text: NamedText) -> Header | None:
-    at = 0
-    for line in islice(text.lines(), HEADER_LINES):
+    for at, line in islice(text.lines(), HEADER_LINES):
         if field_name(line).strip('"') in ONLY_COLUMN:
             return Header(at, "," if '"' in line else None)
         other = _OTHER_SEPARATOR.fullmatch(line.strip())
@@ -51,7 +50,6 @@ def find_header(text: NamedText) -> Header | None:
             # With a usual separator, one known column makes a header. With another, such as a space, all must be known.
             if known and len(cells) > 1 and (separator in SEPARATORS or len(known) == len(cells)):
                 return Header(at, separator)
-        at += len(line) + 1
     return None
 
 
@@ -91,16 +89,14 @@ def read_table(text: NamedText, header: Header) -> DescribedNodes:
 def _check_above(text: NamedText, header: Header, fields: list[str]) -> None:
     """Raise `Misuse` if a line above the header looks like a node's row rather than a title."""
     columns = sum(field not in REMARKS for field in fields)
-    above = text.text[: header.at].split("\n")[:-1]
-    is_apart = bool(above) and not above[-1].strip('" ')
-    at = 0
-    for line in above:
+    above = list(takewhile(lambda line: line[0] < header.at, text.lines()))
+    is_apart = bool(above) and not above[-1][1].strip('" ')
+    for at, line in above:
         filled = [cell for cell in _cells(line, header.separator) if cell.strip()]
         # With one column, only its capital and the empty line below tell a title from a row.
         is_title = line.startswith(("#", "sep=")) or (columns == 1 and is_apart and line.lstrip('"')[:1].isupper())
         if 0 < columns <= len(filled) <= len(fields) and not is_title:
             text.wrong(at, "this row is above the header of the table: remove it, or put it below if it is a node")
-        at += len(line) + 1
 
 
 def _check_row(text: NamedText, at: int, record: dict[str, object], separator: str | None) -> None:
@@ -121,14 +117,12 @@ def _check_row(text: NamedText, at: int, record: dict[str, object], separator: s
 
 def _rows(text: NamedText, header: Header) -> Iterator[tuple[int, list[str]]]:
     """Yield the offset and the cells of each row, the header first. Empty rows and rules are skipped."""
-    at = header.at
-    lines = text.lines(at)
-    used = 0
+    end = header.at
 
     def counted() -> Iterator[str]:
-        nonlocal used
-        for line in lines:
-            used += len(line) + 1
+        nonlocal end
+        for at, line in text.lines(header.at):
+            end = at + len(line) + 1
             yield line + "\n"
 
     source = counted()
@@ -137,7 +131,7 @@ def _rows(text: NamedText, header: Header) -> Iterator[tuple[int, list[str]]]:
     else:
         rows = csv.reader(source, delimiter=header.separator, skipinitialspace=True, strict=True)
     while True:
-        start = at + used
+        start = end
         try:
             cells = next(rows, None)
         except csv.Error as wrong:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
+from itertools import islice
 from typing import NoReturn
 
 from ..._util.text_input import decode_text
@@ -15,6 +16,7 @@ MAX_BYTES = 1 << 24
 Position = int | None | Callable[[], int | None]
 """The offset of a mistake, None if it is unknown, or a function that finds it, since a search is slow."""
 
+_LINE = re.compile(r"(?m)^.*")
 _CONTENTS = re.compile(r"\S.*")
 _COMMENT = re.compile(r"(?<!\S)#.*")
 
@@ -70,18 +72,14 @@ class NamedText:
         The search begins at ``start``, and skips ``nth`` matches. The regular expression ``behind`` must follow.
         """
         # The parsers of JSON and TOML do not report where a value is.
-        masked = re.sub(r"(?m)(?<!\S)#.*$", lambda found: " " * len(found[0]), self.text)
+        masked = _COMMENT.sub(lambda found: " " * len(found[0]), self.text)
         pattern = rf"(?<![\w-]){re.escape(word)}(?![\w-])" if word else "\"\"|''"
         found = list(re.compile(pattern + behind).finditer(masked, start or 0))
         return found[nth].start() if nth < len(found) else None
 
-    def lines(self, at: int = 0) -> Iterator[str]:
-        """Yield the lines from the offset ``at`` on, without their newlines."""
-        while at <= len(self.text):
-            end = self.text.find("\n", at)
-            end = len(self.text) if end < 0 else end
-            yield self.text[at:end]
-            at = end + 1
+    def lines(self, at: int = 0) -> Iterator[tuple[int, str]]:
+        """Yield each line's offset and its text without the newline, from the line that begins at ``at``."""
+        return ((found.start(), found[0]) for found in _LINE.finditer(self.text, at))
 
     def contents(self, start: int = 0) -> Iterator[tuple[int, str]]:
         """Yield the lines from the index ``start`` on, without comments and empty lines, each with its index."""
@@ -94,9 +92,7 @@ class NamedText:
 
     def index(self, line: int, column: int) -> int:
         """Convert a line and a column, which count from 1, to an index in the text."""
-        at = 0
-        for _ in range(line - 1):
-            at = self.text.index("\n", at) + 1
+        at, _ = next(islice(self.lines(), line - 1, None))
         return at + column - 1
 
 
