@@ -177,8 +177,6 @@ class Lookup:
 
     def locate_slots(self, keys: Iterable[Key]) -> memoryview:
         """Return the slot of each key's node, as unsigned 32-bit integers that numpy can use without copying."""
-        from array import array
-
         return memoryview(array("I", self._slots(self._table, keys)))
 
     def _slots(self, table: Table, keys: Iterable[Key]) -> Iterator[int]:

@@ -9,13 +9,13 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from threading import Lock
-from typing import TYPE_CHECKING, Any, NamedTuple, Self, cast
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, cast
 
 from ..errors import Misuse, Unsupported, shown
 from ..model import check_name
 from ._kernel import Finder, Table, own_methods
 from .data import algorithm_in, checked_fields, checked_mapping, checked_slots
-from .hashing import DEFAULT_HASH, Hasher, Key, hasher_of
+from .hashing import DEFAULT_HASH, FOREIGN_HASHES, Hasher, Key, hasher_of
 from .node import Node
 from .view import PlacementState, PlacementView
 
@@ -40,6 +40,9 @@ class Placement(PlacementView):
     lacks raise `Unsupported`.
     """
 
+    _own_hash: ClassVar[str] = ""
+    """The only hash function that a preset allows."""
+
     def __init__(self, nodes: Iterable[str] | Mapping[str, float | Node] = (), *, hash: str = DEFAULT_HASH) -> None:
         self._hash = hash
         self._hasher = self._hasher_of(hash)
@@ -53,7 +56,9 @@ class Placement(PlacementView):
 
     def _hasher_of(self, hash: str) -> Hasher | None:
         """Return the hash function of this name, or None for the built-in default."""
-        return hasher_of(hash)
+        if self._own_hash and hash != self._own_hash:
+            raise Misuse(f"this algorithm has its own hash function: hash= must be {self._own_hash}, not {shown(hash)}")
+        return FOREIGN_HASHES.get(self._own_hash) or hasher_of(hash)
 
     def _hasher_for(self, names: tuple[str | None, ...]) -> Hasher | None:
         return self._hasher
@@ -189,6 +194,8 @@ class Placement(PlacementView):
         return made
 
     def _restore(self, names: tuple[str | None, ...], nodes: dict[str, Node]) -> None:
+        if not self.removes_any and None in names:
+            raise Misuse(f"{self.algorithm} can remove only its last node, so it has no empty slots: remove the null")
         self._table = self._state_of(names, nodes, self._finder(names, nodes) if nodes else None)
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -22,21 +22,23 @@ def algorithm_in(data: object) -> object:
     """Return the algorithm's name in a saved placement. Raises `Misuse` if it is malformed, or from a newer release."""
     fields = checked_mapping(data, "a placement's data")
     # A newer release may use other fields, so check the version first.
-    version = fields.get("version", VERSION)
-    if not is_whole(version) or version < 1:
-        raise Misuse(
-            f"cannot load the saved key placement: its version field must be a positive integer, not {shown(version)}"
-        )
-    if version > VERSION:
-        raise Misuse(
-            f"cannot load the saved assignment of keys to nodes: its data has version {shown(version)}, but "
-            f"this release reads up to {VERSION}: upgrade holdfast"
-        )
+    check_version(fields.get("version", VERSION), VERSION, "assignment of keys to nodes")
     if "algorithm" not in fields:
         raise Misuse(
             "the saved assignment of keys to nodes lacks the field 'algorithm': pass everything that to_dict() returned"
         )
     return fields["algorithm"]
+
+
+def check_version(version: object, newest: int, what: str) -> None:
+    """Raise `Misuse` unless the saved ``what`` has a version from 1 to ``newest``."""
+    if not is_whole(version) or version < 1:
+        raise Misuse(f"cannot load the saved {what}: its 'version' must be a positive integer, not {shown(version)}")
+    if version > newest:
+        raise Misuse(
+            f"cannot load the saved {what}: its data has version {shown(version)}, but this release reads up to "
+            f"{newest}: upgrade holdfast"
+        )
 
 
 def checked_mapping(data: object, what: str) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from typing import ClassVar, NamedTuple, cast
 from ..errors import Misuse, shown
 from ._kernel import Finder, Table
 from .base import Placement
-from .hashing import FOREIGN_HASHES, REDIS_SLOTS, Hasher, Key, is_whole, key_bytes, murmur3, only, single
+from .hashing import FOREIGN_HASHES, REDIS_SLOTS, Hasher, Key, is_whole, key_bytes, murmur3, single
 from .node import Node
 from .presets import Nodes, WholeWeights
 from .ring import HashRing
@@ -34,13 +34,11 @@ class NginxRing(WholeWeights, HashRing):
     """
 
     algorithm: ClassVar[str] = "nginx"
+    _own_hash: ClassVar[str] = "crc32a"
     options: ClassVar[tuple[str, ...]] = ()
 
     def __init__(self, nodes: Nodes = (), *, hash: str = "crc32a") -> None:
         super().__init__(nodes, hash=hash)
-
-    def _hasher_of(self, hash: str) -> Hasher:
-        return only("crc32a", hash)
 
     def _node_points(self, name: str, start: int, stop: int) -> array[int]:
         host, port = name, ""
@@ -59,12 +57,10 @@ class UhashRing(WholeWeights, HashRing):
     """A hash ring that places keys as uhashring's ``HashRing`` does by default. ``points`` is its ``vnodes``."""
 
     algorithm: ClassVar[str] = "uhashring"
+    _own_hash: ClassVar[str] = "md5_be"
 
     def __init__(self, nodes: Nodes = (), *, points: int = 160, hash: str = "md5_be") -> None:
         super().__init__(nodes, points=points, hash=hash)
-
-    def _hasher_of(self, hash: str) -> Hasher:
-        return only("md5_be", hash)
 
     def _node_points(self, name: str, start: int, stop: int) -> array[int]:
         # One less, because uhashring sends a key that hits a point exactly to the next point.
@@ -76,13 +72,11 @@ class PymemcacheRendezvous(Placement):
     """Places keys as pymemcache's ``HashClient`` does. Name the nodes ``host:port``, always with the port."""
 
     algorithm: ClassVar[str] = "pymemcache"
+    _own_hash: ClassVar[str] = "murmur3"
     weighted: ClassVar[bool] = False
 
     def __init__(self, nodes: Nodes = (), *, hash: str = "murmur3") -> None:
         super().__init__(nodes, hash=hash)
-
-    def _hasher_of(self, hash: str) -> Hasher:
-        return only("murmur3", hash)
 
     def _hasher_for(self, names: tuple[str | None, ...]) -> Hasher:
         # A score is the hash of a node's name and the whole key, so the key's "hash" is the slot of the winner.
@@ -113,11 +107,6 @@ class _Numbered(Placement):
     ordered: ClassVar[bool] = True
     history: ClassVar[tuple[str, ...]] = ("slots",)
 
-    def _restore(self, names: tuple[str | None, ...], nodes: dict[str, Node]) -> None:
-        if None in names:
-            raise Misuse(f"the slots of {self.algorithm} cannot be empty: remove the null")
-        super()._restore(names, nodes)
-
 
 class KafkaPartitioner(_Numbered):
     """Places keys on partitions as Kafka's Java producer does.
@@ -127,6 +116,7 @@ class KafkaPartitioner(_Numbered):
     """
 
     algorithm: ClassVar[str] = "kafka"
+    _own_hash: ClassVar[str] = "murmur2"
 
     def __init__(self, nodes: Nodes | int = (), *, hash: str = "murmur2") -> None:
         if isinstance(nodes, int):
@@ -134,9 +124,6 @@ class KafkaPartitioner(_Numbered):
                 raise Misuse(f"the number of partitions must be from 1 to {1 << 20}, not {shown(nodes)}")
             nodes = map(str, range(nodes))
         super().__init__(nodes, hash=hash)
-
-    def _hasher_of(self, hash: str) -> Hasher:
-        return only("murmur2", hash)
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         return _finder_of(lambda key_hash: key_hash % len(names))
@@ -151,6 +138,7 @@ class RedisSlots(_Numbered):
     """
 
     algorithm: ClassVar[str] = "redis-cluster"
+    _own_hash: ClassVar[str] = "crc16"
     options: ClassVar[tuple[str, ...]] = ("ranges",)
 
     def __init__(self, nodes: Nodes = (), *, ranges: str = "", hash: str = "crc16") -> None:
@@ -166,9 +154,6 @@ class RedisSlots(_Numbered):
     def hash_slot(key: Key) -> int:
         """Return the hash slot of ``key``, as ``CLUSTER KEYSLOT`` does."""
         return FOREIGN_HASHES["crc16"](key_bytes(key))
-
-    def _hasher_of(self, hash: str) -> Hasher:
-        return only("crc16", hash)
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         ends, owners = _even(len(names)) if self._ranges == "" else _parsed(self._ranges, len(names))

@@ -237,10 +237,3 @@ KETAMA_HASHES: dict[str, Hasher] = {
     "one_at_a_time": _one_at_a_time,
     "crc32a": FOREIGN_HASHES["crc32a"],
 }
-
-
-def only(own: str, given: str) -> Hasher:
-    """Return the hash function ``own`` of a preset. Raises `Misuse` if another one was ``given``."""
-    if given != own:
-        raise Misuse(f"this algorithm has its own hash function: hash= must be {own}, not {shown(given)}")
-    return FOREIGN_HASHES[own]

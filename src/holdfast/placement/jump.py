@@ -18,7 +18,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import ClassVar
 
-from ..errors import Misuse
 from ._kernel import Finder, mix, native
 from .base import Placement
 from .hashing import GOLDEN, MASK
@@ -87,9 +86,4 @@ class Jump(Placement):
     history: ClassVar[tuple[str, ...]] = ("slots",)
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
-        if None in names:
-            raise Misuse(
-                "jump hashing can only remove the last node, so its node list can't have empty slots: to "
-                "remove other nodes, use holdfast's Choose class instead of Jump"
-            )
         return JumpFinder(len(names))

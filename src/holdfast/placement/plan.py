@@ -20,6 +20,7 @@ from typing import Any, cast
 from ..errors import Misuse, shown
 from ..model import check_name
 from ._kernel import hash_key
+from .data import check_version, checked_mapping
 from .hashing import FOREIGN_HASHES, Key, check_whole, hasher_of, is_whole, key_bytes
 from .moves import CIRCLE, Move, RangeMoves, check_pair, fair_copies, key_moves, range_moves
 from .node import Node
@@ -194,19 +195,7 @@ class Plan:
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Plan:
         """Restore a plan from `to_dict`. Raises `Misuse` if ``data`` is invalid, or from a newer release."""
-        if not isinstance(data, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise Misuse(f"a plan's data must be a mapping, as returned by Plan.to_dict(), not {type(data).__name__}")
-        version = data.get("version")
-        if not is_whole(version) or version < 1:
-            raise Misuse(
-                "cannot load the saved plan for moving keys: its 'version' must be a positive integer, not "
-                f"{shown(version)}"
-            )
-        if version > VERSION:
-            raise Misuse(
-                f"cannot load the saved plan for moving keys: its data has format version {version}, but this "
-                f"release reads only up to {VERSION}: upgrade holdfast"
-            )
+        check_version(checked_mapping(data, "a plan's data").get("version"), VERSION, "plan for moving keys")
         try:
             texts = {name: check_name(data[name], name) for name in ("before", "after", "algorithm", "hash")}
             replicas, copies, keys, ideal = data["replicas"], data["copies"], data["keys"], data["ideal"]
@@ -247,11 +236,11 @@ def make_plan(before: PlacementView, after: PlacementView, keys: Iterable[Key] |
     No other thread may change ``before`` or ``after`` during this call.
     """
     check_pair(before, after, replicas)
-    found: tuple[tuple[Step, ...], int | None]
+    steps: tuple[Step, ...]
     if keys is None:
-        found = _range_steps(range_moves(before, after, replicas)), None
+        steps, count = _range_steps(range_moves(before, after, replicas)), None
     else:
-        found = _key_steps(before, after, keys, replicas)
+        steps, count = _key_steps(before, after, keys, replicas)
     return Plan(
         before=before.fingerprint(),
         after=after.fingerprint(),
@@ -259,9 +248,9 @@ def make_plan(before: PlacementView, after: PlacementView, keys: Iterable[Key] |
         hash=before.hash,
         replicas=replicas,
         copies=min(replicas, len(after)),
-        keys=found[1],
+        keys=count,
         ideal=_ideal(before.nodes, after.nodes, replicas),
-        steps=found[0],
+        steps=steps,
     )
 
 

@@ -163,6 +163,7 @@ class EnvoyRing(_Circle):
     """
 
     algorithm: ClassVar[str] = "envoy-ring"
+    _own_hash: ClassVar[str] = DEFAULT_HASH
     ordered: ClassVar[bool] = True
     options: ClassVar[tuple[str, ...]] = ("min_size", "max_size")
     history: ClassVar[tuple[str, ...]] = ("slots",)
@@ -187,13 +188,6 @@ class EnvoyRing(_Circle):
     def max_size(self) -> int:
         """The configured maximum number of points. Rounding each node's share may add a few."""
         return self._sizes[1]
-
-    def _hasher_of(self, hash: str) -> Hasher | None:
-        if hash != DEFAULT_HASH:
-            raise Misuse(
-                f"EnvoyRing supports only Envoy's own hash function: hash= must be {DEFAULT_HASH}, not {shown(hash)}"
-            )
-        return None
 
     def _points(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Iterator[tuple[int, int]]:
         shares = dict(zip(nodes, self._shares(nodes), strict=True))

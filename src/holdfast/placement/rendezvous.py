@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
-from typing import ClassVar, cast
+from typing import ClassVar
 
-from ._kernel import Finder, Table
-from .base import Placement, SlotChange
+from ._kernel import Finder
+from .base import Placement
 from .node import Node
-from .scores import Scores, scores_of
+from .scores import Scores
 
 
 class Rendezvous(Placement):
@@ -23,10 +23,7 @@ class Rendezvous(Placement):
     algorithm: ClassVar[str] = "rendezvous"
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
-        return scores_of(names, nodes)
-
-    def _next(self, names: tuple[str | None, ...], nodes: Mapping[str, Node], old: Table, change: SlotChange) -> Finder:
-        return scores_of(names, nodes, cast(Scores, old.finder).seeds)
+        return Scores(names, nodes)
 
     def _shares(self, nodes: Mapping[str, Node]) -> Iterable[object]:
         # Equal weights place alike whatever they are, so they get one fingerprint.

@@ -19,7 +19,6 @@ from array import array
 from collections.abc import Iterator, Mapping
 from functools import cache
 from heapq import heapify, heappop
-from types import MappingProxyType
 
 from ._kernel import Finder, native, xxh64
 from .hashing import MASK
@@ -70,14 +69,15 @@ def minus_log2(value: int) -> int:
 class Scores:
     """Finds the node with the lowest score. If all weights are equal, that is the one with the highest hash."""
 
-    __slots__ = ("_seeds", "_slots", "_weights", "seeds")
+    __slots__ = ("_seeds", "_slots", "_weights")
 
-    def __init__(self, slots: Mapping[str, int], weights: Mapping[str, float], known: Mapping[str, int]) -> None:
+    def __init__(self, by_slot: tuple[str | None, ...], nodes: Mapping[str, Node]) -> None:
+        slots = {name: slot for slot, name in enumerate(by_slot) if name is not None}
         names = sorted(slots)
-        self.seeds = {name: known[name] if name in known else xxh64(name.encode(), 0) for name in names}
-        self._seeds = list(self.seeds.values())
+        weights = [nodes[name].weight for name in names]
+        self._seeds = [xxh64(name.encode(), 0) for name in names]
         self._slots = [slots[name] for name in names]
-        self._weights = [weights[name] for name in names] if len(set(weights.values())) > 1 else None
+        self._weights = weights if len(set(weights)) > 1 else None
 
     def find(self, key_hash: int) -> int:
         numbers = self._numbers(key_hash)
@@ -113,11 +113,3 @@ class Scores:
             value = ((value ^ value >> 27) * 0x94D049BB133111EB) & MASK
             add(value ^ value >> 31)
         return numbers
-
-
-def scores_of(
-    names: tuple[str | None, ...], nodes: Mapping[str, Node], known: Mapping[str, int] = MappingProxyType({})
-) -> Scores:
-    """Return the scores of the nodes, whose ``names`` are by slot. ``known`` has hashes of names from before."""
-    slots = {name: slot for slot, name in enumerate(names) if name is not None}
-    return Scores(slots, {name: node.weight for name, node in nodes.items()}, known)

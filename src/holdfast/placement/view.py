@@ -18,7 +18,7 @@ from ._kernel import Lookup, Table, xxh64
 from .data import VERSION, checked_exclude, node_data
 from .hashing import Key, is_whole, key_bytes
 from .node import Node
-from .scores import Scores, scores_of
+from .scores import Scores
 
 
 @dataclass(slots=True)
@@ -82,14 +82,12 @@ class PlacementView(Lookup):
                 key_bytes(key)
                 return []
             n = left
+        if not state.nodes:
+            raise self._refuse_empty()
         if not left:
-            raise (
-                Misuse(
-                    "cannot look up which node stores the key, because every node is excluded: remove at "
-                    "least one node from exclude="
-                )
-                if state.nodes
-                else self._refuse_empty()
+            raise Misuse(
+                "cannot look up which node stores the key, because every node is excluded: remove at least one node "
+                "from exclude="
             )
         if not 1 <= n <= left:
             without = " that are not excluded" if excluded else ""
@@ -135,16 +133,13 @@ class PlacementView(Lookup):
         for slot in first:
             seen.add(slot)
             yield slot
-        for slot in self._scores(table).walk(key_hash):
-            if slot not in seen:
-                yield slot
-
-    def _scores(self, table: Table) -> Scores:
         state: PlacementState = table.state
         if state.scores is None:
             # Another thread may compute the scores at the same time, but gets equal ones.
-            state.scores = scores_of(table.names, state.nodes)
-        return state.scores
+            state.scores = Scores(table.names, state.nodes)
+        for slot in state.scores.walk(key_hash):
+            if slot not in seen:
+                yield slot
 
     def _preference(self, table: Table, order: Iterator[str], exclude: frozenset[str]) -> Iterator[str]:
         state: PlacementState = table.state
