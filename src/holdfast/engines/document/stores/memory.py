@@ -63,7 +63,7 @@ class MemoryStore(DocumentStore):
     def _notify(self, key: str) -> None:
         self._changed.notify_all()
         for watch in self._watches or ():
-            if not watch.closed:
+            if key in watch.followed:
                 watch.changes.put(key)
 
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch | None:
@@ -81,24 +81,22 @@ class MemoryStore(DocumentStore):
 class _MemoryWatch(DocumentWatch):
     def __init__(self, documents: dict[str, Document], report: Callable[[str, Document | None], None]) -> None:
         self.changes: ThreadQueue[str | None] = ThreadQueue()
-        self.closed = False
         self._documents = documents
         self._report = report
-        self._followed: set[str] = set()
+        self.followed: set[str] = set()
         threading.Thread(target=self._run, name="holdfast-watch", daemon=True).start()
 
     def _run(self) -> None:
         while (key := self.changes.get()) is not None:
-            if key in self._followed:
-                self._report(key, self._documents.get(key))
+            self._report(key, self._documents.get(key))
 
     def follow(self, key: str) -> None:
-        self._followed.add(key)
+        self.followed.add(key)
         self.changes.put(key)
 
     def unfollow(self, key: str) -> None:
-        self._followed.discard(key)
+        self.followed.discard(key)
 
     def close(self) -> None:
-        self.closed = True
+        self.followed.clear()
         self.changes.put(None)

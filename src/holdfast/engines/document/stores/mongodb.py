@@ -176,15 +176,8 @@ class MongoStore(DocumentStore):
             self._client = None
 
 
-def _text(error: PyMongoError) -> str:
-    message = str(error)
-    for rest in (", Timeout:", ", full error:", " (configured timeouts:"):
-        message = message.partition(rest)[0]
-    return f"MongoDB: {message}"
-
-
 def _converted(error: PyMongoError, writes: bool) -> HoldfastError:
-    text = _text(error)
+    text = re.split(r", Timeout:|, full error:| \(configured timeouts:", f"MongoDB: {error}")[0]
     code = error.code if isinstance(error, OperationFailure) else None
     if code in REFUSED:
         return Misuse(

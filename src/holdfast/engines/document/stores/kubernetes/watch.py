@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import http.client
 import logging
-import queue
 import re
 import threading
 from collections.abc import Callable
@@ -60,7 +58,7 @@ class LeaseWatch(DocumentWatch):
         """For the label of each watched Lease, the time of `unfollow`, or None."""
         self._rests_until: dict[str, float] = {}
         """For each followed label, from when its changes matter again."""
-        self._rest_ends: ThreadQueue[None] | None = None
+        self._rest_ends: ThreadQueue[None] = ThreadQueue()
         self._covers: Callable[[str], bool] = lambda label: False
         """Whether the open request includes a label."""
         self._connection: HttpConnection | None = None
@@ -71,8 +69,7 @@ class LeaseWatch(DocumentWatch):
     def follow(self, key: str) -> None:
         with self._mutex:
             self._followed[label_of(key)], self._rests_until[label_of(key)] = None, 0.0
-            if self._rest_ends is not None:
-                self._rest_ends.put(None)
+            self._rest_ends.put(None)
             if self._covers(label_of(key)) or self._closed:
                 return
             if self._thread is None:
@@ -170,9 +167,7 @@ class LeaseWatch(DocumentWatch):
         """Let events pile up while none matters. Reading many at once costs far less than waking up for each."""
         with self._mutex:
             rest_s = min(self._rests_until.values(), default=0.0) - monotonic()
-            self._rest_ends = ThreadQueue() if rest_s > 0 else None
-        if self._rest_ends is not None:
-            _sleep(self._rest_ends, rest_s)
+        _sleep(self._rest_ends, rest_s)
 
     def _handle(self, line: HttpReply) -> None:
         event = fields(line.json)
@@ -184,7 +179,6 @@ class LeaseWatch(DocumentWatch):
 
 def _sleep(wake: ThreadQueue[None], timeout_s: float | None) -> None:
     """Sleep until ``wake`` has an item, and leave it empty."""
-    with contextlib.suppress(queue.Empty):
-        wake.get(timeout_s)
-        while True:
-            wake.get(0)
+    wake.wait(timeout_s)
+    while not wake.is_empty():
+        wake.get()

@@ -88,13 +88,10 @@ class MySqlStore(DocumentStore):
         return [name for (name,) in self._query(statement, (after, prefix, prefix + "~"), timeout_s)]
 
     def time(self, timeout_s: float) -> float | None:
-        now = self._now(timeout_s)
-        return None if self._is_cluster else now
+        now = self.rough_time(timeout_s)
+        return None if self._is_cluster else now  # each node of a cluster has its own clock
 
     def rough_time(self, timeout_s: float) -> float | None:
-        return self._now(timeout_s)  # each node of a cluster has its own clock
-
-    def _now(self, timeout_s: float) -> float:
         return float(self._query("SELECT UNIX_TIMESTAMP(NOW(6))", (), timeout_s)[0][0])
 
     def settings(self, timeout_s: float) -> Mapping[str, str]:
