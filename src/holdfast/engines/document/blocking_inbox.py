@@ -37,19 +37,16 @@ def send(
     since each of many senders may have to let all others go first.
     """
     key, lines = inbox_key(inbox), "".join(f"{one.kind} {one.key}\n" for one in signals)
-    earlier, version, date = "", None, wall
+    found: Document | None = None
     with contextlib.suppress(HoldfastError):
         for conflicts in itertools.count(1):
-            written = yield from ask("write", key, f"{new_id()} {date:.0f}\n{earlier}{lines}", version)
+            earlier, date = (found.text.partition("\n")[2], _date(found)) if found else ("", wall)
+            written = yield from ask("write", key, f"{new_id()} {date:.0f}\n{earlier}{lines}", found and found.version)
             if written is not None or (pause := back_off(conflicts)) is None:
                 return
             if conflicts > 1:  # the first write only guesses that there is no inbox
                 yield pause
-            found: Document | None = yield from ask("read", key)
-            if found is None:
-                earlier, version, date = "", None, wall
-            else:
-                earlier, version, date = found.text.partition("\n")[2], found.version, _date(found)
+            found = yield from ask("read", key)
 
 
 def signals_in(inbox: Document) -> list[Signal]:

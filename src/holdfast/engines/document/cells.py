@@ -67,10 +67,10 @@ class Cells:
             new = yield from parts.write(ask, prefix + environment.new_id(), entries, environment.most_bytes)
             written = state, new, old
 
-        def decide(state: CellState | None, may_be_done: bool) -> Outcome[CellState | None, _Done]:
+        def decide(state: CellState | None, may_be_done: bool) -> Outcome[CellState | None, _Done] | Steps[None]:
             head, recent, in_parts = state or (None, dict[str, bytes](), ())
             if state is not None and in_parts not in loaded:
-                return Outcome(state, _Done(CellReply(False)), first=functools.partial(load, state))
+                return load(state)
             done = operate(head, entries := _merged(loaded[in_parts], recent))
             if may_be_done and not done.reply.accepted:
                 raise OutcomeUnknown(
@@ -85,8 +85,7 @@ class Cells:
             if state is None or not after.entries or _size(name, after) <= environment.most_bytes:
                 return Outcome(after, _Done(done.reply))
             if written[0] is not state:
-                first = functools.partial(write_parts, state, _merged(entries, done.entries))
-                return Outcome(state, _Done(done.reply), first=first)
+                return write_parts(state, _merged(entries, done.entries))
             return Outcome(CellState(done.head, {}, written[1]), _Done(done.reply, written[2]))
 
         known = self._cells.get(key)
@@ -112,10 +111,8 @@ class Cells:
         cached = self._in_parts.get(key)
         if cached is None or cached[0] != state.parts:
             self._cells.pop(key, None)  # in case these parts are gone
-            cached = (
-                state.parts,
-                (yield from parts.read(functools.partial(self._documents.ask, until), name, state.parts)),
-            )
+            ask = functools.partial(self._documents.ask, until)
+            cached = state.parts, (yield from parts.read(ask, name, state.parts))
         _keep(self._in_parts, key, cached)
         return cached[1]
 

@@ -8,11 +8,11 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from ...errors import OutcomeUnknown, Unavailable
-from ...model import MARK, NEVER_S, ClaimStatus, Listed, Turnstile
+from ...model import MARK, NEVER_S, ClaimStatus, Listed, Page, Turnstile, is_named
 from ..common.queue_change import ClaimQueue, QueueChange
 from . import anchors
 from .cells import Cells
-from .contents import QUEUE, Known, from_text, name_in
+from .contents import QUEUE, Known, from_text
 from .documents import Documents, Environment, Outcome
 from .names import LAYOUT_KEY, key_of, space
 from .observed_queues import ObservedQueues
@@ -27,8 +27,8 @@ from .write_sharing import Update, WriteSharing
 
 T = TypeVar("T")
 
-_Replies = tuple[T, Mapping[Update[Any], Any]]
-"""The reply to an update, and those to its riders."""
+_Decision = Outcome[QueueState | None, tuple[T, Mapping[Update[Any], Any]] | None] | Steps[None]
+"""Its reply has that to the update, and those to its riders. It is None if the queue has only been created."""
 
 NO_QUEUE = QueueState(None)
 
@@ -109,15 +109,15 @@ class DocumentClient:
         def read_anchor(token: int) -> Steps[None]:
             anchor_ends[token] = yield from self._anchor_end(anchors.group_of(turnstile), token, until)
 
-        def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, _Replies[T] | None]:
+        def decide(state: QueueState | None, may_be_done: bool) -> _Decision[T]:
             stored, reading, moment = state or NO_QUEUE, timing.reading(), timing.moment()
             before = anchors.resolved(
                 judged(stored, reading, timing.shift_s(), moment.now), anchor_ends, reading, moment.now
             )
             if isinstance(before, int):
-                return Outcome(state, None, first=functools.partial(read_anchor, before))
+                return read_anchor(before)
             if stored is not timed and needs_reading(before, reading, moment.now):
-                return Outcome(state, None, first=functools.partial(read_clock, stored))
+                return read_clock(stored)
             if not before.last_token:
                 moment = moment._replace(token_us=max(moment.token_us, documents.floor.token + 1))
             change = QueueChange(before.queue, turnstile, moment, before.last_token, before.tombstones)
@@ -130,7 +130,7 @@ class DocumentClient:
                     # refuse its token then. So the queue is created empty, and the loop below tries again.
                     return Outcome(QueueState(None), None)
                 if stored is not floored:
-                    return Outcome(state, None, first=functools.partial(read_floor, stored))
+                    return read_floor(stored)
             if not change.changed and not (stamps and lacks_stamps(before, reading, moment.now)):
                 return Outcome(state, (reply, {}))
             replies: dict[Update[Any], Any] = {}
@@ -139,25 +139,17 @@ class DocumentClient:
                     replies[rider] = rider.operate(change, may_be_done or rider.carrier is not update)
             after = before._replace(queue=change.after, last_token=change.last_token, tombstones=change.tombstones)
             is_urgent = any(one.is_urgent for one in (update, *replies))
-            return Outcome(stamped(after, reading, moment.now), (reply, replies), change.signals, None, is_urgent)
-
-        def keep(known: Known[QueueState]) -> None:
-            self._keep_queue(key, turnstile, known)
+            return Outcome(stamped(after, reading, moment.now), (reply, replies), change.signals, is_urgent)
 
         if (skipped := self.observed.take_skipped(turnstile)) is not None:
             self._parse_pushed(turnstile, skipped)
-        known = self._queues.get(key)
+        known, keep = self._queues.get(key), functools.partial(self._keep_queue, key, turnstile)
         reads = known is not None and self._is_outdated(known, update)
         if known is not None and not update.is_urgent and self._leaves_a_gap(known):
             yield until.pause(2 * (documents.requests.read_s + documents.requests.write_s))
             reads = True
-        if reads:
-            known = yield from self._documents.read(QUEUE, key, turnstile.address, known, until)
-            keep(known)
         while True:
-            done = yield from self._documents.change(
-                QUEUE, key, turnstile.address, known, decide, keep, until, is_newest=reads
-            )
+            done = yield from documents.change(QUEUE, key, turnstile.address, known, decide, keep, until, reads)
             if done is not None:
                 break
             if until.left_s <= 0:
@@ -241,19 +233,15 @@ class DocumentClient:
         queue = _queue_in(known)
         return queue is not None and any(entry.claim.inbox != self.inbox for entry in queue.claims.values())
 
-    def page(self, after: str, most: int, until: Deadline) -> Steps[tuple[list[Listed], str]]:
-        """Read up to ``most`` queues after the key ``after``. Return those in use, and the last key or ''."""
+    def page(self, prefix: str, after: str, most: int, until: Deadline) -> Steps[Page]:
+        """Read up to ``most`` queues after the key ``after``, and return those in use whose names have ``prefix``."""
         yield from self._documents.prepare(until)
         timing = self._documents.timing
         keys: Sequence[str] = yield from self._documents.ask(until, "list", self._prefix, after)
         found: list[Listed] = []
         for key in keys[:most]:
-            document: Document | None = yield from self._documents.ask(until, "read", key)
-            if document is None:
-                continue
-            name = name_in(document.text)
-            state = from_text(QUEUE, name, document, self._queues.state(key), timing).state
-            if state is None or state.queue is None:
+            state = (yield from self._documents.read(QUEUE, key, "", self._queues.get(key), until)).state
+            if state is None or state.queue is None or not is_named(state.queue.turnstile.address, prefix):
                 continue
             turnstile = state.queue.turnstile
             if needs_reading(state, timing.reading(), timing.now()):
@@ -264,7 +252,7 @@ class DocumentClient:
                 listed = yield from self.change_queue(Update(turnstile, lambda change, _: change.count(), until))
             if listed.admitted + listed.waiting:
                 found.append(listed)
-        return found, keys[:most][-1] if keys else ""
+        return Page(tuple(found), keys[:most][-1] if keys else "")
 
     def ping(self, until: Deadline) -> Steps[None]:
         """Send a request that changes nothing, to test the connection."""

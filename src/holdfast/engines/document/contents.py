@@ -88,7 +88,7 @@ def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str
 
 
 def from_text(form: Format[S], name: str, found: Document, known: S | None, timing: Timing) -> Known[S]:
-    """Parse a document. Raises `HoldfastError` if it has another format or name."""
+    """Parse a document. Raises `HoldfastError` if it has another format, or another ``name`` unless that is ''."""
     try:
         fields = json.loads(found.text)
         layout = fields["layout"]
@@ -97,6 +97,7 @@ def from_text(form: Format[S], name: str, found: Document, known: S | None, timi
             f"the document store has a document for {name} that was not written by holdfast: delete it, or "
             "configure another location for holdfast's documents"
         ) from None
+    name = name or fields.get("name", "")
     if layout not in (LAYOUT, WITH_PARTS):
         raise other_layout(f"the database record for {name}", layout, LAYOUT)
     if fields["name"] != name:
@@ -105,14 +106,6 @@ def from_text(form: Format[S], name: str, found: Document, known: S | None, timi
             "use another name for one of them"
         )
     return Known(form.load(fields, found.text, known, timing), found.version, fields["writes"], tuple(fields["recent"]))
-
-
-def name_in(text: str) -> str:
-    """Return the name in a document, or '' if holdfast did not write it."""
-    try:
-        return str(json.loads(text)["name"])
-    except (ValueError, TypeError, KeyError):
-        return ""
 
 
 def ahead_of(text: str, inbox: str) -> tuple[int, list[str]]:

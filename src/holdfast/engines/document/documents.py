@@ -7,7 +7,7 @@ by which its writer recognises it in the document.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from ...continuity import Continuity
@@ -52,8 +52,6 @@ class Outcome(NamedTuple, Generic[S, T]):
     state: S
     reply: T
     signals: Sequence[tuple[str | None, Signal]] = ()
-    first: Callable[[], Steps[None]] | None = None
-    """What has to be found out before there can be a decision. If it is given, the other fields do not count."""
     is_urgent: bool = False
 
 
@@ -126,19 +124,20 @@ class Documents:
         key: str,
         name: str,
         known: Known[S] | None,
-        decide: Callable[[S | None, bool], Outcome[S | None, T]],
+        decide: Callable[[S | None, bool], Outcome[S | None, T] | Steps[None]],
         keep: Callable[[Known[S]], None],
         until: Deadline,
-        *,
-        is_newest: bool = False,
+        is_outdated: bool = False,
     ) -> Steps[T]:
         """Update a document by compare-and-swap, and return the reply of the `Outcome` that was written.
 
-        ``decide`` gets the content, and whether an earlier attempt may have been written. ``known`` is the cached copy,
-        and ``keep`` is called with each newer one.
+        ``decide`` gets the content, and whether an earlier attempt may have been written. If it must find something out
+        first, it returns the steps for that, and is called again. ``known`` is the cached copy, and ``keep`` is called
+        with each newer one.
         """
-        if known is None:
-            known, is_newest = (yield from self.read(form, key, name, None, until)), True
+        is_newest = False
+        if known is None or is_outdated:
+            known, is_newest = (yield from self.read(form, key, name, known, until)), True
             keep(known)
         attempts: dict[str, Outcome[S | None, T]] = {}
         unanswered: OutcomeUnknown | None = None
@@ -155,8 +154,8 @@ class Documents:
 
         while True:
             outcome = decide(known.state, may_be_done)
-            if outcome.first is not None:
-                yield from found_out(outcome.first())
+            if isinstance(outcome, Generator):
+                yield from found_out(outcome)
                 continue
             if outcome.state is not known.state and outcome.state is not None:
                 id, asked_at = self._environment.new_id(), self._clock()

@@ -16,12 +16,10 @@ from ...model import (
     ClaimStatus,
     ClaimView,
     Fence,
-    Listed,
     Page,
     Snapshot,
     Turnstile,
     check_name,
-    is_named,
 )
 from ..common import cell_change
 from ..common.cell_change import CellHead, CellPut, PutArguments
@@ -120,12 +118,7 @@ class DocumentEngine:
         return _request("look", lambda client, until: client.change_queue(Update(turnstile, look, until)))
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
-        def body(client: DocumentClient, until: Deadline) -> Steps[Page]:
-            listed, after = yield from client.page(start, PAGE, until)
-            found: tuple[Listed, ...] = tuple(one for one in listed if is_named(one.turnstile.address, prefix))
-            return Page(found, after)
-
-        return _request("list", body)
+        return _request("list", lambda client, until: client.page(prefix, start, PAGE, until))
 
     def forget(self, turnstile: Turnstile) -> Request[bool]:
         """Delete the document of a queue without live claims at once, because its name will not be used again."""

@@ -16,27 +16,23 @@ from .timing import EXACT, ROUGH
 
 def read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> EngineFacts:
     """Read the backend's settings and clock, and measure how long reads take."""
-    with contextlib.closing(engine.store):
-        return _read_facts(engine, timeout_s, measure_s)
-
-
-def _read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> EngineFacts:
     store = engine.store
 
     def call(method: str, *args: Any) -> Any:
         return unwrap(call_store(store, Call(method, args, timeout_s)))
 
-    trips_s = measure(lambda: call("read", LAYOUT_KEY), measure_s)
-    clock: ClockOffset | None = None
-    method = next((method for method in (EXACT, ROUGH) if call(method) is not None), None)
-    if method is not None:
-        clock = clock_offset(lambda: float(call(method)), resolution_s=1.0 * (method == ROUGH))
-    says, unread = {"has_clock": {EXACT: "yes", ROUGH: "rough", None: "no"}[method]}, dict[str, str]()
-    try:
-        says |= call("settings")
-    except Unavailable:
-        raise
-    except HoldfastError as error:
-        unread["settings"] = str(error)
+    with contextlib.closing(store):
+        trips_s = measure(lambda: call("read", LAYOUT_KEY), measure_s)
+        clock: ClockOffset | None = None
+        method = next((method for method in (EXACT, ROUGH) if call(method) is not None), None)
+        if method is not None:
+            clock = clock_offset(lambda: float(call(method)), resolution_s=1.0 * (method == ROUGH))
+        says, unread = {"has_clock": {EXACT: "yes", ROUGH: "rough", None: "no"}[method]}, dict[str, str]()
+        try:
+            says |= call("settings")
+        except Unavailable:
+            raise
+        except HoldfastError as error:
+            unread["settings"] = str(error)
     node = NodeFacts(store.where, says, unread, clock, trips_s)
     return EngineFacts(store.name, [node], least_ttl_s=engine.capabilities.min_ttl_s, access=store.access)

@@ -41,10 +41,6 @@ class Deadline:
     def left_s(self) -> float:
         return self._at - self._clock()
 
-    @property
-    def age_s(self) -> float:
-        return self._clock() - self.began_at
-
     def extend(self, share: float = 1.0) -> bool:
         """Leave ``share`` of the timeout from now on, as far as the limit allows. Return whether that is more."""
         before = self._at
@@ -98,7 +94,7 @@ class Requests:
         is_write = method in ("write", "delete")
         if is_write and self.write_s > until.timeout_s / 2:
             until.extend(2)
-        is_late = until.age_s > until.timeout_s / 2
+        is_late = self._clock() - until.began_at > until.timeout_s / 2
         try:
             return (yield from self._send(until, method, args))
         except OutcomeUnknown as unknown:

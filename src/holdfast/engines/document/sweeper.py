@@ -13,7 +13,7 @@ from collections.abc import Callable, Container, Iterator
 
 from ...model import NEVER_S
 from . import cleaning
-from .contents import QUEUE, from_text, name_in
+from .contents import QUEUE, from_text
 from .documents import Documents
 from .requests import Deadline
 from .stamps import QueueState, judged
@@ -105,7 +105,7 @@ class Sweeper:
         found: Document | None = yield from ask("read", key)
         if found is None:
             return True
-        state = from_text(QUEUE, name_in(found.text), found, None, timing).state
+        state = from_text(QUEUE, "", found, None, timing).state
         assert state is not None
         if self._cutoff(state, found.text, rest_s) is None:
             return False
