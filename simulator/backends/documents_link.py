@@ -13,7 +13,6 @@ from holdfast.engines.document import links
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.following import Following
 from holdfast.engines.document.link_operations import LinkOperations
-from holdfast.engines.document.names import key_of
 from holdfast.engines.document.steps import LEAST_CALL_S, Alarm, Call, Pause, Step, Steps, Wait
 from holdfast.engines.document.store import Document, DocumentStore, DocumentWatch
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
@@ -177,8 +176,8 @@ class DocumentLink:
             received: deque[Steps[None]] = deque()
             operations.client.observed.follower = Following(
                 cast(DocumentStore, Watch(wire, received)),
-                lambda turnstile: key_of("queue", "", turnstile.address),
-                lambda turnstile, document: received.append(operations.receive(turnstile, document)),
+                "",
+                lambda turnstile, document: received.append(operations.look(turnstile, document)),
             )
 
     async def call(self, request: Request[T], timeout_s: float) -> T:

@@ -77,7 +77,7 @@ class Machine:
         return Deadline(lambda: self.now, 10.0)
 
     def clear_away(self) -> None:
-        self._run(self.client.clear_away(self.deadline()))
+        self._run(self.client.unused.delete_next(self.deadline()))
 
     def sweep(self) -> None:
         """Do the sweep that is owed, as a client does when it closes."""

@@ -390,7 +390,7 @@ def test_tokens_rise_though_the_document_was_deleted_meanwhile() -> None:
         one.leave("a")
         one.now += 4000
         one.wall += 4000
-        assert one.client.next_cleanup_at() <= one.now
+        assert one.client.unused.next_at() <= one.now
         one.clear_away()
         assert store.list("queue.", "", 1.0) == []
         one = Machine(store, now=one.now, wall=one.wall - 1000)  # a machine whose clock is late
@@ -593,7 +593,7 @@ def test_background_work_that_outlasts_its_client_does_not_use_the_store_again()
     link = DocumentEngine(store).blocking_link()
     link.close()
     store.calls.clear()
-    link._run_in_background(link.operations.receive(LOCK, None))
+    link._look(LOCK)
     assert not store.calls
 
 

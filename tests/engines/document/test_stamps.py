@@ -298,7 +298,7 @@ def test_a_deletion_that_fails_is_repeated_after_a_pause() -> None:
     with pytest.MonkeyPatch.context() as patch, pytest.raises(Unavailable):  # noqa: PT012
         patch.setattr(store, "delete", refuse)
         one.clear_away()
-    assert one.client.next_cleanup_at() == one.now + RETRY_S
+    assert one.client.unused.next_at() == one.now + RETRY_S
     store.let_pass(RETRY_S)
     one.clear_away()
     assert not store.queues()

@@ -29,7 +29,7 @@ class Race:
         self.heard: list[Signal] = []
         self.observed = self.ours.client.observed
         self.observed.deliver = self.heard.append
-        self.observed.follower = self.following = Following(self.store, lambda _: "key", lambda *_: None)
+        self.observed.follower = self.following = Following(self.store, "", lambda *_: None)
         self.other.enter("a")
         self.ours.enter("b")
 

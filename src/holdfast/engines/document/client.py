@@ -60,13 +60,11 @@ class DocumentClient:
         self._random = environment.random
         self._namespace = namespace
         self._documents = Documents(environment, inbox)
-        self.observed = ObservedQueues(
-            environment.clock, environment.random, inbox=inbox, woken=environment.waits, nudge=nudge
-        )
+        self.observed = ObservedQueues(environment, inbox, nudge)
         self._queues = QueueCache(self.observed.is_watched)
         self._prefix = f"queue.{space(namespace)}."
         self.sweeper = Sweeper(self._documents, self._prefix, environment.random)
-        self._unused = UnusedQueues(self._documents, self.sweeper, nudge)
+        self.unused = UnusedQueues(self._documents, self._queues, self.sweeper, nudge)
         self._turns = WriteSharing(environment.clock)
         self.cells = Cells(self._documents, namespace, environment)
         self.last_writes = anchors.LastWrites()
@@ -201,7 +199,7 @@ class DocumentClient:
             floor.gone = max(floor.gone, token)
 
     def _take_in(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
-        self._unused.note(key, known, is_left=turnstile.kind == MARK)
+        self.unused.note(key, known, is_left=turnstile.kind == MARK)
         self.observed.observe(turnstile, _queue_in(known), known.asked_at)
 
     def _catch_up(self, key: str, turnstile: Turnstile, used: Known[QueueState] | None) -> None:
@@ -293,12 +291,3 @@ class DocumentClient:
             yield from self.change_queue(Update(turnstile, lambda change, _: None, until))
         self._queues.forget(key := self._key(turnstile))
         return (yield from self.sweeper.delete(key, until, None))
-
-    def next_cleanup_at(self) -> float:
-        """Return when `clear_away` should next be called."""
-        return self._unused.next_at()
-
-    def clear_away(self, until: Deadline) -> Steps[None]:
-        """Delete one queue that has rested, or else take one step of a sweep."""
-        if (key := (yield from self._unused.delete_next(until))) is not None:
-            self._queues.forget(key)

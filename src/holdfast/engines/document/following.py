@@ -6,6 +6,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 from ...model import Turnstile
+from .names import key_of
 from .store import Document, DocumentStore
 
 LEFT_KEPT = 1024
@@ -19,40 +20,34 @@ class Following:
     """The queues that one client follows. ``receive`` gets each one's document, and then each change or None."""
 
     def __init__(
-        self,
-        store: DocumentStore,
-        key_of: Callable[[Turnstile], str],
-        receive: Callable[[Turnstile, Document | None], None],
+        self, store: DocumentStore, namespace: str, receive: Callable[[Turnstile, Document | None], None]
     ) -> None:
-        self._key_of = key_of
+        self._namespace = namespace
         self._receive = receive
         self._followed: dict[str, Turnstile] = {}
         self._left: OrderedDict[str, Turnstile] = OrderedDict()
-        self._watch = store.watch(self._report)
-
-    @property
-    def is_possible(self) -> bool:
-        return self._watch is not None
+        self.watch = store.watch(self._report)
+        """None if the backend cannot push changes."""
 
     def follow(self, turnstile: Turnstile) -> None:
-        key = self._key_of(turnstile)
+        key = key_of("queue", self._namespace, turnstile.address)
         self._followed[key] = turnstile
-        if self._watch is not None:
-            self._watch.follow(key)
+        if self.watch is not None:
+            self.watch.follow(key)
 
     def unfollow(self, turnstile: Turnstile) -> None:
-        key = self._key_of(turnstile)
+        key = key_of("queue", self._namespace, turnstile.address)
         if self._followed.pop(key, None) is None:
             return
         self._left[key] = turnstile
         while len(self._left) > LEFT_KEPT:
             self._left.popitem(last=False)
-        if self._watch is not None:
-            self._watch.unfollow(key)
+        if self.watch is not None:
+            self.watch.unfollow(key)
 
     def rest(self, turnstile: Turnstile, rest_s: float) -> None:
-        if self._watch is not None:
-            self._watch.rest(self._key_of(turnstile), rest_s)
+        if self.watch is not None:
+            self.watch.rest(key_of("queue", self._namespace, turnstile.address), rest_s)
 
     def _report(self, key: str, document: Document | None) -> None:
         turnstile = self._followed.get(key) or self._left.get(key)
@@ -60,5 +55,5 @@ class Following:
             self._receive(turnstile, document)
 
     def close(self) -> None:
-        if self._watch is not None:
-            self._watch.close()
+        if self.watch is not None:
+            self.watch.close()

@@ -6,7 +6,7 @@ The links for threads, for asyncio and in the simulator only carry out the steps
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from typing import TypeVar
 
 from ..._util.messages import get_logger
@@ -71,9 +71,9 @@ class LinkOperations:
         # A client that never waited has no background loop. Each release empties at most one queue, and deletes one.
         if request.op == "leave":
             for _ in range(HELP_STEPS if client.sweeper.is_behind else client.observed.deliver is None):
-                if client.next_cleanup_at() <= self._clock() and until.left_s > 0:
+                if client.unused.next_at() <= self._clock() and until.left_s > 0:
                     with contextlib.suppress(HoldfastError):
-                        yield from client.clear_away(until)
+                        yield from client.unused.delete_next(until)
         return request.parse(reply)
 
     def watch(self, turnstile: Turnstile, timeout_s: float) -> Steps[None]:
@@ -86,30 +86,23 @@ class LinkOperations:
         self.client.observed.deliver = deliver
         return [self._poll(), self._hear(resync)] if self._environment.waits else [self._poll()]
 
-    def look(self, turnstile: Turnstile) -> Steps[None]:
-        """Read a queue once, and deliver the signals that follow from it. Errors are logged, not raised."""
-        operation = self.client.look(turnstile, Deadline(self._clock, LOOK_S))
-        return self._in_background(operation, f"read the queue of {turnstile.address}")
-
-    def receive(self, turnstile: Turnstile, document: Document | None) -> Steps[None]:
-        """Handle a change of a queue that the backend has pushed. ``document`` is None if the queue was deleted."""
-        if document is None:
-            # A deletion has no version, so only a read can tell whether the event is outdated.
-            yield from self.look(turnstile)
-            return
-        try:
-            self.client.receive(turnstile, document)
-        except HoldfastError as error:
-            log.debug("cannot read the queue of %s: %s", turnstile.address, error)
+    def look(self, turnstile: Turnstile, pushed: Document | None = None) -> Steps[None]:
+        """Deliver the signals that follow from a ``pushed`` copy of a queue, or else from a read. Errors are logged."""
+        with self._logging_errors(f"read the queue of {turnstile.address}"):
+            # A pushed deletion has no version, so only a read can tell whether that event is outdated.
+            if pushed is None:
+                yield from self.client.look(turnstile, Deadline(self._clock, LOOK_S))
+            else:
+                self.client.receive(turnstile, pushed)
 
     def close(self) -> Steps[None]:
         """Delete the empty queues that are due and this client's inbox, sweep if that is owed, and end the loops."""
         until, sweeper = Deadline(self._clock, CLOSE_S), self.client.sweeper
         if sweeper.at < NEVER_S:
             sweeper.at = self._clock()
-        while not self.is_closed and self.client.next_cleanup_at() <= self._clock() and until.left_s > 0:
+        while not self.is_closed and self.client.unused.next_at() <= self._clock() and until.left_s > 0:
             with contextlib.suppress(HoldfastError):
-                yield from self.client.clear_away(until)
+                yield from self.client.unused.delete_next(until)
         if self._may_have_inbox and not self.is_closed:
             yield from blocking_inbox.remove(inbox_key(self.client.inbox), CLOSE_S)
         self.is_closed = True
@@ -128,15 +121,15 @@ class LinkOperations:
             self._alarm, self._sleeps_until = Alarm(), NEVER_S
             if self.is_closed:
                 return
-            self._sleeps_until = until = min(client.observed.next_at(), client.next_cleanup_at())
+            self._sleeps_until = until = min(client.observed.next_at(), client.unused.next_at())
             yield Wait(self._alarm, max(0.0, until - self._clock()))
             if self.is_closed:
                 return
             for turnstile in client.observed.due():
                 yield from self.look(turnstile)
-            if client.next_cleanup_at() <= self._clock():
-                deletion = client.clear_away(Deadline(self._clock, LOOK_S))
-                yield from self._in_background(deletion, "delete an unused queue")
+            if client.unused.next_at() <= self._clock():
+                with self._logging_errors("delete an unused queue"):
+                    yield from client.unused.delete_next(Deadline(self._clock, LOOK_S))
 
     def _hear(self, resync: Callable[[], None]) -> Steps[None]:
         """Deliver the signals that other clients write to this client's inbox."""
@@ -159,9 +152,10 @@ class LinkOperations:
                 yield Pause(max(0.5, asked_s) + self._environment.random())
                 resync()
 
-    def _in_background(self, operation: Steps[None], what: str) -> Steps[None]:
+    @contextlib.contextmanager
+    def _logging_errors(self, what: str) -> Generator[None]:
         try:
-            yield from operation
+            yield
         except HoldfastError as error:
             log.debug("cannot %s: %s", what, error)
         except Exception as error:

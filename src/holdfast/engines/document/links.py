@@ -27,9 +27,8 @@ from .advisory_waits import AdvisoryWaits
 from .documents import Environment
 from .following import Following
 from .link_operations import LinkOperations
-from .names import key_of
 from .steps import LEAST_CALL_S, Call, Pause, Step, Steps, Wait
-from .store import DocumentStore
+from .store import Document, DocumentStore
 from .timing import machine_id
 
 T = TypeVar("T")
@@ -78,11 +77,7 @@ class DocumentLink:
 
     def _start(self) -> None:
         self.inbox = os.urandom(6).hex()
-        self._following = Following(
-            self._store,
-            lambda turnstile: key_of("queue", self._namespace, turnstile.address),
-            lambda turnstile, document: self._run_in_background(self.operations.receive(turnstile, document)),
-        )
+        self._following = Following(self._store, self._namespace, self._look)
         environment = Environment(
             clock.now,
             clock.wall,
@@ -91,21 +86,17 @@ class DocumentLink:
             lambda: os.urandom(6).hex(),
             self._store.most_bytes,
             self._store.write_every_s,
-            self._store.waits and not self._following.is_possible,
+            self._store.waits and self._following.watch is None,
             self._store.continuity,
         )
         self.operations = LinkOperations(environment, self._namespace, self.inbox, _log_unexpected)
         self._calling: set[int] = set()
         """The threads that are inside `call`."""
         observed = self.operations.client.observed
-        self._advisory_waits = AdvisoryWaits(
-            self._store.advisory_locks,
-            observed.ahead,
-            lambda turnstile: self._run_in_background(self.operations.look(turnstile)),
-        )
+        self._advisory_waits = AdvisoryWaits(self._store.advisory_locks, observed.ahead, self._look)
         if type(self._store).advisory_locks is not DocumentStore.advisory_locks:
             observed.waker = self._advisory_waits
-        if self._following.is_possible:
+        if self._following.watch is not None:
             observed.follower = self._following
 
     def call(self, request: Request[T], timeout_s: float) -> T:
@@ -130,6 +121,9 @@ class DocumentLink:
         step.alarm.on_ring(lambda: rings.put(None))
         rings.wait(None if step.timeout_s == NEVER_S else step.timeout_s)
         return True
+
+    def _look(self, turnstile: Turnstile, pushed: Document | None = None) -> None:
+        self._run_in_background(self.operations.look(turnstile, pushed))
 
     def _run_in_background(self, operation: Steps[None]) -> None:
         """Run ``operation``, and pass it every error of the backend as a reply, so that no error ends a loop."""

@@ -17,6 +17,7 @@ from ...core import rate_limit
 from ...model import NEVER_S, ClaimStatus, Signal, State, Turnstile
 from ..common.queue_change import ClaimQueue, QueueEntry
 from .contents import ahead_of
+from .documents import Environment
 from .following import Following
 from .store import Document
 from .timing import EXACT
@@ -115,42 +116,32 @@ class Waker(Protocol):
 class ObservedQueues:
     """What one client knows of the queues that concern it. Its threads share this object without a mutex.
 
-    ``woken`` says whether the backend can wake waiters. ``nudge(at)`` has `due` called by the time ``at``.
+    ``nudge(at)`` has `due` called by the time ``at``.
     """
 
-    def __init__(
-        self,
-        clock: Callable[[], float],
-        random: Callable[[], float],
-        *,
-        inbox: str,
-        woken: bool,
-        nudge: Callable[[float], None],
-    ) -> None:
+    def __init__(self, environment: Environment, inbox: str, nudge: Callable[[float], None]) -> None:
         self.deliver: Deliver | None = None
         self.waker: Waker | None = None
         self.follower: Following | None = None
         self.least_s = 0.001
         """The shortest pause between two polls. The client sets it to twice the time of a read."""
-        self._clock = clock
-        self._random = random
+        self._clock = environment.clock
+        self._random = environment.random
         self._inbox = inbox
-        self._woken = woken
+        self._woken = environment.waits
         self._nudge = nudge
         self._queues: dict[str, _Watched] = {}
-        self._address_of: dict[str, str] = {}
         self._early: OrderedDict[Signal, None] = OrderedDict()
 
     def add(self, turnstile: Turnstile, statuses: Mapping[str, ClaimStatus], queue: ClaimQueue | None) -> None:
         """Begin to signal the changes of this client's claims, whose ``statuses`` are by their ids."""
-        new = {id: status for id, status in statuses.items() if status.token and id not in self._address_of}
         watched = self._queues.get(turnstile.address)
+        new = {id: status for id, status in statuses.items() if status.token and not (watched and id in watched.places)}
         if watched is None:
             if not new:
                 return
             watched = self._queues.setdefault(turnstile.address, _Watched(turnstile, moved_at=self._clock()))
         for id, status in new.items():
-            self._address_of[id] = turnstile.address
             admitted, wanted = (Signal(kind, id) in self._early for kind in (model.ADMITTED, model.WANTED))
             admitted |= status.state is State.ADMITTED
             watched.places[id] = _WatchedClaim(admitted, wanted or status.wanted, self._clock())
@@ -167,7 +158,7 @@ class ObservedQueues:
         """Stop signalling the changes of a claim."""
         watched = self._queues.get(turnstile.address)
         if watched is not None:
-            self._forget(watched, claim_id)
+            watched.places.pop(claim_id, None)
             self._drop_unused(watched)
 
     def ahead(self, turnstile: Turnstile, claim_id: str) -> str:
@@ -178,10 +169,6 @@ class ObservedQueues:
             return ""
         ids = list(queue.claims)
         return ids[ids.index(claim_id) - 1]
-
-    def _forget(self, watched: _Watched, claim_id: str) -> None:
-        watched.places.pop(claim_id, None)
-        self._address_of.pop(claim_id, None)
 
     def watch(self, turnstile: Turnstile, queue: ClaimQueue | None) -> None:
         """Begin to signal when the members differ from those of ``queue``."""
@@ -343,7 +330,7 @@ class ObservedQueues:
         for claim_id, place in places:
             entry = None if queue is None else queue.claims.get(claim_id)
             if entry is None or self._is_given_up(entry):
-                self._forget(watched, claim_id)
+                watched.places.pop(claim_id, None)
                 if self.waker is not None:
                     self.waker.leave(claim_id)
             elif entry.admitted:
@@ -384,21 +371,18 @@ class ObservedQueues:
 
     def hear(self, signal: Signal) -> None:
         """Deliver a signal, unless a poll or another client has brought it before."""
-        watched = self._queues.get(self._address_of.get(signal.key, ""))
-        place = None if watched is None else watched.places.get(signal.key)
-        if place is None:
+        places = (watched.places.get(signal.key) for watched in list(self._queues.values()))
+        if (place := next(filter(None, places), None)) is None:
             self._early[signal] = None
             while len(self._early) > MOST_EARLY:
                 self._early.popitem(last=False)
-            self._tell(signal)
         elif signal.kind == model.WANTED and not place.wanted:
             place.wanted = True
-            self._tell(signal)
         elif signal.kind == model.ADMITTED and not place.admitted:
             place.admitted = True
-            self._tell(signal)
-        elif signal.kind == model.CHECK and not place.admitted:
-            self._tell(signal)
+        elif signal.kind != model.CHECK or place.admitted:
+            return
+        self._tell(signal)
 
     def _tell(self, signal: Signal) -> None:
         if self.deliver is not None:

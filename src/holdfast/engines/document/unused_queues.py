@@ -13,6 +13,7 @@ from ...errors import OutcomeUnknown, Unavailable
 from ...model import NEVER_S
 from .contents import Known
 from .documents import Documents
+from .queue_cache import QueueCache
 from .requests import Deadline
 from .stamps import QueueState
 from .steps import Steps
@@ -47,8 +48,11 @@ class _Unused(NamedTuple):
 class UnusedQueues:
     """The empty queues that one client will delete. Its threads share this object without a mutex."""
 
-    def __init__(self, documents: Documents, sweeper: Sweeper, nudge: Callable[[float], None]) -> None:
+    def __init__(
+        self, documents: Documents, cache: QueueCache, sweeper: Sweeper, nudge: Callable[[float], None]
+    ) -> None:
         self._documents = documents
+        self._cache = cache
         self._sweeper = sweeper
         self._clock = documents.timing.now
         self._nudge = nudge
@@ -88,14 +92,14 @@ class UnusedQueues:
         """Return when `delete_next` has something to do."""
         return max(self._not_before, min([self._sweeper.at, *(one.due for one in list(self._unused.values()))]))
 
-    def delete_next(self, until: Deadline) -> Steps[str | None]:
-        """Delete one queue that is due, unless it has changed, and return its key. If none is due, go on sweeping."""
+    def delete_next(self, until: Deadline) -> Steps[None]:
+        """Delete one queue that is due, unless it has changed. If none is due, go on sweeping."""
         now, waiting = self._clock(), list(self._unused.items())
         key = next((key for key, one in waiting if one.due <= now), None)
         if key is None and self._sweeper.at <= now:
             yield from self._sweeper.step(until, self._unused, self._rest_s())
         if key is None or (unused := self._unused.pop(key, None)) is None:
-            return None
+            return
         ask = functools.partial(self._documents.ask, until)
         try:
             # One write of the floor serves all queues that are waiting here.
@@ -106,4 +110,4 @@ class UnusedQueues:
             self._unused.setdefault(key, unused)
             self._not_before = self._clock() + RETRY_S
             raise
-        return key
+        self._cache.forget(key)
