@@ -101,6 +101,9 @@ class _Watched:
             self.ahead, self.moved_at = ahead, now
 
 
+_UNWATCHED = _Watched(Turnstile("", "", 0))
+"""What the client knows of all other queues."""
+
 MOST_EARLY = 256
 """How many signals a client keeps that arrived before the reply to their claim's `enter`."""
 
@@ -163,8 +166,7 @@ class ObservedQueues:
 
     def ahead(self, turnstile: Turnstile, claim_id: str) -> str:
         """Return the id of the claim just ahead of a waiting one, or '' if that does not wait."""
-        watched = self._queues.get(turnstile.address)
-        queue = None if watched is None else watched.queue
+        queue = self._queues.get(turnstile.address, _UNWATCHED).queue
         if queue is None or claim_id not in queue.claims or queue.claims[claim_id].admitted:
             return ""
         ids = list(queue.claims)
@@ -209,13 +211,11 @@ class ObservedQueues:
 
     def is_admitted(self, turnstile: Turnstile, claim_id: str) -> bool:
         """Return whether this client knows that a claim of its own is admitted."""
-        watched = self._queues.get(turnstile.address)
-        place = None if watched is None else watched.places.get(claim_id)
+        place = self._queues.get(turnstile.address, _UNWATCHED).places.get(claim_id)
         return place is not None and place.admitted
 
     def is_followed(self, turnstile: Turnstile) -> bool:
-        watched = self._queues.get(turnstile.address)
-        return watched is not None and watched.is_followed
+        return self._queues.get(turnstile.address, _UNWATCHED).is_followed
 
     def skips(self, turnstile: Turnstile, pushed: Document, write_s: float) -> bool:
         """Put a pushed copy of a queue aside if it does not concern this client, and return whether that is so.
@@ -238,16 +238,14 @@ class ObservedQueues:
         return skips
 
     def take_skipped(self, turnstile: Turnstile) -> Document | None:
-        watched = self._queues.get(turnstile.address)
-        if watched is None:
-            return None
+        watched = self._queues.get(turnstile.address, _UNWATCHED)
         skipped, watched.skipped = watched.skipped, None
         return skipped
 
     def expects_return(self, turnstile: Turnstile, within_s: float) -> bool:
         """Return whether the previous holder has not entered again, although one before it has just done so."""
-        watched = self._queues.get(turnstile.address)
-        return watched is not None and watched.previous is not None and self._clock() - watched.returned_at < within_s
+        watched = self._queues.get(turnstile.address, _UNWATCHED)
+        return watched.previous is not None and self._clock() - watched.returned_at < within_s
 
     def _follow(self, watched: _Watched) -> bool:
         if self.follower is None or watched.is_followed:

@@ -113,8 +113,7 @@ class DynamoStore(aws.AwsStore):
                 ExpressionAttributeValues=values,
                 Limit=PAGE,
             )
-            keys = [item["name"]["S"] for item in reply["Items"]]
-            found += keys
+            found += [item["name"]["S"] for item in reply["Items"]]
             if "LastEvaluatedKey" in reply:
                 complete = min(complete, reply["LastEvaluatedKey"]["name"]["S"])
         return sorted(key for key in found if after < key <= complete)

@@ -32,10 +32,8 @@ class ApiServer(HttpClient):
         """Send a request. Raises a `HoldfastError` unless the server itself tells about Leases, or an `OSError`."""
         until = monotonic() + timeout_s
         reply = self.exchange(method, path, body, timeout_s, accept=accept)
-        if reply.status in (401, 403):
-            reply = self._after_refusal(reply, method, until) or self.exchange(
-                method, path, body, until - monotonic(), accept=accept
-            )
+        if reply.status in (401, 403) and self._after_refusal(reply, method, until):
+            reply = self.exchange(method, path, body, until - monotonic(), accept=accept)
         content = fields(reply.json)
         if reply.status in (200, 201) and _answers(method, path, content):
             return ApiReply(content, reply.headers.get("Date"))
@@ -46,19 +44,19 @@ class ApiServer(HttpClient):
             raise Misuse(f"{self}: {content.get('message')}")
         raise self.error(reply, is_write=method != "GET")
 
-    def _after_refusal(self, reply: HttpReply, method: str, until: float) -> HttpReply | None:
-        """Renew the credentials. Return the reply if it is final, or None if the request is worth repeating."""
+    def _after_refusal(self, reply: HttpReply, method: str, until: float) -> bool:
+        """Renew the credentials, and return whether the request is worth repeating."""
         if reply.status == 401 or b"system:anonymous" in reply.data:
             self.access.refused()
             self._pool.discard_idle()  # they may have been opened with a client certificate that has expired
         if method != "GET" and fields(reply.json).get("kind") != "Status":
-            return reply
+            return False
         if reply.status == 403 and self.exchange("GET", "/readyz", None, until - monotonic()).status in NOT_READY:
             raise Unavailable(
                 "the Kubernetes API server refused the request; either the server is not ready, or this "
                 f"user may not check the server's readiness: {self.error(reply, is_write=False)}"
             )
-        return None
+        return True
 
     def error(self, reply: HttpReply, *, is_write: bool) -> HoldfastError:
         """Return the exception for a reply that tells nothing about Leases."""

@@ -88,9 +88,8 @@ class KubernetesStore(DocumentStore):
         if not (stored := self.api.request(method, path, lease, until - monotonic()).content):
             return None
         text, version = document_in(stored)
-        if text != sent["annotations"][DOCUMENT] or fields(version.metadata.get("labels")).get(KEY) != sent[
-            "labels"
-        ].get(KEY):
+        label = fields(version.metadata.get("labels")).get(KEY)
+        if text != sent["annotations"][DOCUMENT] or label != sent["labels"].get(KEY):
             raise Misuse(f"{self.api} has changed {DOCUMENT} or {KEY} of {sent['name']}: exempt them from its webhooks")
         return version
 

@@ -69,7 +69,8 @@ class LeaseWatch(DocumentWatch):
     def follow(self, key: str) -> None:
         with self._mutex:
             self._followed[label_of(key)], self._rests_until[label_of(key)] = None, 0.0
-            self._rest_ends.put(None)
+            if self._rest_ends.is_empty():  # nobody empties it while no request succeeds
+                self._rest_ends.put(None)
             if self._covers(label_of(key)) or self._closed:
                 return
             if self._thread is None:
