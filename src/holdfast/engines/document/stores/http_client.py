@@ -276,20 +276,24 @@ class HttpConnection:
             if hasattr(socket, option):
                 self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
-    def _is_readable(self) -> bool:
-        with _Selector() as selector:
-            selector.register(self._socket, selectors.EVENT_READ)
-            return bool(selector.select(0))
-
-    def has_backlog(self) -> bool:
-        """Return whether more has arrived than the end of what was read last, such as that of a chunk."""
-        # `ssl.SSLSocket.recv` cannot peek.
-        return self._is_readable() and len(socket.socket.recv(self._socket, BACKLOG, socket.MSG_PEEK)) == BACKLOG
+    def has_backlog(self, response: http.client.HTTPResponse) -> bool:
+        """Return whether more of ``response`` has arrived than the end of what was read last, such as of a chunk."""
+        sock, size, timeout_s = self._socket, 0, self._socket.gettimeout()
+        sock.settimeout(0)
+        # It may be in the buffer of Python, of TLS or of the system.
+        with contextlib.suppress(BlockingIOError, ssl.SSLWantReadError):
+            size += 0 if response.isclosed() else len(response.fp.peek())
+            size += sock.pending() if isinstance(sock, ssl.SSLSocket) else 0
+            size += len(socket.socket.recv(sock, BACKLOG, socket.MSG_PEEK))  # `ssl.SSLSocket.recv` cannot peek
+        sock.settimeout(timeout_s)
+        return size >= BACKLOG
 
     def is_fresh(self) -> bool:
         """Return whether the server has neither closed this idle connection nor sent anything."""
         try:
-            return not self._is_readable()
+            with _Selector() as selector:
+                selector.register(self._socket, selectors.EVENT_READ)
+                return not selector.select(0)
         except (OSError, ValueError) as error:
             raise_interruption(error)
             return False

@@ -155,7 +155,7 @@ class LeaseWatch(DocumentWatch):
                     start = found[0] if (found := _MODIFIED.match(line)) else line
                     latest.pop(start, None)  # the events stay in their order
                     latest[start] = line
-                    if not connection.has_backlog():
+                    if not connection.has_backlog(response):
                         for event in latest.values():
                             self._handle(HttpReply(200, response.headers, event))
                         latest.clear()
