@@ -13,7 +13,7 @@ from holdfast.engines.document.advisory_waits import AdvisoryWaits
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.lab.servers import eventually
-from holdfast.model import Claim
+from holdfast.model import Claim, State
 from tests.support.document_clients import LOCK
 
 
@@ -98,3 +98,17 @@ def test_a_claim_that_returns_while_the_thread_lets_go_of_it_has_to_poll() -> No
         is_woken = waits.join(LOCK, "a", 0)
         may_go_on.set()
     assert not is_woken
+
+
+def test_a_renewal_that_finds_its_claim_gone_does_not_wait_for_the_advisory_lock_to_be_freed() -> None:
+    with contextlib.ExitStack() as stack:
+        waiter, freed_by = Waiter(stack), list[str]()
+        waiter.locks.release.side_effect = lambda timeout_s: freed_by.append(threading.current_thread().name)
+        waiter.enter("evicted")
+        waiter.other.call(waiter.engine.leave(LOCK, "holder", False), 60.0)
+        eventually(lambda: waiter.link._advisory_waits._is_idle)
+        waiter.other.call(waiter.engine.leave(LOCK, "evicted", False), 60.0)
+        (renewal,) = waiter.engine.renew([(LOCK, Claim("evicted", 1, 600.0, waiter.link.inbox))])
+        assert waiter.link.call(renewal, 60.0)["evicted"].state is State.GONE
+        eventually(lambda: waiter.link._advisory_waits._place is None)
+        assert freed_by == ["holdfast-advisory"]

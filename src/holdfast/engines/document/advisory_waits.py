@@ -83,17 +83,21 @@ class AdvisoryWaits:
                 self._thread.start()
             return True
 
-    def leave(self, claim_id: str) -> None:
-        """Wake the next waiter. Call this after the claim has been removed from the stored queue."""
+    def leave(self, claim_id: str, *, may_block: bool = True) -> None:
+        """Wake the next waiter. Call this after the claim has been removed from the stored queue.
+
+        With ``may_block``, the caller frees the advisory lock itself if it can, which is quicker than the thread.
+        """
         with self._mutex:
             if self._place is None or self._place.claim_id != claim_id:
                 return
-            self._has_left = True
-            if not self._is_idle:
+            was_idle, self._is_idle, self._has_left = self._is_idle, False, True
+            if not was_idle:
                 self._left.put(None)
-                return
-            self._is_idle = False
-        self._release()
+            elif not may_block:
+                self._places.put(self._place)
+        if was_idle and may_block:
+            self._release()
 
     def _release(self) -> None:
         try:

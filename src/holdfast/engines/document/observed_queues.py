@@ -113,7 +113,7 @@ class Waker(Protocol):
 
     def join(self, turnstile: Turnstile, claim_id: str, waiters_ahead: int) -> bool: ...
 
-    def leave(self, claim_id: str) -> None: ...
+    def leave(self, claim_id: str, *, may_block: bool = True) -> None: ...
 
 
 class ObservedQueues:
@@ -330,7 +330,7 @@ class ObservedQueues:
             if entry is None or self._is_given_up(entry):
                 watched.places.pop(claim_id, None)
                 if self.waker is not None:
-                    self.waker.leave(claim_id)
+                    self.waker.leave(claim_id, may_block=False)  # a hung connection must not hold up a renewal
             elif entry.admitted:
                 # Both are noted before either is told, so that no other thread tells the second one first.
                 was_wanted, was_admitted = place.wanted, place.admitted
