@@ -14,7 +14,7 @@ from holdfast._commands.jobs.command import JobCommand
 from holdfast._commands.jobs.items import item
 from holdfast._commands.jobs.job_input import JobInput
 from holdfast._commands.jobs.member import JobMember
-from holdfast._commands.jobs.publishing import publish
+from holdfast._commands.jobs.publishing import BlockWriter
 from holdfast._commands.jobs.records import JobRecords
 from holdfast._commands.jobs.report import JobSettings
 from holdfast._commands.jobs.results import completions
@@ -183,12 +183,12 @@ def test_a_publisher_that_was_overtaken_publishes_nothing_twice(fleet: Fleet) ->
         if calls == 2:
             with fleet.engine.lock:
                 del fleet.engine.queues[f"lock:each:in:{JOB}"]
-            publish(quick, state, JobInput(lines(30)), lambda: True, lambda partition: None)
+            BlockWriter(quick, JobInput(lines(30))).publish(state, lambda: True, lambda partition: None)
         return True
 
     with share, pytest.raises(StaleToken):
-        publish(paused, state, JobInput(lines(30)), going, lambda partition: None)
-    publish(paused, state, JobInput(lines(30)), lambda: True, lambda partition: None)
+        BlockWriter(paused, JobInput(lines(30))).publish(state, going, lambda partition: None)
+    BlockWriter(paused, JobInput(lines(30))).publish(state, lambda: True, lambda partition: None)
     (published,) = paused.count(state).published
     assert (published.fingerprint.items, published.blocks) == (30, 1)
 
@@ -218,7 +218,7 @@ def test_a_completion_whose_reply_was_lost_for_long_is_recorded_once(tmp_path: P
     with Client(engine, owner="me", patience_s=0.02) as client:
         gate = tmp_path / "gate"
         command = JobCommand(("sh", "-c", f"while [ ! -e {gate} ]; do sleep 0.01; done", "{}"))
-        later = Later(JobMember(JobRecords(client, JOB), command, JobSettings(1, 1), JobInput([b"x"])))
+        later = Later(JobMember(JobRecords(client, JOB), command, JobSettings(1, 1), JobInput([b"x"]), tell=print))
         later.thread.start()
         until(lambda: len(later.member._partitions.commands) == 1)
         engine.losing = 8

@@ -249,7 +249,7 @@ def command(
     )
     with contextlib.closing(items):
         if dry_run:
-            items.wait_until_complete(math.inf)
+            items.read_to_end()
             print_commands(planned_commands(records, run, settings, items))
             return
         with progress() as (show, aside):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import math
 import os
 import re
 import shlex
@@ -139,7 +138,7 @@ def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = No
 def print_in_order(records: Iterator[dict[str, Any]], items: JobInput) -> None:
     """Read all of ``items``, and print the records in their order. Raises `Misuse` if there are no items."""
     with contextlib.closing(items):
-        items.wait_until_complete(math.inf)
+        items.read_to_end()
         if not items:
             raise Misuse(
                 "--keep-order needs the job's input in order to print the results in the same order: pass it "

@@ -42,23 +42,17 @@ class CapturedStream:
     ``entry`` is the descriptor to give to the command, and ``printed`` counts the bytes printed so far.
     """
 
-    def __init__(self, files: contextlib.ExitStack) -> None:
+    def __init__(self, files: contextlib.ExitStack, entries: contextlib.ExitStack) -> None:
         # Append mode makes each write go to the end of the file, even while this process is reading from it.
         self.file = files.enter_context(tempfile.TemporaryFile("a+b", buffering=0))  # noqa: SIM115
         self.printed = 0
         self.entry = self.file.fileno()
         self.pipe: IO[bytes] | None = None  # the read end of the command's output pipe; None if absent or at EOF
-        self._entry: IO[bytes] | None = None
         if os.name != "nt":  # Windows cannot poll pipes, and has no /dev/stdout
             reading, self.entry = os.pipe()
             os.set_blocking(reading, False)
             self.pipe = files.enter_context(open(reading, "rb", buffering=0))  # noqa: SIM115
-            self._entry = files.enter_context(open(self.entry, "wb", buffering=0))  # noqa: SIM115
-
-    def close_entry(self) -> None:
-        """Close our copy of the pipe's write end, so that it ends once the command and its children close theirs."""
-        if self._entry is not None:
-            self._entry.close()
+            entries.callback(os.close, self.entry)
 
     def take(self) -> None:
         """Move what is in the pipe to the file, without blocking."""
@@ -102,7 +96,9 @@ class CapturedOutput:
         self._copier: threading.Thread | None = None
         try:
             with contextlib.ExitStack() as files:
-                self.stdout, self.stderr = CapturedStream(files), CapturedStream(files)
+                # Our copies of the write ends. A pipe ends only once these and the command's are closed.
+                self._entries = files.enter_context(contextlib.ExitStack())
+                self.stdout, self.stderr = CapturedStream(files, self._entries), CapturedStream(files, self._entries)
                 self._files = files.pop_all()
         except OSError as error:
             raise _cannot_capture(error) from error
@@ -118,7 +114,7 @@ class CapturedOutput:
 
     def follow(self, has_ended: Callable[[], bool]) -> None:
         """Copy the output of a command that has just started, until it is complete or a thread has taken over."""
-        self._close_entries()
+        self._entries.close()
         while self._copy(QUICK_S):
             try:
                 self.copy_in_thread()
@@ -132,7 +128,7 @@ class CapturedOutput:
 
         Return True if more output may follow, because a background process of the command still has the pipes open.
         """
-        self._close_entries()
+        self._entries.close()
         if self._copier is not None:
             self._copier.join(LEFT_S)
         with self._lock:
@@ -153,10 +149,6 @@ class CapturedOutput:
         with self._lock:
             self.stdout.pipe = self.stderr.pipe = None
             self._files.close()
-
-    def _close_entries(self) -> None:
-        self.stdout.close_entry()
-        self.stderr.close_entry()
 
     def _copy(self, timeout_s: float = math.inf) -> bool:
         """Copy until the pipes end or the time is up. Return whether one is still open."""

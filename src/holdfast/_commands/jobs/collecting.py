@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import io
 import os
 import select
 from collections.abc import Callable
-from typing import IO, Any
+from typing import IO
 
-from ..._util.clock import monotonic
 from ..._util.numbers import count
 
 OUT_BYTES = 4096
@@ -18,38 +16,6 @@ LATE_S = 5.0
 """How long to wait for more output after the command has ended."""
 
 
-class CommandOutput(io.RawIOBase):
-    """A readable stream of a command's output, which ends when the command has exited and no more data arrives.
-
-    A background process started by the command can keep the pipe open for ever. ``is_cut`` is True if the stream was
-    ended while the pipe was still open.
-    """
-
-    def __init__(self, pipe: IO[bytes], has_ended: Callable[[], bool]) -> None:
-        super().__init__()
-        self.is_cut = False
-        self._fd = pipe.fileno()
-        self._has_ended = has_ended
-        self._poll = select.poll() if hasattr(select, "poll") else None  # Windows cannot poll pipes
-        if self._poll is not None:
-            self._poll.register(self._fd, select.POLLIN | select.POLLHUP)
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        until = None
-        while self._poll is not None and not self._poll.poll(200):
-            if self._has_ended():
-                until = until or monotonic() + LATE_S
-                if monotonic() > until:
-                    self.is_cut = True
-                    return 0
-        data = os.read(self._fd, len(buffer))
-        buffer[: len(data)] = data
-        return len(data)
-
-
 def collect(pipe: IO[bytes], items: int, has_ended: Callable[[], bool]) -> tuple[tuple[str, ...], tuple[int, ...], str]:
     """Read a command's output from ``pipe``, and split it into one result per input item.
 
@@ -57,33 +23,41 @@ def collect(pipe: IO[bytes], items: int, has_ended: Callable[[], bool]) -> tuple
 
     Return the results, the indexes of those that were truncated, and an error message that is empty on success.
     """
-    output = CommandOutput(pipe, has_ended)
-    stream = io.BufferedReader(output, 1 << 16)
+    outputs: list[tuple[str, bool]] = []
+    printed, rest = 0, b""
+    while (is_readable := _wait_for_output(pipe, has_ended)) and (piece := os.read(pipe.fileno(), 1 << 16)):
+        *lines, rest = (rest + piece).split(b"\n") if items > 1 else [rest + piece]
+        printed += len(lines)
+        outputs += map(_shortened, lines[: items - len(outputs)])
+        rest = rest[: OUT_BYTES + 2]  # enough to tell a long output from one that only ends with a newline
     if items == 1:
-        text, is_cut = _shortened(stream.read(OUT_BYTES + 2))
-        while stream.read(1 << 16):
-            pass
-        return (text,), (0,) if is_cut or output.is_cut else (), ""
-    outputs: list[str] = []
-    cut: list[int] = []
-    printed = 0
-    is_new_line = True
-    while piece := stream.readline(OUT_BYTES + 2):
-        if is_new_line:
-            printed += 1
-            if printed <= items:
-                text, is_cut = _shortened(piece)
-                outputs.append(text)
-                cut += [printed - 1] if is_cut else []
-        is_new_line = piece.endswith(b"\n")
+        text, is_cut = _shortened(rest)
+        return (text,), (0,) if is_cut or not is_readable else (), ""
+    if rest:
+        printed += 1
+        outputs.append(_shortened(rest))
     if printed == items:
-        return tuple(outputs), tuple(cut), ""
-    start = f", beginning with {outputs[0][:100]!r}" if outputs else ""
+        return tuple(text for text, _ in outputs), tuple(n for n, (_, is_cut) in enumerate(outputs) if is_cut), ""
+    start = f", beginning with {outputs[0][0][:100]!r}" if outputs else ""
     problem = (
         f"the command printed {count(printed, 'line')} for {items} items{start}, so the lines cannot be "
         "matched to the items"
     )
     return (), (), f"{problem}; with --batch, --collect needs one line of output for each item"
+
+
+def _wait_for_output(pipe: IO[bytes], has_ended: Callable[[], bool]) -> bool:
+    """Wait until ``pipe`` has data or is closed. Return False if the command has ended, and `LATE_S` pass without.
+
+    A background process that the command has started can keep the pipe open for ever.
+    """
+    if hasattr(select, "poll"):  # Windows cannot poll pipes
+        poll = select.poll()
+        poll.register(pipe, select.POLLIN)
+        while not poll.poll(200):
+            if has_ended():
+                return bool(poll.poll(LATE_S * 1000))
+    return True
 
 
 def _shortened(output: bytes) -> tuple[str, bool]:

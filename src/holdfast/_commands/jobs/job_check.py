@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import queue
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -38,7 +37,7 @@ POLL_MAX_S = 1.0
 
 @dataclass(eq=False)
 class JobCheck:
-    """One process's check, which fills in ``summary`` if there is nothing to run."""
+    """One process's check, which fills in ``summary`` if there is nothing to run. ``summary.signal`` ends its waits."""
 
     _records: JobRecords
     _command: JobCommand
@@ -46,7 +45,6 @@ class JobCheck:
     _given: JobInput
     _summary: JobSummary
     _wake: ThreadQueue[None]
-    _is_interrupted: Callable[[], bool]
     _tell: Callable[[str], None]
 
     def __post_init__(self) -> None:
@@ -55,9 +53,9 @@ class JobCheck:
 
     def wait_for_input(self) -> None:
         """Wait for the first item, and then briefly for the rest."""
-        given, is_interrupted = self._given, self._is_interrupted
+        given, summary = self._given, self._summary
         silent_until = monotonic() + SILENT_S
-        while not is_interrupted() and not given.wait_for_items(0.2):
+        while not summary.signal and not given.wait_for_items(0.2):
             if silent_until < monotonic():
                 silent_until = math.inf
                 self._tell(
@@ -66,14 +64,14 @@ class JobCheck:
         fast_until = monotonic() + FAST_S
         while True:
             before, until = len(given), monotonic() + READ_S
-            while not given.wait_until_complete(0.1) and monotonic() < until and not is_interrupted():
+            while not given.wait_until_complete(0.1) and monotonic() < until and not summary.signal:
                 pass
-            if given.is_complete or is_interrupted() or len(given) < before + FAST_ITEMS or monotonic() > fast_until:
+            if given.is_complete or summary.signal or len(given) < before + FAST_ITEMS or monotonic() > fast_until:
                 return
 
     def has_work(self) -> bool:
         """Return whether there is work, after waiting up to ``settings.wait_s`` for another process to bring some."""
-        if self._is_interrupted():
+        if self._summary.signal:
             return False
         is_idle = self._is_idle()
         if is_idle and (self._summary.status == "nothing to do" or self._settings.wait_finished):
@@ -128,9 +126,8 @@ class JobCheck:
     def _wait_for_change(self, until: float) -> bool:
         """Poll until the job's state is not the one last seen. Return False at ``until``, or after an interrupt."""
         delay_s = POLL_MIN_S
-        while not self._is_interrupted() and (left_s := until - monotonic()) > 0:
-            with contextlib.suppress(queue.Empty):
-                self._wake.get(min(left_s, delay_s))
+        while not self._summary.signal and (left_s := until - monotonic()) > 0:
+            self._wake.wait(min(left_s, delay_s))
             delay_s = min(delay_s * 1.5, POLL_MAX_S)
             with contextlib.suppress(Unavailable, OutcomeUnknown):
                 if self._records.state() != self._seen:

@@ -9,8 +9,7 @@ import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from typing import Any
 
-from ..._util.clock import monotonic
-from ..._util.thread_queue import longest_sleep_s
+from ..._util.thread_queue import SIGNALS_S
 from ...errors import HoldfastError
 from .items import InputFingerprint, JobItem, check_line, id_range, identity
 
@@ -108,21 +107,18 @@ class JobInput:
 
     def wait_for_items(self, timeout_s: float) -> bool:
         """Wait for the first item or the end of the input. Return False on timeout."""
-        return self._wait(lambda: self._items > 0 or self.is_complete, timeout_s)
+        with self._changed:
+            return self._changed.wait_for(lambda: self._items > 0 or self.is_complete, timeout_s)
 
     def wait_until_complete(self, timeout_s: float) -> bool:
         """Wait for the end of the input. Return False on timeout."""
-        return self._wait(lambda: self.is_complete, timeout_s)
-
-    def _wait(self, condition: Callable[[], bool], timeout_s: float) -> bool:
-        until = monotonic() + timeout_s
         with self._changed:
-            while not condition():
-                left_s = until - monotonic()
-                if left_s <= 0:
-                    return False
-                self._changed.wait(min(left_s, longest_sleep_s()))
-            return True
+            return self._changed.wait_for(lambda: self.is_complete, timeout_s)
+
+    def read_to_end(self) -> None:
+        """Wait for the end of the input, in steps between which a signal is noticed."""
+        while not self.wait_until_complete(SIGNALS_S):
+            pass
 
     def has(self, id: str) -> bool:
         return self.position(id) < math.inf
@@ -154,16 +150,9 @@ class JobInput:
 
     def items_except(self, known: Iterable[bytes], partition: int, partitions: int) -> Iterator[JobItem]:
         """Return the items of ``partition`` whose ids are not in ``known``, in order."""
-        ids = [(id,) for id in known]
-        with self._writing():
-            self._db.execute("DELETE FROM known")
-            self._db.executemany("INSERT OR IGNORE INTO known VALUES (?)", ids)
-        rows = self._rows(
-            "SELECT id, line, occurrence FROM item WHERE id BETWEEN ? AND ? AND id NOT IN (SELECT id FROM known) "
-            "ORDER BY position",
-            id_range(partition, partitions),
-        )
-        return _as_items(rows)
+        ids = set(known)
+        query = "SELECT id, line, occurrence FROM item WHERE id BETWEEN ? AND ? ORDER BY position"
+        return _as_items(row for row in self._rows(query, id_range(partition, partitions)) if row[0] not in ids)
 
     def in_order(self) -> Iterator[JobItem]:
         """Iterate over the buffered lines in the order in which they were added."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import queue
 import signal
 import threading
 from collections.abc import Callable, Sequence
@@ -11,7 +10,6 @@ from functools import partial
 from typing import Any
 
 from ..._util.clock import monotonic
-from ..._util.messages import get_logger
 from ..._util.thread_queue import ThreadQueue
 from ...errors import HoldfastError, LeaseLost, OutcomeUnknown, StaleToken, Unavailable
 from ...sync import Lease, Share
@@ -28,8 +26,6 @@ from .results import summarize
 from .sharing import WorkSharing
 from .state import JobCounters, JobState
 from .worker import ItemRunner
-
-log = get_logger("holdfast.each")
 
 LOOK_MIN_S = 0.05
 LOOK_MAX_S = 1.0
@@ -59,7 +55,7 @@ class JobMember:
         settings: JobSettings,
         given: JobInput,
         *,
-        tell: Callable[[str], None] = log.info,
+        tell: Callable[[str], None],
         show: Callable[[JobCounters, int], None] | None = None,
         printer: OutputPrinter | None = None,
     ) -> None:
@@ -71,7 +67,6 @@ class JobMember:
         self._tell = tell
         self._show = show
         self._wake: ThreadQueue[None] = ThreadQueue()
-        self._signal = 0
         self._error: BaseException | None = None
         self._printer = printer
         self._counters: JobCounters | None = None
@@ -88,14 +83,14 @@ class JobMember:
         wake = partial(self._wake.put, None)
         self._runner = ItemRunner(records, command, settings, self._partitions, self._summary, tell, wake, printer)
         self._publisher = InputPublisher(records, given, self._partitions, settings.retry_dead)
-        self._check = JobCheck(records, command, settings, given, self._summary, self._wake, self._is_interrupted, tell)
+        self._check = JobCheck(records, command, settings, given, self._summary, self._wake, tell)
 
     def interrupt(self, signum: int = signal.SIGINT) -> None:
         """Stop, and send SIGTERM to the running commands; a second call kills them. A signal handler may call this."""
-        if self._signal:
+        if self._summary.signal:
             for command in list(self._partitions.commands):
                 threading.Thread(target=command.kill, daemon=True).start()
-        self._signal = self._signal or signum
+        self._summary.signal = self._summary.signal or signum
         self._wake.put(None)
 
     def run(self) -> JobSummary:
@@ -113,15 +108,12 @@ class JobMember:
         finally:
             if self._printer is not None:
                 self._printer.finish()
-        if self._signal:
-            self._summary.status, self._summary.signal = "interrupted", self._signal
+        if self._summary.signal:
+            self._summary.status = "interrupted"
         summary, seconds = self._summary, monotonic() - started
         summary.seconds = round(seconds, 3)
         summary.items_per_s = round((summary.done + summary.done_by_others) / seconds, 1)
         return summary
-
-    def _is_interrupted(self) -> bool:
-        return self._signal != 0
 
     def _take_part(self) -> None:
         with contextlib.ExitStack() as stack:
@@ -137,8 +129,7 @@ class JobMember:
                 command=self._command.digest,
             )
             announced = stack.pop_all()
-        publish = threading.Thread(target=self._guard, args=(self._publish, announced), name="holdfast-publish")
-        threads = [publish]
+        threads = [threading.Thread(target=self._guard, args=(self._publisher.run, announced), name="holdfast-publish")]
         threads += [
             threading.Thread(target=self._guard, args=(self._runner.work,), name=f"holdfast-each-{number}")
             for number in range(self._settings.workers)
@@ -156,7 +147,7 @@ class JobMember:
                     "command; your command runs only for the remaining items"
                 )
             for thread in threads:
-                _start(thread)
+                thread.start()
             self._follow(share)
             if self._summary.status == "failed":
                 self._note_failures()
@@ -192,23 +183,19 @@ class JobMember:
         )
 
     def _assigned(self, partition: int, lease: Lease) -> None:
-        has_work = self._counters is not None and self._counters.is_unfinished(partition)
+        has_work = self._counters is not None and self._counters.pending(partition) > 0
         self._partitions.add(partition, lease, has_work)
         self._assigned_at = monotonic()
         if self._ordered and len(self._ordered.owned) == self._ordered.state.partitions:
             self._wake.put(None)
 
     def _guard(self, body: Callable[..., None], *args: Any) -> None:
-        """Run a thread's ``body``. If it raises, stop the member and keep the error for the main thread."""
+        """Run a thread's ``body``, and wake the main thread. If it raises, stop the member and keep the error."""
         try:
             body(*args)
         except BaseException as error:
             self._error = self._error or error
             self._partitions.stop()
-            self._wake.put(None)
-
-    def _publish(self, announced: contextlib.ExitStack) -> None:
-        self._publisher.run(announced)
         self._wake.put(None)
 
     def _follow(self, share: Share) -> None:
@@ -216,7 +203,7 @@ class JobMember:
         delay_s = LOOK_MIN_S
         seen: JobCounters | None = None
         answered = began = monotonic()
-        while self._error is None and not self._signal and not self._partitions.stopping:
+        while self._error is None and not self._summary.signal and not self._partitions.stopping:
             try:
                 counters = self._look()
                 if counters is None:
@@ -234,8 +221,7 @@ class JobMember:
                 delay_s = LOOK_MAX_S
             rest_s = (monotonic() - began) * (1 / LOOK_SHARE - 1)
             waits = self._partitions.idle or (self._ordered and not self._partitions.commands)
-            with contextlib.suppress(queue.Empty):
-                self._wake.get(max(rest_s, delay_s if waits else LOOK_MAX_S))
+            self._wake.wait(max(rest_s, delay_s if waits else LOOK_MAX_S))
             began = monotonic()
 
     def _look(self) -> JobCounters | None:
@@ -339,16 +325,9 @@ class JobMember:
         stopped = False
         for thread in threads:
             while thread.is_alive():
-                if self._signal and not stopped:
+                if self._summary.signal and not stopped:
                     stopped = True
                     self._partitions.stop_commands()
                 thread.join(0.1)
         self._partitions.hurry()  # A task that has raised or was never printed is not done.
         share.leave()
-
-
-def _start(thread: threading.Thread) -> None:
-    try:
-        thread.start()
-    except RuntimeError as error:
-        raise HoldfastError(f"this machine allows no more threads ({error}): use fewer --workers") from error

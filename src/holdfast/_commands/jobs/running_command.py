@@ -8,7 +8,7 @@ import os
 import subprocess
 import threading
 import time
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -95,7 +95,12 @@ class RunningCommand:
         outputs: tuple[str, ...] = ()
         cut: tuple[int, ...] = ()
         note = ""
-        with self._time_limit():
+        with contextlib.ExitStack() as stack:
+            if self._command.timeout_s is not None:
+                timer = threading.Timer(self._command.timeout_s, self._time_out)
+                timer.daemon = True
+                timer.start()
+                stack.callback(timer.cancel)
             if (pipe := child.process.stdout) is not None:
                 with pipe:
                     outputs, cut, note = collect(pipe, len(lines), child.has_ended)
@@ -128,19 +133,6 @@ class RunningCommand:
             with contextlib.suppress(OSError):  # It may have moved.
                 return start(executable=program)
         return start()
-
-    @contextlib.contextmanager
-    def _time_limit(self) -> Generator[None]:
-        if self._command.timeout_s is None:
-            yield
-            return
-        timer = threading.Timer(self._command.timeout_s, self._time_out)
-        timer.daemon = True
-        timer.start()
-        try:
-            yield
-        finally:
-            timer.cancel()
 
     def _time_out(self) -> None:
         with self._lock:

@@ -107,10 +107,7 @@ class JobCounters:
 
     @property
     def unfinished(self) -> list[int]:
-        return [partition for partition in range(len(self.counters)) if self.is_unfinished(partition)]
-
-    def is_unfinished(self, partition: int) -> bool:
-        return self.pending(partition) > 0
+        return [partition for partition in range(len(self.counters)) if self.pending(partition)]
 
     def pending(self, partition: int) -> int:
         """Return how many of the partition's items have neither succeeded nor failed for good."""

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
-import queue
 import signal
 import subprocess
 import sys
@@ -251,8 +250,7 @@ class Supervisor:
     def _watch(self) -> None:
         look_s = PACE_S
         while True:
-            with contextlib.suppress(queue.Empty):
-                self._wake.get(look_s)
+            self._wake.wait(look_s)
             while not self._wake.is_empty():
                 self._wake.get()
             SIGNALS.wake_main_thread()
