@@ -48,7 +48,7 @@ WRONG_CALLS: list[tuple[tuple[str, ...], int, str]] = [
     (("run", "y", "--timeout", "nan", *CMD), 2, "is not a duration"),
     (("run", "y", "--grace", "-1", *CMD), 2, "is not a duration"),
     (("run", "y", "--grace", "nan", *CMD), 2, "is not a duration"),
-    (("run", "y", "--grace", "inf", *CMD), 2, "grace_s"),
+    (("run", "y", "--grace", "inf", *CMD), 2, "needs a finite duration"),
     (("each", "j", "--ttl", "nan", *EACH), 2, "is not a duration"),
     # numbers
     (("each", "j", "--workers", "1000000", *EACH), 2, "1<=x<=1024"),

@@ -12,7 +12,7 @@ from ..leadership.policy import RestartPolicy
 from ..leadership.runner import LeaderRunner
 from .engine_options import engine_options, ttl_option
 from .output import say
-from .parameters import CMD, FILE, flag_option, grace_option, number_option, time_option
+from .parameters import CMD, FILE, FINITE, DurationType, flag_option, grace_option, number_option, time_option
 from .verbs import Verb
 
 HELP = """\
@@ -61,6 +61,7 @@ with --once the one of CMD.
 @time_option(
     "--ready-timeout",
     "ready_timeout_s",
+    type=DurationType(above_zero=True, finite=True),
     help=(
         "Restart CMD if it does not report READY=1 within TIME. CMD reports this as it would to systemd "
         "(sd_notify), or by writing that line to the file descriptor HOLDFAST_READY_FD."
@@ -69,6 +70,7 @@ with --once the one of CMD.
 @time_option(
     "--watchdog",
     "watchdog_s",
+    type=DurationType(above_zero=True, finite=True),
     help=(
         "Restart CMD if it sends no WATCHDOG=1 heartbeat for TIME, as with systemd's sd_notify. The check starts "
         "once CMD has sent READY=1."
@@ -76,6 +78,7 @@ with --once the one of CMD.
 )
 @number_option(
     "--restarts",
+    type=click.IntRange(0),
     default=5,
     help=(
         "If CMD ends or fails, start it again, up to N times within --window. After that, give up the "
@@ -85,12 +88,14 @@ with --once the one of CMD.
 @time_option(
     "--window",
     "window_s",
+    type=FINITE,
     default="5m",
     help="Count only restarts of CMD within the last TIME towards the limit set by --restarts.",
 )
 @time_option(
     "--sit-out",
     "sit_out_s",
+    type=FINITE,
     default="30s",
     help=(
         "If CMD fails more often than --restarts allows, this machine gives up the leadership. It then stays out "
@@ -100,6 +105,7 @@ with --once the one of CMD.
 @time_option(
     "--hold-off",
     "hold_off_s",
+    type=FINITE,
     default="0s",
     help=(
         "If the previous leader died without resigning, its CMD may still be running. In that case, wait for "

@@ -95,14 +95,17 @@ UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 class DurationType(Parsed[float]):
     """A duration such as ``90``, ``500ms`` or ``1h30m``, converted to seconds.
 
-    Values below ``least`` or above ``most`` are refused; with ``above_zero``, so is 0.
+    Values below ``least`` or above ``most`` are refused; with ``above_zero``, so is 0, and with ``finite``, infinity.
     """
 
-    def __init__(self, least: float = 0.0, most: float = math.inf, *, above_zero: bool = False) -> None:
+    def __init__(
+        self, least: float = 0.0, most: float = math.inf, *, above_zero: bool = False, finite: bool = False
+    ) -> None:
         super().__init__(self._seconds, "duration")
         self.least = least
         self.most = most
         self.above_zero = above_zero
+        self.finite = finite
 
     def _seconds(self, value: str) -> float:
         try:
@@ -116,6 +119,8 @@ class DurationType(Parsed[float]):
             )
         if seconds == 0 and self.above_zero:
             raise Misuse("this option needs a duration of more than 0 seconds")
+        if seconds == math.inf and self.finite:
+            raise Misuse("this option needs a finite duration")
         if seconds < self.least:
             raise Misuse(f"{value} is too short; the shortest duration is {as_duration(self.least)}")
         if seconds > self.most:
@@ -124,6 +129,7 @@ class DurationType(Parsed[float]):
 
 
 DURATION = DurationType()
+FINITE = DurationType(finite=True)
 
 
 def time_option(*names: str, type: DurationType = DURATION, **settings: Any) -> Callable[[F], F]:
@@ -148,7 +154,7 @@ def own_engine_option(purpose: str) -> Callable[[F], F]:
 
 
 grace_option = time_option(
-    "--grace", default="10s", help="Give CMD this much time to exit after SIGTERM, then send SIGKILL."
+    "--grace", type=FINITE, default="10s", help="Give CMD this much time to exit after SIGTERM, then send SIGKILL."
 )
 
 

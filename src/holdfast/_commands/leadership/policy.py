@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import dataclass
 from typing import Literal
-
-from ...errors import Misuse
 
 
 @dataclass(frozen=True)
@@ -32,14 +29,3 @@ class RestartPolicy:
     """How long to wait before the first start if the last leader died, since its command may still be running."""
     once: bool = False
     """Whether to exit with the command's code instead of restarting it. If it had to be stopped, 0 becomes 1."""
-
-    def __post_init__(self) -> None:
-        if self.restarts < 0:
-            raise Misuse(f"restarts must be 0 or more, not {self.restarts!r}")
-        for name in ("grace_s", "window_s", "sit_out_s", "hold_off_s"):
-            if not 0 <= getattr(self, name) < math.inf:
-                raise Misuse(f"{name} must be 0 seconds or more and finite, not {getattr(self, name)!r}")
-        for name in ("ready_timeout_s", "watchdog_s"):
-            value = getattr(self, name)
-            if value is not None and not 0 < value < math.inf:
-                raise Misuse(f"{name} must be above 0 seconds and finite, not {value!r}")

@@ -33,7 +33,7 @@ DOUBLINGS = 10
 class LeaderRunner:
     """Runs a command whenever this process leads the election ``name``. ``tell`` gets a line about each event.
 
-    Raises `Misuse` for invalid options, and `Unsupported` for those that the engine lacks.
+    Raises `Misuse` for an invalid name, TTL or state file, and `Unsupported` for what the engine lacks.
     """
 
     def __init__(

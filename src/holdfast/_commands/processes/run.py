@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
 from ...core.locks.lease import claim_state_of
-from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, Unsupported
+from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Unsupported
 from ...sync.lifetime import ClientBase
 from .cannot_start import CannotStart
 from .child import Child, Limits, shell_code
@@ -52,8 +52,6 @@ def run(
     """
     if os.name != "posix":
         raise Unsupported("`holdfast run` needs a system with POSIX signals, to stop CMD if the lease is lost")
-    if not 0 <= grace_s < math.inf:
-        raise Misuse(f"grace_s must be 0 seconds or more and finite, not {grace_s!r}")
     lock = RunLock(client, name, tell, holders=holders, ttl_s=ttl_s)
     once = None
     if once_per is not None:
