@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import os
 import re
 import sys
@@ -44,6 +45,14 @@ def is_host(text: str) -> bool:
     It must not be empty, or contain whitespace or URL punctuation such as ``/``, ``@`` or ``?``.
     """
     return text != "" and _NO_HOST.search(text) is None
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether ``host`` is localhost or a loopback address, which only this machine can reach."""
+    try:
+        return ipaddress.ip_address(host.strip("[]")).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def parse_options(query: str, *, may_be_empty: bool = True) -> dict[str, str]:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Callable
 
+from .._transport.urls import is_loopback
 from ..engines.common.facts import ServerAccess
 from .findings import Finding, Findings, fine, note, risky, run
 
@@ -43,11 +43,4 @@ def tls(access: ServerAccess) -> Findings:
 
 
 def _lack(access: ServerAccess) -> Callable[[str, str, str], Finding]:
-    return note if all(map(_is_loopback, access.hosts)) else risky
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host.strip("[]")).is_loopback
-    except ValueError:
-        return host == "localhost"
+    return note if all(map(is_loopback, access.hosts)) else risky

@@ -85,14 +85,18 @@ def test_figures_of_every_deployment_make_sense() -> None:
 
 
 def test_ways_that_are_not_advised_are_those_that_hand_over_less_or_ask_more() -> None:
-    found = {one.strategy: one for one in strategies()}
-    queue = found.pop("Queue")
-    assert set(found) == {"Spin", "Poll", "Backoff", "Adaptive"}
-    for one in found.values():
-        assert one.calls_per_handover > queue.calls_per_handover
-        assert one.handovers_per_s < 1.5 * queue.handovers_per_s
+    waiters, handovers = strategies()
+    queue_per_s = handovers.pop("Queue")
+    assert set(handovers) == {"Spin", "Poll", "Backoff", "Adaptive"}
+
+    def figure(strategy: str, column: str) -> float:
+        return shipped.table("waiting", "Measured").numbers(f"{waiters}, {strategy}", column)[0]
+
+    for strategy, per_s in handovers.items():
+        assert figure(strategy, "calls per hand-over") > figure("Queue", "calls per hand-over")
+        assert per_s < 1.5 * queue_per_s
         # Adaptive joins the same queue after a millisecond, so only noise tells their waits apart.
-        assert one.longest_wait_s > (0.8 if one.strategy == "Adaptive" else 2) * queue.longest_wait_s
+        assert figure(strategy, "max") > (0.8 if strategy == "Adaptive" else 2) * figure("Queue", "max")
 
 
 TESTED_BY = {

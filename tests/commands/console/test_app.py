@@ -17,7 +17,7 @@ import holdfast
 from holdfast._commands.console import collector, updates
 from holdfast._commands.console.app import ConsoleSettings
 from holdfast._commands.console.collector import SHARE, StatusCollector
-from holdfast._commands.console.serve import TOKEN, listen, server_of
+from holdfast._commands.console.serve import TOKEN, ConsoleServer, listen
 from holdfast._runtime.threads import drive
 from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
@@ -44,7 +44,7 @@ def ask(client: holdfast.sync.Client) -> Iterator[Open]:
 
         def made(**settings: Any) -> httpx.Client:
             opened = socket.create_server(("127.0.0.1", 0))
-            server = server_of(client, ConsoleSettings(engine="memory://", token=SECRET, **settings))
+            server = ConsoleServer(client, ConsoleSettings(engine="memory://", token=SECRET, **settings))
             thread = threading.Thread(target=server.run, args=([opened],))
             thread.start()
             stack.callback(thread.join)

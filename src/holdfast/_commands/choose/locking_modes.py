@@ -111,21 +111,9 @@ def criteria(answers: LockAnswers) -> list[Criterion[ModeOnDeployment]]:
     return [again, turns] if answers.again == "same" or not answers.contended else [turns]
 
 
-class WaitingFigures(NamedTuple):
-    """The costs of one strategy of waiting on Redis, such as polling."""
-
-    strategy: str
-    waiters: int
-    handovers_per_s: float
-    longest_wait_s: float
-    calls_per_handover: float
-
-
-def strategies() -> Iterator[WaitingFigures]:
+def strategies() -> tuple[int, dict[str, float]]:
+    """Return the most waiters that were measured on Redis, and each strategy's hand-overs per second with them."""
     table = shipped.table("waiting", "Measured")
     most = max(int(name.partition(",")[0]) for name in table.rows)
-    for name in table.rows:
-        waiters, _, strategy = name.partition(", ")
-        if int(waiters) == most:
-            figures = [table.figure(name, column) or 0.0 for column in ("hand-overs/s", "max", "calls per hand-over")]
-            yield WaitingFigures(strategy, most, *figures)
+    rows = (name for name in table.rows if name.startswith(f"{most}, "))
+    return most, {name.partition(", ")[2]: table.figure(name, "hand-overs/s") or 0.0 for name in rows}

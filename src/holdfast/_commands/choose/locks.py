@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
-from ..._util.numbers import duration, number
+from ..._util.numbers import count, duration, number
 from .choice import SAME, Criterion, RankedChoice, choose
 from .deployments import DEPLOYMENTS, FAULTS, KEPT, STOPS, Deployment
 from .lock_figures import MeasuredLocks
@@ -131,8 +131,7 @@ def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
 
 def describe_setup(setup_steps: float) -> str:
     """Return ``setup_steps`` in words: "nothing", "a setting", "1 server" and so on."""
-    servers = int(setup_steps) - 1
-    return ("nothing", "a setting")[int(setup_steps)] if servers < 1 else f"{servers} server{'s' * (servers > 1)}"
+    return ("nothing", "a setting")[int(setup_steps)] if setup_steps < 2 else count(int(setup_steps) - 1, "server")
 
 
 def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:

@@ -116,8 +116,6 @@ class RingCandidate(NamedTuple):
 
     algorithm: Algorithm
     figures: RingFigures | None
-    lookup_ns: float | None
-    """The time to look up one key, in bulk if the user will do so. None if it was not measured."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,10 +124,7 @@ class RingAdvice:
 
     answers: RingAnswers
     choice: RankedChoice[RingCandidate]
-    measured_nodes: int
-    """How many nodes were used in the benchmarks on which this advice is based."""
-    source: FigureSource
-    warnings: tuple[str, ...] = ()
+    measured: RingMeasured
 
 
 class RingMeasured(NamedTuple):
@@ -143,14 +138,8 @@ class RingMeasured(NamedTuple):
 def advise(answers: RingAnswers, measured: RingMeasured) -> RingAdvice:
     """Recommend an algorithm."""
     compatible = [one for one in CANDIDATES if answers.agree in OTHERS or not one.places_as]
-    found: list[RingCandidate] = []
-    for one in compatible:
-        figures = measured.figures.get(one.key)
-        found.append(RingCandidate(one, figures, figures and _lookup_ns(figures, answers)))
-    choice = choose(found, partial(objections, answers), criteria(answers))
-    best = choice.best
-    warnings = [best.algorithm.note] if best and best.algorithm.note else []
-    return RingAdvice(answers, choice, measured.nodes, measured.source, tuple(warnings))
+    found = [RingCandidate(one, measured.figures.get(one.key)) for one in compatible]
+    return RingAdvice(answers, choose(found, partial(objections, answers), criteria(answers)), measured)
 
 
 def _lookup_ns(figures: RingFigures, answers: RingAnswers) -> float:
@@ -208,7 +197,10 @@ def criteria(answers: RingAnswers) -> list[Criterion[RingCandidate]]:
         more=True,
     )
     lookup = Criterion[RingCandidate](
-        "time for a lookup", lambda one: one.lookup_ns, lambda ns: f"{ns:,.3g} ns", tolerance=SAME
+        "time for a lookup",
+        lambda one: one.figures and _lookup_ns(one.figures, answers),
+        lambda ns: f"{ns:,.3g} ns",
+        tolerance=SAME,
     )
     even = Criterion[RingCandidate](
         "share of the busiest node",

@@ -6,7 +6,6 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Callable
 
 from ...errors import install_command
 
@@ -16,7 +15,10 @@ def main() -> None:
     _prepare_signals()
     gc.disable()  # until the verb is loaded, since imports leave hardly any garbage
     try:
-        _load()()
+        _check_packages()
+        from .main import run
+
+        run()
     except (KeyboardInterrupt, SystemExit) as end:
         if isinstance(end, SystemExit) and end.code != 130:
             raise
@@ -35,14 +37,11 @@ def _prepare_signals() -> None:
         signal.signal(signal.SIGTERM, lambda signum, frame: os._exit(128 + signum))
 
 
-def _load() -> Callable[[], None]:
-    """Return the function that runs the command line. Exit with a message if click or rich is not installed."""
+def _check_packages() -> None:
+    """Exit with a message if click or rich is not installed."""
     try:
         import click  # noqa: F401  # pyright: ignore[reportUnusedImport]
         import rich  # noqa: F401  # pyright: ignore[reportUnusedImport]
     except ModuleNotFoundError as missing:
         print(f"holdfast: the command needs the package {missing.name}: {install_command('cli')}", file=sys.stderr)
         sys.exit(2)
-    from .main import run
-
-    return run

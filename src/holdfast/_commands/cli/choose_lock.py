@@ -108,12 +108,11 @@ def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
         show_text(f"  {one.mode.title}: {', '.join(figures) or 'not measured'}{why}")
     for refused in mode.refused:
         show_text(f"  not {refused.candidate.mode.title}: {'; '.join(refused.reasons)}")
-    found = {one.strategy: one for one in locking_modes.strategies()}
-    queue = found["Queue"]
-    others = ", ".join(f"{one.strategy} {one.handovers_per_s:,.0f}" for one in found.values() if one is not queue)
+    waiters, handovers = locking_modes.strategies()
+    others = ", ".join(f"{strategy} {per_s:,.0f}" for strategy, per_s in handovers.items() if strategy != "Queue")
     show_text(
-        f"  polling is not recommended: with {queue.waiters} waiters, the queue handed "
-        f"over the lock {queue.handovers_per_s:,.0f} times a second, compared with {others} (holdfast bench "
+        f"  polling is not recommended: with {waiters} waiters, the queue handed "
+        f"over the lock {handovers['Queue']:,.0f} times a second, compared with {others} (holdfast bench "
         "waiting measures this)"
     )
 

@@ -26,13 +26,13 @@ def show(advice: RingAdvice) -> None:
     show_text(f"{best.algorithm.title}: good for {best.algorithm.good_for}\n")
     click.echo(f"  ring = {best.algorithm.code_for(advice.answers.nodes)}")
     show_reasons(advice.choice, criteria(advice.answers), title)
-    for line in advice.warnings:
-        show_text(f"Note: {line}")
+    if best.algorithm.note:
+        show_text(f"Note: {best.algorithm.note}")
     click.echo()
     show_table(side_by_side(advice))
     show_refused(advice.choice, title)
     show_answers(advice.answers)
-    show_text(f"Figures of {advice.measured_nodes:,} nodes: {advice.source}")
+    show_text(f"Figures of {advice.measured.nodes:,} nodes: {advice.measured.source}")
 
 
 def side_by_side(advice: RingAdvice) -> Any:
@@ -63,11 +63,12 @@ def print_json(advice: RingAdvice) -> None:
             "figures": None if one.figures is None else one.figures._asdict(),
         }
 
+    best = advice.choice.best
     document = {
         "asked": as_flags(advice.answers),
         **choice_as_dict(advice.choice, lambda one: one.algorithm.key, about),
-        "mind": list(advice.warnings),
-        "nodes": advice.measured_nodes,
-        "source": str(advice.source),
+        "mind": [best.algorithm.note] if best and best.algorithm.note else [],
+        "nodes": advice.measured.nodes,
+        "source": str(advice.measured.source),
     }
     click.echo(json.dumps(document, indent=2, ensure_ascii=False))

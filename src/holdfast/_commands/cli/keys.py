@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from io import BufferedReader
 from typing import Any, cast
 
@@ -11,15 +11,28 @@ import click
 
 from ..._util.text_input import checked_blocks, input_blocks
 from ...errors import Misuse
+from ...placement.base import Placement
+from ...placement.hashing import Key
 from .output import printable, say
 from .parameters import NODES, F, number_option
 from .streams import has_input, is_terminal
+
+Columns = list[list[str]]
+"""``columns[r][k]`` is the node that has replica ``r`` of key ``k``."""
 
 
 def stdin_keys() -> Iterator[list[bytes]]:
     """Yield lists of the keys on stdin, unless it is a terminal. Skip empty lines, and warn of doubtful ones."""
     if has_input():
         yield from checked_blocks(input_blocks(cast(BufferedReader, sys.stdin.buffer)), "key", say)
+
+
+def find_nodes(placement: Placement, keys: Sequence[Key], replicas: int, down: frozenset[str] = frozenset()) -> Columns:
+    """Return ``replicas`` nodes for each key, skipping those that are ``down``."""
+    if replicas == 1 and not down:
+        return [placement.locate(keys)]
+    rows = [placement.get_nodes(key, replicas, exclude=down) for key in keys]
+    return [list(column) for column in zip(*rows, strict=True)]
 
 
 def nodes_option(*names: str, **settings: Any) -> Callable[[F], F]:

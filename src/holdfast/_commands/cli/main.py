@@ -115,8 +115,6 @@ def run() -> None:
     _prepare()
     try:
         sys.exit(holdfast.main(prog_name="holdfast", standalone_mode=False))
-    except click.exceptions.Exit as finished:
-        sys.exit(finished.exit_code)
     except click.ClickException as wrong:
         usage = wrong.ctx.command_path if isinstance(wrong, click.UsageError) and wrong.ctx else "holdfast"
         say(f"{wrong.format_message()} (for usage, see {usage} --help)")

@@ -14,7 +14,7 @@ from ...errors import Misuse
 from ...placement.balance import SAMPLE, Balance, balance, counted
 from ...placement.base import Placement
 from ...placement.nodes_file import load
-from .keys import check_separators, for_output, nodes_option, placement_options, stdin_keys
+from .keys import Columns, check_separators, find_nodes, for_output, nodes_option, placement_options, stdin_keys
 from .output import printable, say, show_text
 from .parameters import flag_option, list_option, number_option
 from .pictures import save_svg, svg_option
@@ -94,12 +94,11 @@ def command(
         )
     if not summary and not as_json:
         check_separators(placement.nodes)
-    finder = nodes_finder(placement, replicas, down)
     write = write_json if as_json else writer(placement)
     counts: Counter[str] = Counter()
     keys = 0
     for chunk in stdin_keys():
-        found = finder(chunk)
+        found = find_nodes(placement, chunk, replicas, down)
         keys += len(chunk)
         if summary or svg:
             for column in found:
@@ -127,22 +126,6 @@ def command(
         from ...placement.picture import picture
 
         save_svg(svg, picture(placement, shares, in_words(placement, shares, keys)))
-
-
-Columns = list[list[str]]
-"""``columns[r][k]`` is the node that has replica ``r`` of key ``k``."""
-
-
-def nodes_finder(placement: Placement, replicas: int, down: frozenset[str]) -> Callable[[list[bytes]], Columns]:
-    """Return a function that finds ``replicas`` nodes for each of some keys, skipping those that are ``down``."""
-    if replicas == 1 and not down:
-        return lambda keys: [placement.locate(keys)]
-
-    def find(keys: list[bytes]) -> Columns:
-        rows = [placement.get_nodes(key, replicas, exclude=down) for key in keys]
-        return [list(column) for column in zip(*rows, strict=True)]
-
-    return find
 
 
 def writer(placement: Placement) -> Callable[[list[bytes], Columns], None]:

@@ -18,7 +18,7 @@ from ...placement.hashing import Key, key_bytes
 from ...placement.moves import CHUNK, Move, check_pair, key_moves
 from ...placement.nodes_file import load
 from ...placement.plan import KeyStep
-from .keys import check_separators, for_output, nodes_option, placement_options, stdin_keys
+from .keys import check_separators, find_nodes, for_output, nodes_option, placement_options, stdin_keys
 from .output import printable, say, show_text
 from .parameters import flag_option, number_option
 from .pictures import save_svg, svg_option
@@ -129,11 +129,7 @@ def counting(
     keys = iter(keys)
     while chunk := list(islice(keys, CHUNK)):
         for placement, count in zip((old, new), counts, strict=True):
-            n = min(replicas, len(placement))
-            if n == 1:
-                count.update(placement.locate(chunk))
-            else:
-                count.update(chain.from_iterable(placement.get_nodes(key, n) for key in chunk))
+            count.update(chain.from_iterable(find_nodes(placement, chunk, min(replicas, len(placement)))))
         yield from chunk
 
 

@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from ..._runtime.threads import drive
+from ..._util.clock import wall
 from ...model import CHANGED, NUDGE, Signal
 from ...sync import Client
 from ..status.follow import StatusEvent, StatusFollower
@@ -125,6 +126,6 @@ def heading(follower: StatusFollower) -> Any:
         at = f"as of {clock(follower.view.at)}" if follower.view else ""
         return Text(f"{at}; q ends", style="dim", no_wrap=True, overflow="ellipsis")
     seen = f"as of {clock(follower.view.at)}; " if follower.view else ""
-    lasts = span(follower.now() - follower.out_since)
+    lasts = span(wall() - follower.out_since)
     text = f"{seen}the engine has been unreachable for {lasts}, still trying: {printable(follower.trouble)}"
     return Text(text, style="bold red", no_wrap=True, overflow="ellipsis")

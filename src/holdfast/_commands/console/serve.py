@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import ipaddress
 import os
 import secrets
 import socket
@@ -13,7 +12,7 @@ from typing import NamedTuple
 
 import uvicorn
 
-from ..._transport.urls import is_port
+from ..._transport.urls import is_loopback, is_port
 from ...errors import Misuse, shown
 from ...sync import Client
 from .app import Console, ConsoleSettings
@@ -51,7 +50,7 @@ def listen(where: str, settings: ConsoleSettings) -> ListeningSocket:
             f"{TOKEN} has {len(token)} characters, but the web console's access token needs at least "
             f"{MIN_TOKEN_LENGTH}; generate one with: openssl rand -hex 16"
         )
-    is_open = not _is_loopback(host)
+    is_open = not is_loopback(host)
     if is_open and not token:
         raise Misuse(
             f"{host} can be reached from other machines, so the console needs a token to restrict access: set "
@@ -63,7 +62,7 @@ def listen(where: str, settings: ConsoleSettings) -> ListeningSocket:
         token = secrets.token_hex(16)
     opened = _open(host, port)
     port = opened.getsockname()[1]
-    shown = "localhost" if _is_loopback(host) else f"[{host}]" if ":" in host else host
+    shown = "localhost" if is_loopback(host) else f"[{host}]" if ":" in host else host
     return ListeningSocket(opened, f"http://{shown}:{port}/", replace(settings, token=token, closed=closed))
 
 
@@ -71,22 +70,17 @@ def serve(client: Client, listening: ListeningSocket) -> None:
     """Serve the console until a signal such as SIGINT arrives."""
     # Otherwise a thread that parses a large reply of the engine would delay all HTTP requests.
     sys.setswitchinterval(0.001)
-    server_of(client, listening.settings).run(sockets=[listening.socket])
+    ConsoleServer(client, listening.settings).run(sockets=[listening.socket])
 
 
-def server_of(client: Client, settings: ConsoleSettings) -> uvicorn.Server:
-    """Return the console's uvicorn server. Requests are not logged."""
-    return _Server(Console(client, settings))
+class ConsoleServer(uvicorn.Server):
+    """The console's HTTP server. It logs no requests, and disconnects the open pages before it shuts down."""
 
-
-class _Server(uvicorn.Server):
-    """A server that disconnects the open pages before it shuts down."""
-
-    def __init__(self, console: Console) -> None:
-        self._console = console
+    def __init__(self, client: Client, settings: ConsoleSettings) -> None:
+        self._console = Console(client, settings)
         super().__init__(
             uvicorn.Config(
-                console.app(), log_level="warning", access_log=False, server_header=False, proxy_headers=False,
+                self._console.app(), log_level="warning", access_log=False, server_header=False, proxy_headers=False,
                 ws="none", timeout_graceful_shutdown=5,
             )
         )  # fmt: skip
@@ -108,12 +102,6 @@ def _parse_address(where: str) -> tuple[str, int | None]:
     if port and port != "0" and not is_port(port):
         raise Misuse(f"--listen takes HOST:PORT, HOST or PORT, not {shown(where)}")
     return host.strip("[]") or "127.0.0.1", int(port) if port else None
-
-
-def _is_loopback(host: str) -> bool:
-    with contextlib.suppress(ValueError):
-        return ipaddress.ip_address(host).is_loopback
-    return host == "localhost"
 
 
 def _open(host: str, port: int | None) -> socket.socket:

@@ -97,7 +97,11 @@ class StatusFollower:
             raise
         except HoldfastError as trouble:
             self._took_s = 0.0
-            return self._out(str(trouble))
+            self.trouble = str(trouble)
+            if self.out_since is not None:
+                return []
+            self.out_since = runtime.wall()
+            return [StatusEvent(self.out_since, "", "out", f"the engine cannot be reached, still trying: {trouble}")]
         self._took_s = runtime.now() - self._looked_at
         before, self.view = self.view, view
         return [*self._back(), *changes(before, view)]
@@ -114,10 +118,6 @@ class StatusFollower:
         while signal is not None:
             signal = await runtime.wait_signal(self.mailbox, runtime.now())
 
-    def now(self) -> float:
-        """Return the time in seconds since 1970."""
-        return self._session.runtime.wall()
-
     async def _watch(self, view: Overview) -> None:
         """Subscribe to the signals of ``view.announcing``, and of nothing else."""
         if not self._session.engine.capabilities.signals:
@@ -128,14 +128,6 @@ class StatusFollower:
         for address in there.keys() - self._watched.keys():
             await self._session.watch(there[address], self.mailbox)
             self._watched[address] = there[address]
-
-    def _out(self, trouble: str) -> list[StatusEvent]:
-        now = self._session.runtime.wall()
-        self.trouble = trouble
-        if self.out_since is not None:
-            return []
-        self.out_since = now
-        return [StatusEvent(now, "", "out", f"the engine cannot be reached, still trying: {trouble}")]
 
     def _back(self) -> list[StatusEvent]:
         if self.out_since is None:

@@ -36,11 +36,16 @@ class FoundTurnstiles:
     """The turnstiles that are in use on an engine."""
 
     fleet: Sequence[Turnstile]
-    """Those of the kinds in `FLEET`, sorted by ``kind:name``."""
+    """Those of the kinds in `FLEET`."""
     locks: Sequence[Listed]
     """The locks, those with the most waiters first, and then the rate limits. Their number may be limited."""
     unlisted: LockTotals
     """The totals of the locks that were left out."""
+
+    @property
+    def turnstiles(self) -> list[Turnstile]:
+        """All that are listed, sorted by ``kind:name``."""
+        return sorted([*self.fleet, *(one.turnstile for one in self.locks)], key=lambda one: one.address)
 
 
 async def find(
@@ -72,7 +77,6 @@ async def find(
             break
         start = page.next
     fleet += _missed_partition_locks(fleet, prefix)
-    fleet.sort(key=lambda one: one.address)
     return FoundTurnstiles(fleet, sorted(locks, key=_busiest_first), _added(totals, locks, -1))
 
 

@@ -126,7 +126,7 @@ async def look_at(
     patience_s: float | None = None,
 ) -> Overview:
     """Read the status of what the search for ``prefix`` has ``found``. The options are those of `gather`."""
-    turnstiles = sorted([*found.fleet, *(one.turnstile for one in found.locks)], key=lambda one: one.address)
+    turnstiles = found.turnstiles
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)
     addresses = {turnstile.address for turnstile in found.fleet if turnstile.kind in RECORDED}
     kind, _, name = prefix.partition(":")

@@ -113,18 +113,16 @@ def summarize(
 
     owned, share = Counter(owners.values()), Counter(wanted.values())
     gone = sorted((owned.keys() | share.keys()) - here.keys(), key=called.__getitem__)
-    portions = [
-        MemberPartitions(called[one], it.claim.owner, it, owned[one], share[one], load=busy.get(one))
-        for one, it in here.items()
-    ]
-    portions += [
-        MemberPartitions(
-            called[one], processes.get(one, ""), None, owned[one], share[one], one in leaving, busy.get(one)
-        )
-        for one in gone
-    ]
+
+    def portion(name: str) -> MemberPartitions:
+        member = here.get(name)
+        process = member.claim.owner if member else processes.get(name, "")
+        is_leaving = member is None and name in leaving
+        return MemberPartitions(called[name], process, member, owned[name], share[name], is_leaving, busy.get(name))
+
+    portions = tuple(map(portion, [*here, *gone]))
     places = tuple(place(partition) for partition in (range(count) if count else sorted(held)))
-    return PartitionsStatus(name, count, tuple(portions), places, assignment.epoch, assignment.declined())
+    return PartitionsStatus(name, count, portions, places, assignment.epoch, assignment.declined())
 
 
 def _member_name(claim: ClaimView) -> str:
