@@ -8,9 +8,8 @@ cost next to nothing. The three hooks here also take the `RouteEvent` of a route
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ..errors import Misuse, needing
 from .event import ENDS, KINDS, NOT_HELD, Event, Hook
@@ -53,8 +52,9 @@ def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None
 
     Raises `Misuse` if prometheus_client is not installed, or if other code has registered metrics with these names.
     """
-    hook: AnyHook = _load("metrics", "prometheus").hook_for(registry, label)
-    return hook
+    with needing("prometheus", "hooks.prometheus()", Misuse):
+        from .metrics import hook_for
+    return hook_for(registry, label)
 
 
 def opentelemetry(
@@ -73,10 +73,6 @@ def opentelemetry(
 
     Raises `Misuse` if opentelemetry is not installed.
     """
-    hook: AnyHook = _load("telemetry", "opentelemetry").OpenTelemetry(tracer_provider, meter_provider, label)
-    return hook
-
-
-def _load(module: str, extra: str) -> Any:
-    with needing(extra, f"hooks.{extra}()", Misuse):
-        return importlib.import_module(f".{module}", __name__)
+    with needing("opentelemetry", "hooks.opentelemetry()", Misuse):
+        from .telemetry import OpenTelemetry
+    return OpenTelemetry(tracer_provider, meter_provider, label)

@@ -27,12 +27,12 @@ ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
 class OpenTelemetrySeries:
     """The counts of events for one set of attributes."""
 
-    __slots__ = ("attributes", "events", "held", "since", "waiting")
+    __slots__ = ("attributes", "events", "since", "waiting")
 
     def __init__(self, key: Key) -> None:
         self.attributes: dict[str, str] = dict(zip(ATTRIBUTES, key, strict=False))
         self.events: dict[str, int] = dict.fromkeys(KINDS, 0)
-        self.waiting = self.held = 0
+        self.waiting = 0
         self.since = HeldSince()
 
 
@@ -92,12 +92,8 @@ class OpenTelemetry:
             series = self._series.get(key) or self._series.setdefault(key, OpenTelemetrySeries(key))
             series.events[kind] += 1
             series.since.note(event)
-            if kind == "held":
-                series.held += 1
-            elif kind == "waiting":
+            if kind == "waiting":
                 series.waiting += 1
-            elif kind in ENDS:
-                series.held -= 1
             if event.waited and (kind == "held" or kind == "gave_up"):
                 series.waiting -= 1
         attributes = series.attributes
@@ -117,7 +113,7 @@ class OpenTelemetry:
     def _count(self, _: CallbackOptions) -> Iterator[Observation]:
         for series in list(self._series.values()):
             yield Observation(series.waiting, {**series.attributes, "holdfast.state": "waiting"})
-            yield Observation(series.held, {**series.attributes, "holdfast.state": "held"})
+            yield Observation(len(series.since.starts), {**series.attributes, "holdfast.state": "held"})
 
     def _age(self, _: CallbackOptions) -> Iterator[Observation]:
         for series in list(self._series.values()):

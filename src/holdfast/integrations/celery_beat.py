@@ -59,7 +59,6 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         self._leadership: Leadership | None = None
         self._cell: OpenCell
         self._written: Marks = {}
-        self._ticking = False
         self._tick_lock = threading.Lock()
         self._stays_out_until = 0.0
         super().__init__(app, **options)
@@ -70,18 +69,14 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
 
     def tick(self, *args: Any, **options: Any) -> float:
         """Send a task if one is due and this process leads. Return the seconds until the next tick."""
-        with self._tick_lock:
-            return self._tick(*args, **options)
-
-    def _tick(self, *args: Any, **options: Any) -> float:
-        self._ticking = True
         try:
-            if not self._leads():
-                if (left_s := self._stays_out_until - monotonic()) > 0:
-                    return min(left_s, float(self.max_interval))
-                self._campaign()
-            again_s: float = super().tick(*args, **options)
-            self._write()
+            with self._tick_lock:
+                if self._leadership is None or not self._leadership.is_leader:
+                    if (left_s := self._stays_out_until - monotonic()) > 0:
+                        return min(left_s, float(self.max_interval))
+                    self._campaign()
+                again_s: float = super().tick(*args, **options)
+                self._write()
         except AcquireTimeout:
             # Celery expects tick() to return from time to time, even in a process that does not lead.
             return 0.0
@@ -92,8 +87,6 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
             if isinstance(trouble, (LeaseLost, StaleToken)):
                 self._leadership = None
             return RETRY_S
-        finally:
-            self._ticking = False
         return again_s
 
     def setup_schedule(self) -> None:
@@ -113,7 +106,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         again when the sending is over.
         """
         super().close()
-        if not self._ticking and self._leadership is not None:
+        if not self._tick_lock.locked() and self._leadership is not None:
             leadership, self._leadership = self._leadership, None
             with contextlib.suppress(HoldfastError):
                 # Resign without saving Celery beat's schedule. The shutdown may have interrupted the sending of a task,
@@ -128,9 +121,6 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
                 log.info("%s asks Celery beat to hand over the leadership of %s", request.owner, self._election.name)
                 self._stays_out_until = monotonic() + request.stay_out_s
                 leadership.resign()
-
-    def _leads(self) -> bool:
-        return self._leadership is not None and self._leadership.is_leader
 
     def _campaign(self) -> None:
         """Wait to be elected, and continue the schedule where the last leader stopped."""

@@ -62,15 +62,11 @@ class LockUntilCommit(Lock):
     def _record(self, session: Session, lease: Lease, block: Block | None, asker: Strand | None = None) -> Lease:
         super()._record(session, lease, block, asker)
         if block is not None:
-            self._watch_transactions(block.entry)
+            connections = django_connections()
+            hold = _Hold(self, block.entry, len(connections))
+            for connection in connections:
+                DjangoEnd(connection, hold)  # an `on_commit` callback, which tells when that transaction ends
         return lease
-
-    def _watch_transactions(self, entry: Acquisition) -> None:
-        """Register the ``on_commit`` callbacks that tell when the transactions around the ``with`` block end."""
-        connections = django_connections()
-        hold = _Hold(self, entry, len(connections))
-        for connection in connections:
-            DjangoEnd(connection, hold)
 
     def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
         hold = _hold_of(entry)
