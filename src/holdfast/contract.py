@@ -101,13 +101,17 @@ with_all_features = partial(Capabilities, fair=True, weighted=True, signals=True
 """Makes the `Capabilities` of an engine that lacks no feature. What it survives, and its limits, are still to give."""
 
 
+def _unparsed(reply: Any) -> Any:
+    return reply
+
+
 @dataclass(slots=True)
 class Request(Generic[T]):
-    """One request: its ``body`` in the engine's own format, and a function to ``parse`` the reply."""
+    """One request: its ``body`` in the engine's own format, and a function to ``parse`` the reply, if any."""
 
     op: str
     body: Any
-    parse: Callable[[Any], T]
+    parse: Callable[[Any], T] = _unparsed
     give_up_at: float = 0.0
     """Until when an engine that needs many round trips may go on past a call's timeout, while its server answers."""
 

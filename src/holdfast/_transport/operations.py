@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
+from .._util.interruptions import raise_interruption
 from ..contract import Request
 from ..errors import HoldfastError
 
@@ -42,6 +43,25 @@ async def run_async(operation: Generator[Q, R, T], exchange: Callable[[Q], Await
         operation.close()
 
 
+def unwrap(reply: Any) -> Any:
+    """Return a reply unchanged, or raise it if it is an exception."""
+    if isinstance(reply, Exception):
+        raise reply
+    return reply
+
+
+def each_outcome(call: Callable[..., T], *columns: Iterable[Any]) -> list[T | Exception]:
+    """Do as `map` does, but return a `HoldfastError` in place of the result of a call that raises it."""
+    outcomes: list[T | Exception] = []
+    for arguments in zip(*columns, strict=True):
+        try:
+            outcomes.append(call(*arguments))
+        except HoldfastError as error:
+            raise_interruption(error)
+            outcomes.append(error)
+    return outcomes
+
+
 def operation_on(link: object, request: Request[T]) -> Generator[Sequence[Any], list[Any], T]:
     """Return the operation of a request whose body takes a link. Its result is parsed."""
     return request.parse((yield from request.body(link)))
@@ -53,9 +73,7 @@ def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any],
     if callable(body):
         return request.parse((yield from body()))  # pyright: ignore[reportGeneralTypeIssues]
     (result,) = yield [request]
-    if isinstance(result, Exception):
-        raise result
-    return result  # type: ignore[no-any-return]
+    return unwrap(result)  # type: ignore[no-any-return]
 
 
 def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:

@@ -42,40 +42,36 @@ class MemoryEngine(MemoryState):
     # the request by calling that function while it holds the engine's mutex.
 
     def ping(self) -> Request[None]:
-        return Request("ping", lambda: None, _same)
+        return Request("ping", lambda: None)
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        return Request("enter", lambda: self._enter(turnstile, claim, nowait), _same)
+        return Request("enter", lambda: self._enter(turnstile, claim, nowait))
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
-        return Request("leave", lambda: self._leave(turnstile, claim_id, tombstone), _same)
+        return Request("leave", lambda: self._leave(turnstile, claim_id, tombstone))
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
-        yield Request("renew", lambda: {c.id: self._renew(t, c) for t, c in items}, _same)
+        yield Request("renew", lambda: {c.id: self._renew(t, c) for t, c in items})
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
-        return Request("look", lambda: self._look(turnstile), _same)
+        return Request("look", lambda: self._look(turnstile))
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
-        return Request("list", lambda: self._page(prefix, start), _same)
+        return Request("list", lambda: self._page(prefix, start))
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
-        return Request("open", lambda: self._open(cell, fence), _same)
+        return Request("open", lambda: self._open(cell, fence))
 
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
-        return Request("put", lambda: self._put(cell, fence, version, op_id, value, changes), _same)
+        return Request("put", lambda: self._put(cell, fence, version, op_id, value, changes))
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
-        return Request("read", lambda: self._read(cell, keys, with_value), _same)
+        return Request("read", lambda: self._read(cell, keys, with_value))
 
     def drop(self, cell: str) -> Request[bool]:
-        return Request("drop", lambda: self.cells.pop(cell, None) is not None, _same)
-
-
-def _same(reply: T) -> T:
-    return reply
+        return Request("drop", lambda: self.cells.pop(cell, None) is not None)
 
 
 class MemoryLink:
@@ -112,19 +108,20 @@ class MemoryLink:
             self.engine.watchers.setdefault(turnstile.address, set()).add(self.inbox)
 
     def unwatch(self, turnstile: Turnstile) -> None:
+        self._unwatch(turnstile.address)
+
+    def _unwatch(self, address: str) -> None:
         with self.engine.lock:
-            inboxes = self.engine.watchers.get(turnstile.address, set())
+            inboxes = self.engine.watchers.get(address, set())
             inboxes.discard(self.inbox)
             if not inboxes:
-                self.engine.watchers.pop(turnstile.address, None)
+                self.engine.watchers.pop(address, None)
 
     def close(self) -> None:
         with self.engine.lock:
             self.engine.inboxes.pop(self.inbox, None)
-            for address, inboxes in list(self.engine.watchers.items()):
-                inboxes.discard(self.inbox)
-                if not inboxes:
-                    del self.engine.watchers[address]
+            for address in list(self.engine.watchers):
+                self._unwatch(address)
 
     def abandon(self) -> None:
         """Forget all locks in a forked child process, because they belong to its parent."""

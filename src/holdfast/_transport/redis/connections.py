@@ -147,7 +147,7 @@ class RedisConnection:
 class SharedRedisConnection(WholeReads):
     """A connection to one Redis server, on which all tasks of an event loop pipeline their requests."""
 
-    def __init__(self, connection: Any, where: str, on_reply: Callable[[Any], None] | None = None) -> None:
+    def __init__(self, connection: Any, where: str) -> None:
         super().__init__()
         self._loop = asyncio.get_running_loop()
         # Keep the writer alive, because a garbage-collected writer closes the connection.
@@ -160,7 +160,7 @@ class SharedRedisConnection(WholeReads):
         # All requests share one timer, because requests rarely time out.
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = NEVER_S
-        self.on_reply = on_reply or self._resolve_next
+        self.on_reply: Callable[[Any], None] = self._resolve_next
         self.where = where
         self.received_at = self._loop.time()
         self.lost: asyncio.Future[None] = self._loop.create_future()
@@ -306,9 +306,7 @@ _abandoned: list[SharedRedisConnection] = []
 
 
 @hide_variables
-async def open_connection(
-    server: RedisTarget, timeout_s: float, on_reply: Callable[[Any], None] | None = None
-) -> SharedRedisConnection:
+async def open_connection(server: RedisTarget, timeout_s: float) -> SharedRedisConnection:
     loop = asyncio.get_running_loop()
     started = loop.time()
     task = asyncio.current_task()
@@ -328,4 +326,4 @@ async def open_connection(
         if isinstance(error, asyncio.CancelledError):
             raise
         raise connection_error(error, server.where, loop.time() - started) from error
-    return SharedRedisConnection(connection, server.where, on_reply)
+    return SharedRedisConnection(connection, server.where)

@@ -19,7 +19,7 @@ from ...model import Signal
 from ..tls import reason
 from .script import Script
 
-MAX_RESENDS = 4
+MAX_RESENDS = 8
 """How often a call is resent at most: for an unknown script, or after its `ScriptCall.refusal`."""
 
 LARGE_BYTES = 1024
@@ -137,31 +137,21 @@ def following(body: Any, reply: Any) -> ScriptCall | None:
     return None
 
 
-def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
-    """Return the indexes of the requests to send again. Refused ones are replaced in ``bodies``."""
+def to_resend(bodies: list[Any], replies: Sequence[Any]) -> dict[int, bytes]:
+    """Return the commands to send again, by the index of their request. Refused ones are replaced in ``bodies``."""
     # A second request is safe, since the server has answered that the first one did not do its work.
-    again: list[int] = []
+    again: dict[int, bytes] = {}
+    loaded: set[Script] = set()
     for i, reply in enumerate(replies):
-        if other := following(bodies[i], reply):
-            bodies[i] = other
-            again.append(i)
-        elif is_unknown_script(reply) or (type(bodies[i]) is WaitCommand and again):
-            # WAIT applies to the requests before it, so it is resent with them.
-            again.append(i)
+        body = bodies[i]
+        if other := following(body, reply):
+            bodies[i], again[i] = other, other.by_sha()
+        elif isinstance(body, ScriptCall) and is_unknown_script(reply):
+            again[i] = body.by_sha() if body.script in loaded else body.by_text()
+            loaded.add(body.script)
+        elif type(body) is WaitCommand and again:  # WAIT applies to the requests before it, so it is resent with them
+            again[i] = body
     return again
-
-
-def pack_with_sources(bodies: Sequence[Any]) -> bytes:
-    """Encode requests so that the first call of each script includes its source."""
-    known: set[int] = set()
-    payload: list[bytes] = []
-    for body in bodies:
-        if isinstance(body, ScriptCall) and id(body.script) not in known:
-            known.add(id(body.script))
-            payload.append(body.by_text())
-        else:
-            payload.append(pack_body(body))
-    return b"".join(payload)
 
 
 @cache

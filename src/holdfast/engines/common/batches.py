@@ -28,8 +28,8 @@ def by_turnstile(items: Sequence[tuple[Turnstile, Claim]], most: int) -> Iterato
         yield list(itertools.chain.from_iterable(batch))
 
 
-def by_size(items: Iterable[T], size: Callable[[T], int], most: int, most_bytes: int) -> list[list[T]]:
-    """Split ``items``, in their order, into batches of at most ``most`` items and ``most_bytes`` bytes.
+def by_size(items: Iterable[T], size: Callable[[T], int], most: int, most_size: int) -> list[list[T]]:
+    """Split ``items``, in order, into batches of at most ``most`` items, whose sizes fit ``most_size``.
 
     An item that is larger than that gets a batch of its own.
     """
@@ -38,7 +38,7 @@ def by_size(items: Iterable[T], size: Callable[[T], int], most: int, most_bytes:
     for item in items:
         if not batches or len(batches[-1]) == most or size(item) > room:
             batches.append([])
-            room = most_bytes
+            room = most_size
         batches[-1].append(item)
         room -= size(item)
     return batches

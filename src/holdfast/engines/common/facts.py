@@ -133,25 +133,16 @@ def clock_offset(read: Callable[[], float], resolution_s: float = 0.0) -> ClockO
 
     ``read`` returns the server's time in seconds since 1970, which is exact to ``resolution_s`` seconds.
     """
-    best: ClockOffset | None = None
+    readings: list[ClockOffset] = []
     for _ in range(CLOCK_READINGS):
         sent, started = wall(), monotonic()
         server_time = read()
         took_s = monotonic() - started
-        if best is None or took_s / 2 + resolution_s / 2 < best.within_s:
-            offset_s = server_time + resolution_s / 2 - (sent + took_s / 2)
-            best = ClockOffset(offset_s, took_s / 2 + resolution_s / 2)
-    assert best is not None
-    return best
+        offset_s = server_time + resolution_s / 2 - (sent + took_s / 2)
+        readings.append(ClockOffset(offset_s, took_s / 2 + resolution_s / 2))
+    return min(readings, key=lambda reading: reading.within_s)
 
 
 def one_line(text: object) -> str:
     """Return a text with all line breaks and repeated spaces replaced by single spaces."""
     return " ".join(str(text).split())
-
-
-def unwrap(reply: Any) -> Any:
-    """Return a reply unchanged, or raise it if it is an exception."""
-    if isinstance(reply, Exception):
-        raise reply
-    return reply

@@ -5,8 +5,9 @@ from __future__ import annotations
 import contextlib
 from typing import Any
 
+from ..._transport.operations import unwrap
 from ...errors import HoldfastError, Unavailable
-from ..common.facts import ClockOffset, EngineFacts, NodeFacts, clock_offset, measure, unwrap
+from ..common.facts import ClockOffset, EngineFacts, NodeFacts, clock_offset, measure
 from .engine import DocumentEngine
 from .links import call_store
 from .names import LAYOUT_KEY

@@ -13,11 +13,11 @@ import re
 from functools import partial
 from typing import Any
 
-from ..._transport.operations import run
+from ..._transport.operations import run, unwrap
 from ..._util.clock import monotonic, wall
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse
-from ..common.facts import ClockOffset, EngineFacts, NodeFacts, ServerAccess, ask_each, measure, one_line, unwrap
+from ..common.facts import ClockOffset, EngineFacts, NodeFacts, ServerAccess, ask_each, measure, one_line
 from .connection import EtcdConnection
 from .engine import EtcdEngine
 from .errors import PermissionDenied

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from ..._runtime.threads import refuse_subinterpreter
-from ..._transport.operations import run_async
+from ..._transport.operations import run_async, unwrap
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
@@ -147,8 +147,7 @@ class AsyncPostgresLink(PostgresLinkBase):
             if channel is not None:
                 call: Call = (NOTIFY, (channel.encode(), b""))
                 (reply,) = await shared.exchange([call], timeout_s, self._replies.begins)
-                if isinstance(reply, Exception):
-                    raise reply
+                unwrap(reply)
             return shared.connection.pooled
 
         assert self._loop is not None

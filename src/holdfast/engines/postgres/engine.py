@@ -37,7 +37,7 @@ from ...model import (
 from . import schema as sql
 from .async_links import AsyncPostgresLink
 from .links import PostgresLink
-from .schema import BYTEA, TEXT, BinaryRow
+from .schema import BYTEA, INT8, TEXT, BinaryRow
 from .system import REAL, System
 from .target import Postgres as Postgres
 
@@ -129,7 +129,7 @@ class PostgresEngine:
             values = (
                 sql.array(BYTEA, [key for key, _ in batch]),
                 sql.array(BYTEA, [claim.id.encode() for _, claim in batch]),
-                sql.int8s([round(claim.ttl_s * 1e6) for _, claim in batch]),
+                sql.array(INT8, [round(claim.ttl_s * 1e6).to_bytes(8) for _, claim in batch]),
                 sql.array(TEXT, [claim.inbox.encode() for _, claim in batch]),
             )
             yield Request("renew", (sql.RENEW, values), partial(_parse_renew, [claim.id for _, claim in batch]))

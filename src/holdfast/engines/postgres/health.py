@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from ..._transport.operations import unwrap
 from ..._util.clock import monotonic
 from ...errors import Misuse
-from ..common.facts import ClockOffset, EngineFacts, NodeFacts, ServerAccess, clock_offset, measure, unwrap
+from ..common.facts import ClockOffset, EngineFacts, NodeFacts, ServerAccess, clock_offset, measure
 from .connection import ERROR, PostgresConnection
 from .engine import PostgresEngine
 from .system import REAL

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
-from ..._transport.operations import run
+from ..._transport.operations import run, unwrap
 from ..._util.interruptions import raise_interruption
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse
@@ -162,9 +162,7 @@ class PostgresLink(PostgresLinkBase):
         def send(connection: PostgresConnection) -> bool:
             if channel is not None:
                 call: Call = (NOTIFY, (channel.encode(), b""))
-                (reply,) = connection.exchange([call], self._left_s(until), self._replies.begins)
-                if isinstance(reply, Exception):
-                    raise reply
+                unwrap(connection.exchange([call], self._left_s(until), self._replies.begins)[0])
             return connection.pooled
 
         # This thread may work for a signal handler, which has interrupted the call that has the only connection.

@@ -56,6 +56,7 @@ class PostgresListener:
         self.connected = system.event()
         self._connection: PostgresConnection | None = None
         self._inbox = inbox
+        self.channel = f"holdfast_{inbox}"
         # By channel, the address of its turnstile, or "" for the inbox.
         self._channels: dict[str, str] = {self.channel: ""}
         self._confirmed: set[str] = set()
@@ -64,10 +65,6 @@ class PostgresListener:
         self._closing = system.event()
         self._wake = system.wake_socket()
         self._thread = system.thread(self._run, "holdfast-postgres-signals")
-
-    @property
-    def channel(self) -> str:
-        return f"holdfast_{self._inbox}"
 
     def start(self, probe: Probe, timeout_s: float) -> None:
         """Connect, and start the thread. With ``listen_url=``, raise `Misuse` unless a probe arrives in time."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import Any, TypeVar
 
+from ..._transport.operations import each_outcome
 from ...contract import Request
-from ...errors import HoldfastError
 from . import errors
 from .connection import ERROR, SQLSTATE, Call, PostgresConnection
 from .schema import rows_of
@@ -62,10 +62,4 @@ class PostgresReplies:
         if again and not connection.closed:
             for number, reply in zip(again, (yield [calls[number] for number in again]), strict=True):
                 replies[number] = reply
-        results: list[Any] = []
-        for request, reply in zip(requests, replies, strict=True):
-            try:
-                results.append(self.parse(request, reply, connection))
-            except HoldfastError as error:
-                results.append(error)
-        return results
+        return each_outcome(self.parse, requests, replies, [connection] * len(requests))

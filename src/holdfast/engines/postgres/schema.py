@@ -114,10 +114,6 @@ def array(element: int, values: Sequence[bytes]) -> bytes:
     return b"".join(parts)
 
 
-def int8s(values: Sequence[int]) -> bytes:
-    return array(INT8, [struct.pack("!q", value) for value in values])
-
-
 class BinaryRow(NamedTuple):
     result: Any
     number: int

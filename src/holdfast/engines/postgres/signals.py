@@ -59,7 +59,8 @@ class SignalSource:
         with self._connecting(timeout_s) as left_s:
             if self.replace_callbacks(deliver, resync):
                 return False
-            if self._listener is None and self._has_to_poll(left_s):
+            if self._listener is None and not self._target.listens_elsewhere and self._probe(None, left_s):
+                # All connections go through a pooler, which does not reliably forward notifications.
                 self._poller = SignalPoller(self._system, resync)
                 return True
             listener = self._connected(left_s)
@@ -76,10 +77,6 @@ class SignalSource:
             return False
         listener.deliver, listener.resync = deliver, resync
         return True
-
-    def _has_to_poll(self, timeout_s: float) -> bool:
-        """Return whether all connections go through a pooler, which does not reliably forward notifications."""
-        return not self._target.listens_elsewhere and self._probe(None, timeout_s)
 
     def _connected(self, timeout_s: float) -> PostgresListener:
         if self._listener is None:

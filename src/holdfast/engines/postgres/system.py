@@ -9,17 +9,14 @@ import contextlib
 import secrets
 import socket
 import threading
-from collections.abc import Callable, Collection
-from typing import Any, TypeVar
+from collections.abc import Callable
+from typing import Any
 
 from ..._util import clock, descriptors
 from ..._util.chance import chance
 from ..._util.thread_queue import ThreadQueue
 from ..common import own_thread
 from . import connecting
-from .target import Postgres
-
-T = TypeVar("T")
 
 
 class WakeSocket:
@@ -52,45 +49,23 @@ class System:
     monotonic: Callable[[], float] = staticmethod(clock.monotonic)
     random: Callable[[], float] = staticmethod(chance.random)
     thread_id: Callable[[], int] = staticmethod(threading.get_ident)
+    connect = staticmethod(connecting.connect)
+    cancel = staticmethod(connecting.cancel)
+    ready_sockets = staticmethod(connecting.ready_sockets)
+    in_own_thread = staticmethod(own_thread.in_own_thread)
+    wake_socket: Callable[[], WakeSocket] = WakeSocket
+    thread_local: Callable[[], Any] = threading.local
+    lock: Callable[[], threading.Lock] = threading.Lock
+    event: Callable[[], threading.Event] = threading.Event
+    condition: Callable[[], threading.Condition] = threading.Condition
+    queue: Callable[[], ThreadQueue[Any]] = ThreadQueue
 
     def new_inbox(self) -> str:
         return secrets.token_hex(8)
 
-    def connect(self, target: Postgres, timeout_s: float) -> Any:
-        """Connect to ``target``, and return the libpq connection."""
-        return connecting.connect(target, timeout_s)
-
-    def cancel(self, pg: Any, until: float) -> None:
-        connecting.cancel(pg, until)
-
-    def ready_sockets(self, until: float, *sockets: int, writes: Collection[int] = ()) -> set[int]:
-        """Wait until one of ``sockets`` is ready or `monotonic` reaches ``until``, and return those that are ready."""
-        return connecting.ready_sockets(until, *sockets, writes=writes)
-
-    def wake_socket(self) -> WakeSocket:
-        return WakeSocket()
-
     def thread(self, function: Callable[[], None], name: str) -> threading.Thread:
         """Return a daemon thread that has not been started."""
         return threading.Thread(target=function, name=name, daemon=True)
-
-    def in_own_thread(self, function: Callable[[], T]) -> T:
-        return own_thread.in_own_thread(function)
-
-    def thread_local(self) -> Any:
-        return threading.local()
-
-    def lock(self) -> threading.Lock:
-        return threading.Lock()
-
-    def event(self) -> threading.Event:
-        return threading.Event()
-
-    def condition(self) -> threading.Condition:
-        return threading.Condition()
-
-    def queue(self) -> ThreadQueue[Any]:
-        return ThreadQueue()
 
 
 REAL = System()

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from ..._transport.redis.nodes.async_connections import AsyncNodeConnections
 from ..._transport.redis.nodes.async_subscribers import AsyncNodeSubscribers
-from ...contract import LISTEN_S, Deliver, Request
+from ...contract import LISTEN_S, Deliver
 from ...errors import Misuse
 from ...model import Turnstile
 from .async_calls import AsyncQuorumCalls
@@ -55,15 +55,10 @@ class AsyncQuorumLink(QuorumLinkBase):
         super()._start()
         self._connections = AsyncNodeConnections(self._nodes)
         self._calls = AsyncQuorumCalls(self._nodes, self._connections, _AsyncioTasks())
+        self.call, self.call_many = self._calls.call, self._calls.call_many
         self._changed = asyncio.Event()
         self._subscription = QuorumSubscription(self._nodes.size, self.inbox, self._changed.set)
         self._subscribers = AsyncNodeSubscribers(self._nodes.targets, self._subscription)
-
-    async def call(self, request: Request[T], timeout_s: float) -> T:
-        return await self._calls.call(request, timeout_s)
-
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        return await self._calls.call_many(requests, timeout_s)
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._calls.closed:

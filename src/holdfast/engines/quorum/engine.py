@@ -18,7 +18,7 @@ import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any, NamedTuple
 
 from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk, pack_inbox, pack_milliseconds
 from ...continuity import Continuity
@@ -31,8 +31,6 @@ from .cell_copies import QuorumCell
 from .links import QuorumLink
 from .nodes import NODE_KEYS, READMISSION, QuorumNodes, targets_at, warn_if_even
 from .rounds import Operation, run_on_majority
-
-T = TypeVar("T")
 
 CAPABILITIES = Capabilities(
     engine="quorum",
@@ -63,17 +61,14 @@ _YES, _NO = bulk("1"), bulk("0")
 _TOMBSTONE_MS = bulk(b"%d" % (TOMBSTONE_S * 1000))
 
 
-class QuorumOperation(Generic[T]):
+class QuorumOperation(NamedTuple):
     """The body of a request: ``start`` returns its operation.
 
     Operations with the same non-empty ``claim_id`` run one at a time, because one could undo the other.
     """
 
-    __slots__ = ("claim_id", "start")
-
-    def __init__(self, start: Callable[[QuorumNodes], Operation[T]], claim_id: str = "") -> None:
-        self.start = start
-        self.claim_id = claim_id
+    start: Callable[[QuorumNodes], Operation[Any]]
+    claim_id: str = ""
 
 
 class QuorumEngine:
@@ -157,9 +152,7 @@ class QuorumEngine:
             if claim.id in waiting:
                 yield self._try_again(turnstile, claim)
 
-    def _renew(
-        self, nodes: QuorumNodes, *, batch: Sequence[tuple[Turnstile, Claim]]
-    ) -> Operation[dict[str, ClaimStatus]]:
+    def _renew(self, nodes: QuorumNodes, batch: Sequence[tuple[Turnstile, Claim]]) -> Operation[dict[str, ClaimStatus]]:
         packed = [bulk(b"%d" % (2 + 3 * len(batch))), NODE_KEYS]
         packed += [self._base_keys(turnstile) for turnstile, _ in batch]
         for _, claim in batch:
@@ -262,4 +255,4 @@ class _ClaimAttempt:
 
 
 def _request(op: str, start: Callable[[QuorumNodes], Operation[Any]], claim_id: str = "") -> Request[Any]:
-    return Request(op, QuorumOperation(start, claim_id), lambda outcome: outcome)
+    return Request(op, QuorumOperation(start, claim_id))

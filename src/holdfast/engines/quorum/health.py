@@ -6,10 +6,11 @@ import dataclasses
 from contextlib import closing
 from functools import partial
 
+from ..._transport.operations import unwrap
 from ..._transport.redis.connections import RedisConnection
 from ..._transport.redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, pack
 from ..._transport.redis.target import RedisTarget
-from ..common.facts import EngineFacts, NodeFacts, ask_each, unwrap
+from ..common.facts import EngineFacts, NodeFacts, ask_each
 from ..redis.health import CHANNEL, access_to, needed_commands, read_connected
 from . import scripts
 from .engine import QuorumEngine

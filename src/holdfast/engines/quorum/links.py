@@ -10,16 +10,15 @@ from functools import partial
 from typing import Any, NoReturn, TypeVar
 
 from ..._transport.connection_pool import ConnectionPool
-from ..._transport.operations import run
+from ..._transport.operations import each_outcome, run
 from ..._transport.redis.nodes.connections import NodeConnections
 from ..._transport.redis.nodes.group import PROGRESS
 from ..._transport.redis.nodes.subscribers import NodeSubscribers
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
-from ..._util.interruptions import raise_interruption
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
-from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unsupported
+from ...errors import Misuse, OutcomeUnknown, Unsupported
 from ...model import Turnstile
 from .nodes import STILL_RUNNING, QuorumNodes, RoundReplies
 from .rounds import Operation, QuorumRound
@@ -73,15 +72,7 @@ class QuorumLink(QuorumLinkBase):
         return self._call(request, monotonic() + timeout_s)
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        until = monotonic() + timeout_s
-        replies: list[T | Exception] = []
-        for request in requests:
-            try:
-                replies.append(self._call(request, until, waits=False))
-            except HoldfastError as error:
-                raise_interruption(error)
-                replies.append(error)
-        return replies
+        return each_outcome(partial(self._call, until=monotonic() + timeout_s, waits=False), requests)
 
     def _call(self, request: Request[T], until: float, *, waits: bool = True) -> T:
         start, claim_id = request.body.start, request.body.claim_id

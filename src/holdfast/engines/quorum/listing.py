@@ -39,16 +39,12 @@ def unquote(text: str) -> str:
     return text.replace("%3A", ":").replace("%25", "%")
 
 
-def _is_complete(replies: Replies) -> bool:
-    return None not in replies
-
-
 def look(size: int, turnstile: Turnstile, keys: bytes) -> Operation[Snapshot]:
     """Return the claims that a majority reports of the lock with these encoded ``keys``."""
 
     def enough(replies: Replies) -> bool:
         if count_answers(replies) < majority(size):
-            return _is_complete(replies)
+            return None not in replies
         missing = count_missing(replies)
         counts = Counter((one[0], one[2]) for reply in replies for one in parts(reply))
         tokens = Counter((one[0], one[2], one[1]) for reply in replies for one in parts(reply) if one[2] == 1)
@@ -90,7 +86,14 @@ def list_page(
         names = yield from _names(nodes.size, space)
     some, next_start = names_after(names, start, PAGE)
     nodes.listed = names if next_start else []
-    found = yield from _status(nodes.size, [name for name in some if is_named(name, prefix)], keys_of)
+    found: list[Listed] = []
+    for address in some:
+        if is_named(address, prefix):
+            kind, _, name = address.partition(":")
+            turnstile = Turnstile(kind, name, 1)
+            snapshot = yield from look(nodes.size, turnstile, keys_of(turnstile))
+            if snapshot.claims:
+                found.append(Listed(turnstile, len(snapshot.admitted), len(snapshot.waiting)))
     return Page(tuple(found), next_start)
 
 
@@ -102,7 +105,7 @@ def _names(size: int, space: str) -> Operation[list[str]]:
     needed = majority(size)  # how many more nodes must reach their end
 
     def enough(replies: Replies) -> bool:
-        return count_answers(replies) >= needed or _is_complete(replies)
+        return count_answers(replies) >= needed or None not in replies
 
     while needed > 0:
         bodies = {node: node_call(scripts.SCAN, bulk(cursor), pattern) for node, cursor in cursors.items()}
@@ -121,14 +124,3 @@ def _names(size: int, space: str) -> Operation[list[str]]:
                 if suffix in ("h", "w"):
                     names.add(unquote(name))
     return sorted(names)
-
-
-def _status(size: int, names: Sequence[str], keys_of: Callable[[Turnstile], bytes]) -> Operation[list[Listed]]:
-    found: list[Listed] = []
-    for name in names:
-        kind, _, rest = name.partition(":")
-        turnstile = Turnstile(kind, rest, 1)
-        snapshot = yield from look(size, turnstile, keys_of(turnstile))
-        if snapshot.claims:
-            found.append(Listed(turnstile, len(snapshot.admitted), len(snapshot.waiting)))
-    return found

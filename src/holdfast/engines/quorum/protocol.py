@@ -55,6 +55,7 @@ from .rounds import (
     Replies,
     acks_are_decided,
     answered_by,
+    answers_are_decided,
     at_once,
     check_majority,
     count_acks,
@@ -116,14 +117,8 @@ def agreed(numbers: Iterable[int], size: int) -> int | None:
 
 def is_decided(replies: Replies) -> bool:
     """Return whether enough servers have replied to know if a majority has granted the lock."""
-    size = len(replies)
-    numbers = granted(replies)
-    if len(numbers) >= majority(size):
-        return True
-    may_come = count_missing(replies)
-    if len(numbers) + may_come >= majority(size):
-        return False
-    return count_answers(replies) >= majority(size) or count_answers(replies) + may_come < majority(size)
+    needed, grants = majority(len(replies)), len(granted(replies))
+    return grants >= needed or (grants + count_missing(replies) < needed and answers_are_decided(replies))
 
 
 def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], float]) -> Operation[ClaimStatus]:
@@ -216,10 +211,8 @@ def renew(size: int, body: Any, claims: Sequence[tuple[str, RestoredClaim, int]]
     """
 
     def enough(replies: Replies) -> bool:
-        if count_answers(replies) + count_missing(replies) < majority(size):
-            return True
         if count_answers(replies) < majority(size):
-            return False
+            return answers_are_decided(replies)
         return all(_is_settled(_votes(replies, at)) for at in range(len(claims)))
 
     replies = yield QuorumRound(everywhere(size, body), enough)

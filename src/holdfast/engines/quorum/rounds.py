@@ -52,13 +52,8 @@ def answered_by(nodes: Iterable[int]) -> Callable[[Replies], bool]:
     return enough
 
 
-def _is_list(reply: Any) -> bool:
-    return type(reply) is list
-
-
 def parts(reply: Any) -> list[Any]:
-    items: list[Any] = reply if _is_list(reply) else []
-    return items
+    return reply if type(reply) is list else []  # pyright: ignore[reportUnknownVariableType]
 
 
 def majority(size: int) -> int:
@@ -111,15 +106,16 @@ def acks_are_decided(replies: Replies) -> bool:
     return acks >= needed or acks + count_missing(replies) < needed
 
 
+def answers_are_decided(replies: Replies) -> bool:
+    """Return whether a majority has answered a request, or no longer can."""
+    needed, answers = majority(len(replies)), count_answers(replies)
+    return answers >= needed or answers + count_missing(replies) < needed
+
+
 def everywhere(size: int, body: Any) -> dict[int, Any]:
     return dict.fromkeys(range(size), body)
 
 
 def run_on_majority(what: str, size: int, body: Any) -> Operation[None]:
     """Send ``body`` to all nodes, and raise unless a majority answers. ``what`` names the request in the error."""
-
-    def enough(replies: Replies) -> bool:
-        answered = count_answers(replies)
-        return answered >= majority(size) or answered + count_missing(replies) < majority(size)
-
-    check_majority(what, (yield QuorumRound(everywhere(size, body), enough)))
+    check_majority(what, (yield QuorumRound(everywhere(size, body), answers_are_decided)))

@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any
 
 from ... import model
+from ..._transport.operations import unwrap
 from ..._transport.redis.nodes.subscribers import NodeSubscription
 from ..._transport.redis.protocol import CHANNELS, pack, parse_signals, reply_or_error
 from ...contract import Deliver
@@ -75,9 +76,7 @@ class QuorumSubscription(NodeSubscription[int]):
     def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
         # The trial PUBLISH shows a missing permission, which the scripts would hide.
         for command in (pack("PUBLISH", self._channel, ""), pack("SUBSCRIBE", self._channel)):
-            reply = reply_or_error((yield (command,))[0])
-            if isinstance(reply, Exception):
-                raise reply
+            unwrap(reply_or_error((yield (command,))[0]))
 
     def started(self, node: int) -> None:
         self._subscribed.add(node)

@@ -6,14 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
 from ..._transport.operations import ParallelOperations, as_operation, run_async
-from ..._transport.redis.protocol import (
-    MAX_RESENDS,
-    following,
-    is_unknown_script,
-    pack_body,
-    pack_with_sources,
-    to_resend,
-)
+from ..._transport.redis.protocol import MAX_RESENDS, pack_body, to_resend
 from ...contract import Request
 from ...errors import HoldfastError
 from .links import RedisLinkBase
@@ -26,8 +19,6 @@ class Connection(Protocol):
 
     @property
     def closed(self) -> bool: ...
-
-    def send(self, payload: bytes, timeout_s: float) -> Awaitable[Any]: ...
 
     def send_soon(self, payload: bytes, timeout_s: float) -> Awaitable[Any]: ...
 
@@ -60,17 +51,7 @@ class AsyncRedisCalls(RedisLinkBase, Generic[C]):
         reply = await connection.send_soon(body if type(body) is bytes else body.ready or body.by_sha(), timeout_s)
         if isinstance(reply, (bytes, int)) and reply != getattr(body, "refusal", None):
             return request.parse(reply)
-        return self._result(request, await self._ask_again(connection, body, reply, timeout_s))
-
-    async def _ask_again(self, connection: C, body: Any, reply: Any, timeout_s: float) -> Any:
-        for _ in range(MAX_RESENDS):
-            if is_unknown_script(reply):
-                reply = await connection.send(body.by_text(), timeout_s)
-            if (other := following(body, reply)) is None:
-                break
-            body = other
-            reply = await connection.send(body.by_sha(), timeout_s)
-        return reply
+        return self._result(request, (await self._resend(connection, [body], [reply], timeout_s))[0])
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not any(callable(one.body) for one in requests):
@@ -96,12 +77,13 @@ class AsyncRedisCalls(RedisLinkBase, Generic[C]):
 
     async def _ask(self, connection: C, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
         replies = await connection.exchange(b"".join(map(pack_body, bodies)), len(bodies), timeout_s)
-        bodies = list(bodies)
+        return await self._resend(connection, list(bodies), replies, timeout_s)
+
+    async def _resend(self, connection: C, bodies: list[Any], replies: list[Any], timeout_s: float) -> list[Any]:
         for _ in range(MAX_RESENDS):
-            again = to_resend(bodies, replies)
-            if not again:
+            if not (again := to_resend(bodies, replies)):
                 break
-            payload = pack_with_sources([bodies[i] for i in again])
+            payload = b"".join(again.values())
             for i, reply in zip(again, await connection.exchange(payload, len(again), timeout_s), strict=True):
                 replies[i] = reply
         return replies

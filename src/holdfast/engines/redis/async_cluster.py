@@ -9,7 +9,6 @@ from typing import Any, TypeVar
 from ..._transport.operations import run_async
 from ..._transport.redis.connections import SharedRedisConnection, open_connection
 from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
-from ..._transport.redis.target import RedisTarget
 from ...contract import LISTEN_S, Deliver
 from ...errors import HoldfastError, Unavailable
 from ...model import Turnstile
@@ -24,10 +23,7 @@ T = TypeVar("T")
 class AsyncClusterLink(ClusterNodes[AsyncRedisLink, AsyncSubscriber[str]], AsyncRedisLink):
     """The connections of one client to a Redis cluster, shared by all tasks of an event loop."""
 
-    _link_type, _subscriber_type = AsyncRedisLink, AsyncSubscriber[str]
-
-    async def _dial(self, server: RedisTarget, timeout_s: float) -> SharedRedisConnection:
-        return await open_connection(server, timeout_s)
+    _link_type, _subscriber_type, _dial = AsyncRedisLink, AsyncSubscriber[str], staticmethod(open_connection)
 
     async def exchange(self, bodies: Sequence[Any], timeout_s: float) -> list[Any]:
         return await self._run_on_nodes(route(self._slots, bodies), timeout_s)

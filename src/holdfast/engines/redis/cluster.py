@@ -9,7 +9,6 @@ Changes of a turnstile use sharded Pub/Sub if the servers support it (Redis 7).
 
 from __future__ import annotations
 
-import queue
 import threading
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
@@ -26,7 +25,6 @@ from ..._util.thread_queue import ThreadQueue
 from ...contract import LISTEN_S, Deliver
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...model import Signal, Turnstile
-from ..common.own_thread import in_own_thread
 from .deployments import Address, ClusterAddresses
 from .links import L, RedisLink, S, ServerLink
 from .marker import Markers
@@ -78,6 +76,8 @@ class ClusterNodes(ServerLink[L, S]):
 
     _link_type: type[L]
     _subscriber_type: type[S]
+    _dial: Callable[[RedisTarget, float], Any]
+    """Returns a new connection, or with asyncio an awaitable for it."""
 
     def __init__(
         self, cluster: ClusterAddresses, channel_of: Callable[[Turnstile], bytes], markers: Markers, confirms: bool
@@ -90,10 +90,6 @@ class ClusterNodes(ServerLink[L, S]):
     def _start(self) -> None:
         super()._start()
         self._slots = SlotMap(self._cluster, self._markers.continuity)
-
-    def _dial(self, server: RedisTarget, timeout_s: float) -> Any:
-        """Return a new connection, or with asyncio an awaitable for it."""
-        raise NotImplementedError
 
     def _link_for(self, batch: NodeBatch) -> L:
         self._check_open()
@@ -145,10 +141,7 @@ class ClusterNodes(ServerLink[L, S]):
 class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
     """The connections of one client to a Redis cluster, shared by all threads of a process."""
 
-    _link_type, _subscriber_type = RedisLink, Subscriber[str]
-
-    def _dial(self, server: RedisTarget, timeout_s: float) -> RedisConnection:
-        return RedisConnection(server, timeout_s)
+    _link_type, _subscriber_type, _dial = RedisLink, Subscriber[str], staticmethod(RedisConnection)
 
     def exchange(self, bodies: Sequence[Any], timeout_s: float, *, waits: bool = True) -> list[Any]:
         return self._run_on_nodes(route(self._slots, bodies), timeout_s, waits)
@@ -167,24 +160,21 @@ class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
 
         if len(batches) == 1:
             return [exchange(batches[0])]
-        done: ThreadQueue[tuple[int, list[Any]]] = ThreadQueue()
+        lost = OutcomeUnknown(f"no reply from a node of the cluster within {timeout_s:.1f} s")
+        replies: list[list[Any]] = [[lost] * len(batch.bodies) for batch in batches]
+        done: ThreadQueue[None] = ThreadQueue()
 
         def send(number: int, batch: NodeBatch) -> None:
-            done.put((number, exchange(batch)))
+            replies[number] = exchange(batch)
+            done.put(None)
 
         for one in enumerate(batches):
             # Each node gets its own thread, so that a silent node does not delay the other nodes.
             threading.Thread(target=send, args=one, name="holdfast-redis-node", daemon=True).start()
-        replies: dict[int, list[Any]] = {}
         until = monotonic() + timeout_s + 1
-        while len(replies) < len(batches):
-            try:
-                number, of_one = done.get(until - monotonic())
-            except queue.Empty:
-                break
-            replies[number] = of_one
-        lost = OutcomeUnknown(f"no reply from a node of the cluster within {timeout_s:.1f} s")
-        return [replies.get(number, [lost] * len(batch.bodies)) for number, batch in enumerate(batches)]
+        for _ in batches:
+            done.wait(until - monotonic())
+        return replies.copy()  # a late thread must not change what the caller reads
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         return super().listen(Deduplicator(deliver), resync, timeout_s)
@@ -206,9 +196,6 @@ class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
     def _reach_owner(self, slot: int, timeout_s: float) -> RedisConnection:
         self._run_on_nodes(load_slots(self._slots), timeout_s / 2)
         return RedisConnection(self._cluster.node.at(*self._slots.owner(slot)), timeout_s / 2)
-
-    def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
-        in_own_thread(partial(self._watch, turnstile, timeout_s))
 
     def _watch(self, turnstile: Turnstile, timeout_s: float) -> None:
         with self._subscriber_lock:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ..._transport.operations import as_operation
+from ..._transport.operations import as_operation, unwrap
 from ..._transport.redis.protocol import ScriptCall, bulk, pack, pack_inbox, pack_milliseconds, wait_command
 from ..._util import clock
 from ...continuity import Continuity
@@ -39,14 +39,12 @@ from .locks import LockRequests
 from .marker import Markers
 from .one_endpoint import Operation, adapt_keys
 from .replies import (
-    ignore,
     parse_bool,
     parse_cell_reply,
     parse_cell_snapshot,
     parse_entered,
     parse_renewed,
     parse_snapshot,
-    same,
 )
 from .witness import Witness
 
@@ -176,7 +174,7 @@ class RedisEngine:
         return self._keys.first(turnstile.address)
 
     def ping(self) -> Request[None]:
-        return Request("ping", pack("PING"), ignore)
+        return Request("ping", pack("PING"), lambda reply: None)
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool, *, direct: bool = False) -> Request[ClaimStatus]:
         """Build the request that enters a claim.
@@ -185,11 +183,9 @@ class RedisEngine:
         other key names.
         """
         if not self._keys.is_settled and not direct:
-            return Request("enter", partial(self._first_enter, turnstile, claim, nowait), same)
+            return Request("enter", partial(self._first_enter, turnstile, claim, nowait))
         if is_exclusive(turnstile):
             request = self._locks.enter(turnstile, claim, nowait)
-            if self.acks is None:
-                return request
         else:
             body = self._choice.marking(self._enter_call(turnstile, claim, nowait))
             request = Request("enter", body, partial(parse_entered, turnstile))
@@ -251,11 +247,11 @@ class RedisEngine:
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
         if self._keys.is_settled:
             return map(self._renew_batch, self._renew_batches(items))
-        return [Request("renew", partial(self._first_renew, batch), same) for batch in self._renew_batches(items)]
+        return [Request("renew", partial(self._first_renew, batch)) for batch in self._renew_batches(items)]
 
     def _renew_batch(self, batch: Sequence[tuple[Turnstile, Claim]]) -> Request[dict[str, ClaimStatus]]:
         if is_exclusive(batch[0][0]):
-            return Request("renew", partial(self._renew_locks, batch), same)
+            return Request("renew", partial(self._renew_locks, batch))
         return self._with_renewal_acks(self._renew_others(batch), batch)
 
     def _with_renewal_acks(
@@ -341,11 +337,14 @@ class RedisEngine:
         return Request("drop", ScriptCall(cell_scripts.DROP, 3, self._keys.pack_cell(cell)), parse_bool)
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
-        return Request("list", lambda: self._listing.page(prefix, start), same)
+        return Request("list", lambda: self._listing.page(prefix, start))
 
 
 def _with_acks(
-    request: Request[T], acks: ReplicaAcks, has_written: Callable[[T], bool], then: Callable[[T], T] = same
+    request: Request[T],
+    acks: ReplicaAcks,
+    has_written: Callable[[T], bool],
+    then: Callable[[T], T] = lambda result: result,
 ) -> Request[T]:
     """Make ``request`` wait for the replicas, if ``has_written`` says of its result that it wrote.
 
@@ -356,9 +355,7 @@ def _with_acks(
 
     def operation() -> Operation[T]:
         result, acknowledged = yield [request, wait]
-        if isinstance(result, Exception):
-            raise result
-        if has_written(result) and not (isinstance(acknowledged, int) and acknowledged >= acks.replicas):
+        if has_written(unwrap(result)) and not (isinstance(acknowledged, int) and acknowledged >= acks.replicas):
             if isinstance(acknowledged, int):
                 acknowledged = f"{acknowledged} of {acks.replicas} replicas acknowledged it within {acks.timeout_s:g} s"
             raise OutcomeUnknown(

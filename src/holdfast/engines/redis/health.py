@@ -12,7 +12,7 @@ from contextlib import closing
 from functools import partial
 from typing import Any
 
-from ..._transport.operations import run
+from ..._transport.operations import run, unwrap
 from ..._transport.redis.connections import RedisConnection
 from ..._transport.redis.protocol import CHANNELS, ErrorReply, ScriptCall, pack, reply_or_error
 from ..._transport.redis.target import RedisTarget
@@ -27,7 +27,6 @@ from ..common.facts import (
     clock_offset,
     measure,
     one_line,
-    unwrap,
 )
 from .deployments import Address, ClusterAddresses, SentinelAddresses
 from .engine import RedisEngine
@@ -121,6 +120,9 @@ def read_connected(
     def execute(*words: str) -> Any:
         return connection.exchange(pack(*words), 1, timeout_s)[0]
 
+    def ask(command: bytes) -> Any:
+        return unwrap(connection.exchange(command, 1, timeout_s)[0])
+
     says: dict[str, str] = {}
     unread: dict[str, str] = {}
     # If even PING is refused, the user has no access, or the server is not Redis.
@@ -136,16 +138,8 @@ def read_connected(
     _read_config(execute, info, says, unread)
     _read_rights(execute, needs, says, unread)
     clock = _read_clock(execute, unread)
-    ping = pack("PING")
-    trips_s = measure(lambda: unwrap(connection.exchange(ping, 1, timeout_s)[0]), measure_s / 2)
-    pairs_s: list[float] = []
-    if call:
-
-        def send_pair() -> None:
-            for _ in range(2):
-                unwrap(connection.exchange(call, 1, timeout_s)[0])
-
-        pairs_s = measure(send_pair, measure_s / 2)
+    trips_s = measure(partial(ask, pack("PING")), measure_s / 2)
+    pairs_s = measure(lambda: (ask(call), ask(call)), measure_s / 2) if call else []
     return NodeFacts(connection.where, says, unread, clock, trips_s, pairs_s)
 
 

@@ -11,7 +11,7 @@ from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from ..._transport.connection_pool import ConnectionPool
-from ..._transport.operations import ParallelOperations, as_operation, run
+from ..._transport.operations import ParallelOperations, as_operation, each_outcome, run
 from ..._transport.redis.connections import RedisConnection
 from ..._transport.redis.nodes.subscribers import Subscriber
 from ..._transport.redis.protocol import (
@@ -20,11 +20,8 @@ from ..._transport.redis.protocol import (
     MAYBE_REPLACED,
     ErrorReply,
     exception_for,
-    following,
-    is_unknown_script,
     pack,
     pack_body,
-    pack_with_sources,
     to_resend,
 )
 from ..._transport.redis.target import RedisTarget
@@ -74,13 +71,7 @@ class RedisLinkBase:
         return request.parse(reply)
 
     def _results(self, requests: Sequence[Request[T]], replies: Sequence[Any]) -> list[T | Exception]:
-        results: list[T | Exception] = []
-        for request, reply in zip(requests, replies, strict=True):
-            try:
-                results.append(self._result(request, reply))
-            except HoldfastError as error:
-                results.append(error)
-        return results
+        return each_outcome(self._result, requests, replies)
 
     def _leave_server(self) -> None:
         """Close all connections to a server that is no longer the primary."""
@@ -220,12 +211,11 @@ class RedisLink(ServerLink["RedisLink", Subscriber[str]]):
         reply = self._pool.lend(methodcaller("ask", payload, timeout_s), timeout_s)
         if (type(reply) is bytes or type(reply) is int) and (is_plain or reply != body.refusal):
             return request.parse(reply)
+        bodies = [body]
         for _ in range(MAX_RESENDS):
-            if is_unknown_script(reply):
-                reply = self._pool.lend(methodcaller("ask", body.by_text(), timeout_s), timeout_s)
-            if (body := following(body, reply)) is None:
+            if not (again := to_resend(bodies, (reply,))):
                 break
-            reply = self._pool.lend(methodcaller("ask", body.by_sha(), timeout_s), timeout_s)
+            reply = self._pool.lend(methodcaller("ask", again[0], timeout_s), timeout_s)
         return self._result(request, reply)
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
@@ -291,6 +281,10 @@ class RedisLink(ServerLink["RedisLink", Subscriber[str]]):
             self._subscriber_lock.release()
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
+        # The subscriber needs the mutexes that this takes, so a signal handler that ran with one would get no signals.
+        in_own_thread(functools.partial(self._watch, turnstile, timeout_s))
+
+    def _watch(self, turnstile: Turnstile, timeout_s: float) -> None:
         subscriber, channel, until = self._listening(), self._channel_of(turnstile), monotonic() + timeout_s
         self._channels.add(channel, turnstile.address)
         # Only the subscriber's thread may subscribe, and an empty message to the inbox wakes it.
@@ -332,7 +326,7 @@ def _exchange(connection: RedisConnection, bodies: list[Any], timeout_s: float) 
         again = to_resend(bodies, replies)
         if not again or connection.closed:
             break
-        payload = pack_with_sources([bodies[i] for i in again])
+        payload = b"".join(again.values())
         for i, reply in zip(again, connection.exchange(payload, len(again), timeout_s), strict=True):
             replies[i] = reply
     return replies

@@ -14,7 +14,7 @@ from .deployments import Address
 from .keys import RedisKeys, unquote
 from .lock_scripts import COUNT_IN_LOCKS
 from .one_endpoint import Operation, adapt_keys, all_results
-from .replies import check_layout, same
+from .replies import check_layout
 from .slots import PRIMARIES, NodeCommand
 
 SCANNED = "1000"
@@ -37,7 +37,7 @@ class TurnstileListing:
         if not self._keys.clustered:
             cursor, found = yield from self._scan(None, start or "0", prefix)
             return Page(found, cursor)
-        primaries: list[Address] = yield from as_operation(Request("list", PRIMARIES, same))
+        primaries: list[Address] = yield from as_operation(Request("list", PRIMARIES))
         where, _, cursor = start.rpartition(" ")
         host, _, port = where.rpartition(":")
         first = host, int(port or 0)
@@ -55,7 +55,7 @@ class TurnstileListing:
         """Run one SCAN step. Return the next cursor (empty at the end) and the turnstiles found."""
         scan = pack("SCAN", cursor, "MATCH", self._pattern, "COUNT", SCANNED)
         body = scan if node is None else NodeCommand(node, scan)
-        after, keys = yield from as_operation(Request("list", body, same))
+        after, keys = yield from as_operation(Request("list", body))
         addresses = {unquote(key.decode()[len(self._keys.prefix) : -3]) for key in keys}
         named = sorted(address for address in addresses if is_named(address, prefix))
         found = yield from adapt_keys(self._keys, lambda: self._nonempty(named))

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, TypeVar
 
+from ..._transport.operations import unwrap
 from ..._transport.redis.protocol import CrossSlot, pack
 from ...contract import Request
 from .keys import RedisKeys
-from .replies import same
 from .slots import SLOTS
 
 T = TypeVar("T")
@@ -42,13 +42,9 @@ def adapt_keys(keys: RedisKeys, start: Callable[[], Operation[T]]) -> Operation[
 
 def _check_all_slots(keys: RedisKeys) -> Operation[None]:
     names = [keys.last_token_in(slot) for slot in range(0, SLOTS, SLOTS // PROBES)]
-    yield from all_results([Request("enter", pack("EXISTS", name), same) for name in names])
+    yield from all_results([Request("enter", pack("EXISTS", name)) for name in names])
 
 
 def all_results(requests: Sequence[Request[T]]) -> Operation[Sequence[T]]:
     """Send requests together, and return their results. Raises the first error among them."""
-    results = yield requests
-    for result in results:
-        if isinstance(result, Exception):
-            raise result
-    return results
+    return [unwrap(result) for result in (yield requests)]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from ...contract import LAYOUT
 from ...core import turnstile as rule
@@ -11,17 +11,7 @@ from ...errors import other_layout
 from ...model import NEVER_S, CellReply, CellSnapshot, ClaimStatus, ClaimView, Snapshot, State, Turnstile
 from .first_release import IN_NEWER_LAYOUT
 
-T = TypeVar("T")
-
 _STATES = {b"%d" % state: state for state in State}
-
-
-def same(reply: T) -> T:
-    return reply
-
-
-def ignore(reply: Any) -> None:
-    """Parse the reply to a request that has no result."""
 
 
 def check_layout(reply: Any) -> Any:

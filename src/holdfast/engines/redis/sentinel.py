@@ -12,6 +12,7 @@ If none answers then, it reuses the connection, because their outage must not ma
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
+from contextlib import closing
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -230,11 +231,8 @@ def without_login(sentinel: RedisTarget, refusal: Misuse) -> RedisTarget | None:
 
 def connect_to_primary(addresses: SentinelAddresses, timeout_s: float) -> RedisConnection:
     """Return a new connection to the primary, on which nothing was written."""
-    link = SentinelLink(addresses, lambda turnstile: b"", PrimarySearch(addresses))
-    try:
+    with closing(SentinelLink(addresses, lambda turnstile: b"", PrimarySearch(addresses))) as link:
         return link.reach(timeout_s)
-    finally:
-        link.close()
 
 
 class ServiceLink(ServerLink[L, S]):

@@ -10,8 +10,9 @@ import threading
 from collections.abc import Callable, Generator, Sequence
 from typing import Any
 
+from ..._transport.operations import unwrap
 from ..._transport.redis.nodes.subscribers import NodeSubscription
-from ..._transport.redis.protocol import ErrorReply, exception_for, pack, parse_signals
+from ..._transport.redis.protocol import ErrorReply, pack, parse_signals, reply_or_error
 from ...contract import Deliver
 from ...errors import Unavailable
 from ...model import CHANGED, CHECK, Signal
@@ -44,6 +45,7 @@ class Channels(NodeSubscription[str]):
         self._mutex = threading.RLock()
 
     def add(self, channel: bytes, address: str) -> None:
+        """Have the subscriber subscribe to ``channel``. Call this only where no signal handler can run."""
         with self._mutex:
             self._addresses[channel] = address
 
@@ -108,12 +110,9 @@ class Deduplicator:
 
 
 def _raise_if_error(reply: Any) -> None:
-    if isinstance(reply, Exception):
-        raise reply
     if type(reply) is ErrorReply and reply.code == "MOVED":
         raise Unavailable(
             "the hash slot moved to another node of the Redis cluster while subscribing to notifications "
             f"({reply.text}); try again"
         )
-    if type(reply) is ErrorReply:
-        raise exception_for(reply.text)
+    unwrap(reply_or_error(reply))

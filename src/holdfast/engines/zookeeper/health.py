@@ -41,16 +41,12 @@ MNTR = (
 class _ObserverSession(ZooKeeperSession):
     """The session of ``holdfast doctor``. It accepts any session timeout that is granted, and creates no znodes."""
 
-    granted_s = 0.0
-
     def _prepare(self) -> None:
-        self.granted_s = self.client.granted_s
         self._become_ready()
 
 
 class _HealthLink(ZooKeeperLink):
     session_type = _ObserverSession
-    session: _ObserverSession
 
 
 def read_facts(engine: ZooKeeperEngine, timeout_s: float, measure_s: float) -> EngineFacts:
@@ -59,7 +55,7 @@ def read_facts(engine: ZooKeeperEngine, timeout_s: float, measure_s: float) -> E
     facts: dict[str, str] = {}
     with closing(_HealthLink(target, engine.namespace, engine.continuity)) as link:
         trips_s = measure(lambda: link.call(engine.ping(), timeout_s), measure_s / 2)
-        granted_s = link.session.granted_s
+        granted_s = link.session.client.granted_s
         read = engine.read("holdfast doctor", ())
         pairs_s: list[float] = []
         try:
@@ -101,7 +97,7 @@ def _check_access(link: Any) -> Operation[None]:
         link.state.checked(reply, wrote=False)
 
 
-_CHECK_ACCESS: Request[None] = Request("look", _check_access, lambda result: result)
+_CHECK_ACCESS: Request[None] = Request("look", _check_access)
 _CHROOT_EXISTS: Request[bool] = Request("look", _chroot_exists, bool)
 
 

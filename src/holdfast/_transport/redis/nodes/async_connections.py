@@ -49,13 +49,9 @@ class AsyncNodeConnection(Generic[K]):
             error = Unavailable(f"Redis at {self.connection.where} has not replied for {SILENT_S} s")
             self._group.timed_out(self._node, error)
             self.connection.fail(error)
-        self._send(self._packer.pack(request), request, on_reply, is_awaited)
-
-    def _send(
-        self, payload: bytes, request: Any, on_reply: Callable[[Any], None], is_awaited: Callable[[], bool] | None
-    ) -> None:
         self._owed += 1
-        self.connection.send(payload).add_done_callback(partial(self._receive, request, on_reply, is_awaited))
+        reply = self.connection.send(self._packer.pack(request))
+        reply.add_done_callback(partial(self._receive, request, on_reply, is_awaited))
 
     def _receive(
         self,
@@ -73,11 +69,11 @@ class AsyncNodeConnection(Generic[K]):
         elif type(reply) is ErrorReply:
             if not is_unknown_script(reply):
                 self._group.error_reply(self._node, self.generation, reply.text)
-            elif (is_awaited is not None and is_awaited()) or self._group.must_run(request):
-                self._send(self._packer.pack(request, with_text=True), request, on_reply, is_awaited)
-                return
             else:
                 self._packer.forgot(request)
+                if (is_awaited is not None and is_awaited()) or self._group.must_run(request):
+                    self.send(request, on_reply, is_awaited)
+                    return
         on_reply(reply)
 
     def silent_s(self) -> float:

@@ -325,11 +325,8 @@ class NodeConnections(Generic[K]):
     def close(self) -> None:
         with self._lock:
             self.closed = True
-        while True:
-            try:
-                _, outcome = self._arrivals.get(0.0)
-            except queue.Empty:
-                break
+        while not self._arrivals.is_empty():
+            _, outcome = self._arrivals.get(0.0)
             if not isinstance(outcome, HoldfastError):
                 outcome.close()
         self.abandon()
