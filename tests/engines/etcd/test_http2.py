@@ -141,5 +141,5 @@ def test_pings_are_answered_in_both_directions() -> None:
     pair.client.ping()
     pair.server.ping(b"12345678")
     pair.settle()
-    assert pair.client.pongs == 1
+    assert [one.ping_data for one in pair.events if isinstance(one, events.PingReceived)] == [b"holdfast"]
     assert [one.ping_data for one in pair.events if isinstance(one, events.PingAckReceived)] == [b"12345678"]

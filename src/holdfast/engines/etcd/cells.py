@@ -50,7 +50,7 @@ class CellOperations:
         base = self._base(cell)
         for _ in range(TRIES):
             responses, _ = yield from _read([_get(base + b"f"), _get(base + b"v")])
-            stored = _head(responses[0], _value(responses[1]))
+            stored = _head(responses[0], responses[1].kvs)
             reply, head = cell_change.open_cell(stored, fence)
             if head is stored or (yield from _write(base, responses[0], head, [])):
                 return reply
@@ -79,22 +79,23 @@ class CellOperations:
         batches = by_size(paths, len, ENTRIES_AT_ONCE, KEY_BYTES_AT_ONCE) or [[]]
         reads = [get(under(base + b"e/"), limit=ENTRIES_AT_ONCE)] if keys is None else map(_get, batches[0])
         responses, revision = yield from _read([_get(base + b"f"), _get(base + b"v", keys_only=not with_value), *reads])
-        head = _head(responses[0], _value(responses[1]))
+        head = _head(responses[0], responses[1].kvs)
         if head is None:
             return CellSnapshot()
         for batch in batches[1:]:
             more, _ = yield from _read([get(KeyRange(path), revision=revision) for path in batch])
             responses += more
-        found = [kv for response in responses[2:] for kv in response.kvs]
-        if keys is None and responses[2].more:
-            found += yield from _read_rest(base, found[-1], revision)
+        while keys is None and responses[-1].more:
+            rest = KeyRange(responses[-1].kvs[-1].key + b"\0", after(base + b"e/"))
+            more, _ = yield from _read([get(rest, limit=ENTRIES_AT_ONCE, revision=revision)])
+            responses += more
         start = len(base) + 2
-        entries = {unquote(kv.key[start:].decode()): kv.value for kv in found}
+        entries = {unquote(kv.key[start:].decode()): kv.value for response in responses[2:] for kv in response.kvs}
         return cell_change.read(head, entries, None, with_value)
 
     def drop(self, cell: str) -> Operation[bool]:
         (reply,) = yield [txn([], [delete(under(self._base(cell)))])]
-        return bool(checked(reply).responses[0].keys)
+        return bool(checked(reply).responses[0])
 
     def _base(self, cell: str) -> bytes:
         return b"%bk/%b/" % (self.state.space, quoted(cell))
@@ -128,19 +129,6 @@ def _read(operations: list[bytes]) -> Operation[tuple[list[RangeResponse], int]]
     return responses, reply.revision
 
 
-def _read_rest(base: bytes, last: KeyValue, revision: int) -> Operation[list[KeyValue]]:
-    """Read the entries after ``last`` at ``revision``, page by page."""
-    found: list[KeyValue] = []
-    end = after(base + b"e/")
-    while True:
-        rest = KeyRange(last.key + b"\0", end)
-        (page,), _ = yield from _read([get(rest, limit=ENTRIES_AT_ONCE, revision=revision)])
-        found += page.kvs
-        if not page.more:
-            return found
-        last = found[-1]
-
-
 def _write(base: bytes, header: RangeResponse, head: CellHead, operations: list[bytes]) -> Operation[bool]:
     """Store ``head`` as the cell's header and run ``operations``, in one transaction.
 
@@ -153,17 +141,13 @@ def _write(base: bytes, header: RangeResponse, head: CellHead, operations: list[
     return bool(checked(reply).succeeded)
 
 
-def _head(header: RangeResponse, value: bytes | None = None) -> CellHead | None:
+def _head(header: RangeResponse, values: Sequence[KeyValue] = ()) -> CellHead | None:
     for kv in header.kvs:
         layout, *rest = json.loads(kv.value)
         if layout != LAYOUT:
             raise other_layout("this cell", layout, LAYOUT)
-        return CellHead.from_stored(Fence(*rest[:4]), rest[4], rest[5], rest[6], value)
+        return CellHead.from_stored(Fence(*rest[:4]), rest[4], rest[5], rest[6], values[0].value if values else None)
     return None
-
-
-def _value(response: RangeResponse) -> bytes | None:
-    return response.kvs[0].value if response.kvs else None
 
 
 def _changed_too_often(cell: str) -> Exception:

@@ -15,6 +15,7 @@ from ..._util.clock import monotonic
 from ..._util.messages import get_logger
 from ...errors import HoldfastError
 from ...model import State
+from ..common.batches import by_size
 from .calls import AsyncEtcdCalls
 from .queue import ClaimQueue, QueuedClaim, queue_of
 from .replies import KeyValue, TxnResponse, checked
@@ -141,7 +142,7 @@ class ClaimChecks:
         """Check the claims, and retry until the status of each is known."""
         pause_s, inconclusive = 0.02, set[OwnClaim]()
         while claims := list(self._remaining(claims)):
-            batch = next(_batches(claims))
+            batch = _batches(claims)[0]
             others = claims[len(batch) :]
             checks = [check_for(own, own in inconclusive) for own in batch]
             try:
@@ -193,14 +194,5 @@ class ClaimChecks:
             await asyncio.wait(self._tasks)
 
 
-def _batches(claims: list[OwnClaim]) -> Iterator[list[OwnClaim]]:
-    batch: list[OwnClaim] = []
-    reads = 0
-    for own in claims:
-        needs = max(2, len(own.admitted_if), len(own.waits_if))
-        if batch and reads + needs > MAX_READS:
-            yield batch
-            batch, reads = [], 0
-        batch.append(own)
-        reads += needs
-    yield batch
+def _batches(claims: list[OwnClaim]) -> list[list[OwnClaim]]:
+    return by_size(claims, lambda own: max(2, len(own.admitted_if), len(own.waits_if)), MAX_READS, MAX_READS)

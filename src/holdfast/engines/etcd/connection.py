@@ -151,10 +151,6 @@ class SharedEtcdConnection(WholeReads):
     def closed(self) -> bool:
         return self.lost.done() or self._connection.closing or self.transport.is_closing()
 
-    @property
-    def pongs(self) -> int:
-        return self._connection.pongs
-
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
         self._send()
@@ -256,11 +252,10 @@ class SharedEtcdConnection(WholeReads):
         self.transport.abort()
 
     def close(self) -> None:
-        if self.transport is not None:
-            self.transport.abort()
+        self.transport.abort()
 
     def abandon(self) -> None:
-        if self.transport is not None and not self.transport.is_closing():
+        if not self.transport.is_closing():
             descriptors.point_at_nothing(self.transport.get_extra_info("socket").fileno())
         _abandoned.append(self)
 

@@ -111,4 +111,4 @@ def _ping() -> Operation[None]:
 
 
 def _request(op: str, start: Callable[[Any], Any]) -> Request[Any]:
-    return Request(op, start, lambda result: result)
+    return Request(op, start)

@@ -65,12 +65,11 @@ class Http2Connection:
         self.calls: dict[int, Http2Call] = {}
         self.closing = False
         self.urgent = True
-        self.pongs = 0
         self._scheme_and_host = (b"\x83\x87" if tls else b"\x83\x86") + literal(b":authority", authority)
         self._heads: dict[tuple[bytes, bytes], bytes] = {}
         self._queued: deque[tuple[Http2Call, bytes]] = deque()  # calls that are not sent yet, with their header fields
         self._max_calls = _FIRST_CALLS
-        self._has_settings = False
+        self._has_settings = False  # they are the first frame of every server that speaks HTTP/2
         self._next = 1
         self._window = 65535
         self._first_window = 65535
@@ -78,7 +77,6 @@ class Http2Connection:
         self._data = b""
         # The part of an incomplete header block that has arrived so far.
         self._block: tuple[int, int, bytes] | None = None
-        self._greeted = False  # whether the server's first frame was valid HTTP/2
 
     def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         size = len(payload)
@@ -172,15 +170,13 @@ class Http2Connection:
         """Process received data. Raises `NotHttp2` if the server does not use HTTP/2."""
         data = self._data + piece if self._data else piece
         at, end = 0, len(data)
-        if not self._greeted and data[:1] > b"\0":
+        if not self._has_settings and data[:1] > b"\0":
             raise NotHttp2(f"the server's reply is not HTTP/2: its first bytes are {data[:40]!r}")
         while end - at >= 9:
             high, low, kind, flags, stream = _UNPACK_HEAD(data, at)
             size = high << 8 | low
-            if not self._greeted:
-                if kind != _SETTINGS or size > _FRAME_BYTES:
-                    raise NotHttp2(f"the server's reply is not HTTP/2: its first bytes are {data[:40]!r}")
-                self._greeted = True
+            if not self._has_settings and (kind != _SETTINGS or size > _FRAME_BYTES):
+                raise NotHttp2(f"the server's reply is not HTTP/2: its first bytes are {data[:40]!r}")
             stop = at + 9 + size
             if stop > end:
                 break
@@ -199,17 +195,13 @@ class Http2Connection:
             # A server may apply its settings only at the acknowledgement, so that precedes the data that they allow.
             self._frame(_SETTINGS, _ACK, 0, b"")
             self._on_settings(payload)
-        elif kind == _PING:
-            if flags & _ACK:
-                self.pongs += 1
-            else:
-                self._frame(_PING, _ACK, 0, payload)
+        elif kind == _PING and not flags & _ACK:
+            self._frame(_PING, _ACK, 0, payload)
         elif kind == _RST:
-            if call := self.calls.pop(stream, None):
+            if call := self.calls.get(stream):
                 call.not_done = int.from_bytes(payload, "big") == _REFUSED_STREAM
                 call.text = "the server canceled the call"
-                self._open_queued()
-                call.end()
+                self._end(call)
         elif kind == _GOAWAY:
             self.closing = True
             last = int.from_bytes(payload[:4], "big")

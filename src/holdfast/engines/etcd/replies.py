@@ -82,17 +82,11 @@ class RangeResponse(NamedTuple):
     more: bool
 
 
-class DeleteResponse(NamedTuple):
-    """The number of keys that were deleted by a `delete` operation."""
-
-    keys: int
-
-
 class TxnResponse(NamedTuple):
     """etcd's reply to a transaction.
 
-    `succeeded` says whether its conditions were met. `responses` has the result of each operation, which is None for a
-    `put`.
+    `succeeded` says whether its conditions were met. `responses` has the result of each operation: None for a `put`,
+    and the number of keys for a `delete`.
     """
 
     succeeded: bool
@@ -102,10 +96,6 @@ class TxnResponse(NamedTuple):
     @property
     def revision(self) -> int:
         return self.header.revision
-
-    @property
-    def term(self) -> int:
-        return self.header.term
 
 
 def _range_response(message: bytes) -> RangeResponse:
@@ -136,7 +126,7 @@ def txn_response(message: bytes) -> TxnResponse:
 _RESPONSES: dict[int, Callable[[bytes], Any]] = {
     1: _range_response,
     2: lambda message: None,
-    3: lambda message: DeleteResponse(dict(fields(message)).get(2, 0)),
+    3: lambda message: dict(fields(message)).get(2, 0),
     4: txn_response,
 }
 

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from ...errors import Misuse
 from ..common.cluster_url import TLS_OPTIONS, ClusterUrl, address_of
 
-OPTIONS = TLS_OPTIONS
 PORT = 2379
 
 
@@ -23,15 +22,11 @@ class TlsSettings:
     """
 
     def __init__(self, options: Mapping[str, str]) -> None:
+        self.has_certificate = "cert" in options
         self._options = options
         self._files = [options[name] for name in ("ca", "cert", "key") if name in options]
         self._context = self.new_context("h2")
         self._read_at = self._versions()
-
-    @property
-    def has_certificate(self) -> bool:
-        """Whether the URL names a client certificate."""
-        return "cert" in self._options
 
     def context(self) -> ssl.SSLContext:
         """Return the TLS context for a new connection to etcd."""
@@ -91,7 +86,7 @@ class EtcdTarget:
 
 def target_at(url: str) -> EtcdTarget:
     """Parse a URL like ``etcd://[user:password@]host[:port],…[?option=…]``. ``etcds://`` means TLS."""
-    given = ClusterUrl(url, OPTIONS, PORT, has_path=False)
+    given = ClusterUrl(url, TLS_OPTIONS, PORT, has_path=False)
     if "cert" not in given.options and given.options.keys() & {"key", "key_password"}:
         raise Misuse("the URL options key= and key_password= need the certificate that they belong to: add cert=")
     tls = TlsSettings(given.options) if given.has_tls else None

@@ -114,7 +114,7 @@ class TurnstileOperations:
         queued = queue.at(key)
         assert queued is not None
         own = state.add(keys, claim.id, queued, lease, sent)
-        if reply.term != lease.term:
+        if reply.header.term != lease.term:
             # etcd has a new leader, which must confirm the etcd lease too.
             yield from state.extend([lease])
             if not state.has(own):
@@ -279,7 +279,7 @@ class TurnstileOperations:
             listings = [[each for name in part for each in operations[name]] for part in parts]
             requests = [txn(conditions, [], one, reads=True) if same else txn([], one, reads=True) for one in listings]
             replies = (yield from state.extend(list(due.values()), requests)) if due else (yield requests)
-            term = max(checked(reply).term for reply in replies)
+            term = max(checked(reply).header.term for reply in replies)
             if all(lease.term == term for lease in leases.values()):
                 break
         else:

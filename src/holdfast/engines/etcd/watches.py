@@ -161,12 +161,12 @@ class KeyWatches:
         self._connection, self._call = connection, call
         try:
             while not ended.done():
-                pongs, sent_at = connection.pongs, monotonic()
+                sent_at = monotonic()
                 connection.ping()
                 await asyncio.wait(ends, timeout=PING_S)
                 if connection.lost.done():
                     raise Unavailable("the connection broke")
-                if not ended.done() and connection.pongs == pongs and connection.received_at < sent_at:
+                if not ended.done() and connection.received_at < sent_at:
                     connection.fail(TimeoutError())
                     raise Unavailable(f"etcd did not answer a ping within {PING_S:g} s")
         finally:
@@ -197,9 +197,7 @@ class KeyWatches:
 
     def _restart(self, watch: KeyWatch) -> None:
         """Restart a watch from the current revision, because etcd has compacted or lost those that it needed."""
-        old_id = watch.id
-        self._send(lambda: unwatch(old_id))
-        del self._watches[old_id]
+        self.remove(watch)
         # Use a new id, because etcd refuses to reuse the old one until it has finished canceling the old watch.
         watch.id, watch.revision = next(self._ids), 0
         self._watches[watch.id] = watch

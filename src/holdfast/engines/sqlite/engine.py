@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote, unquote
@@ -173,13 +174,13 @@ class SqliteEngine:
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
         for start in range(0, len(items), RENEW_BATCH):
-            yield _renew(items[start : start + RENEW_BATCH])
+            yield in_transaction("renew", partial(TurnstileTransaction.renew, items=items[start : start + RENEW_BATCH]))
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         return in_transaction("look", lambda tx: tx.look(turnstile))
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
-        return in_transaction("list", LongOperation(lambda tx: tx.page(prefix, start)))
+        return in_transaction("list", LongOperation(TurnstileTransaction.page, prefix=prefix, start=start))
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         return in_transaction("open", self._cell(cells.open_cell, cell, fence))
@@ -201,7 +202,3 @@ class SqliteEngine:
     def _cell(self, operation: Callable[..., T], cell: str, *args: Any) -> Callable[[TurnstileTransaction], T]:
         name = self.prefix + cell
         return lambda tx: operation(tx.db, name, *args)
-
-
-def _renew(items: Sequence[tuple[Turnstile, Claim]]) -> Request[dict[str, ClaimStatus]]:
-    return in_transaction("renew", lambda tx: tx.renew(items))

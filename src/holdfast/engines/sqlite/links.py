@@ -4,27 +4,18 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from ...contract import LISTEN_S, Deliver
 from ...model import Turnstile
 from ..common.own_thread import in_own_thread
 from .process import SqliteProcess
-from .turnstile import TurnstileTransaction
 
 T = TypeVar("T")
 
 
-class LongOperation(Generic[T]):
-    """A wrapper that marks an SQLite transaction as possibly slow, so that it is not run directly on an event loop."""
-
-    __slots__ = ("_body",)
-
-    def __init__(self, body: Callable[[TurnstileTransaction], T]) -> None:
-        self._body = body
-
-    def __call__(self, tx: TurnstileTransaction) -> T:
-        return self._body(tx)
+class LongOperation(functools.partial[T]):
+    """The body of a transaction that may be slow, and so is not run on an event loop."""
 
 
 class SqliteLink:

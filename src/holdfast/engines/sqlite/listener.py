@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import queue
 import select
 import socket
 import threading
@@ -56,8 +55,8 @@ class SignalListener:
         self._is_closed = is_closed
         self._on_dead = on_dead
         self._socket: SignalPort | None = None
-        self._deliver: Deliver | None = None
-        self._resync: Callable[[], None] | None = None
+        self._deliver: Deliver = lambda signal: None
+        self._resync: Callable[[], None] = lambda: None
         self._binding = threading.Lock()
         # Whether the ticks are paused.
         self._paused = False
@@ -104,21 +103,18 @@ class SignalListener:
             with contextlib.suppress(OSError):
                 # Shutting down the old socket wakes the thread that is blocked reading it. That thread then closes it.
                 old.shutdown(socket.SHUT_RD)
-        if self._resync is not None:
-            self._resync()
+        self._resync()
 
     def deliver(self, signal: Signal) -> None:
-        deliver = self._deliver
         if signal.kind == ATTACHED:
             inbox, _, address = signal.key.partition(" ")
             self.watcher.include(address, inbox)
         elif signal.kind == MISSED:
-            if self._resync is not None:
-                self._resync()
-        elif deliver is not None:
+            self._resync()
+        else:
             if signal.kind == model.ADMITTED:
                 self.watcher.forget(Signal(model.NUDGE, signal.key))
-            deliver(signal)
+            self._deliver(signal)
 
     def resume(self) -> None:
         """Restart the ticks if they were paused."""
@@ -132,7 +128,7 @@ class SignalListener:
             data = receiver.recv(DATAGRAM_BYTES)
         except OSError:
             was_full, self._in_a_row = self._in_a_row >= FULL, 0
-            if was_full and self._resync is not None:
+            if was_full:
                 self._resync()
             return False
         self._in_a_row += 1
@@ -223,8 +219,7 @@ class SignalListener:
                 pause_s = None if self._paused else TICK_S
                 try:
                     if self._reader is not None:
-                        with contextlib.suppress(queue.Empty):
-                            self._wakeups.get(pause_s)
+                        self._wakeups.wait(pause_s)
                     elif wait_readable(pause_s) and self._reader is None and self._is_current(receiver):
                         self._receive_all(receiver)
                         if self._reader is not None:

@@ -36,7 +36,7 @@ CLOSE_S = 1.0
 
 def in_transaction(op: str, body: Callable[[TurnstileTransaction], T]) -> Request[T]:
     """Return the request ``op`` that runs ``body`` in a transaction, and has its result."""
-    return Request(op, body, lambda reply: reply)
+    return Request(op, body)
 
 
 class SqliteProcess:
@@ -57,12 +57,10 @@ class SqliteProcess:
     ) -> None:
         self.inbox = system.new_inbox()
         self._system = system
-        self._path = system.path
         self._prefix = prefix
         self._continuity = continuity
         self._clock = clock
         self._tokens_us = tokens_us
-        self._folder = system.folder
         self._database = system.database(creates)
         # A signal handler could deadlock on this mutex, so take it only through `uninterrupted`. The only exception is
         # in `close`.
@@ -193,7 +191,7 @@ class SqliteProcess:
         """Open the file if necessary, and return this client's socket for signals."""
         signal_socket = self._socket or self._open(timeout_s)
         if signal_socket is None:
-            raise Unavailable(f"there is no file {self._path}: check the path of the SQLite database")
+            raise Unavailable(f"there is no file {self._system.path}: check the path of the SQLite database")
         if not self._system.has_folder():
             # This transaction creates the file and its folder.
             self.call(in_transaction("listen", lambda tx: None), timeout_s)
@@ -207,7 +205,7 @@ class SqliteProcess:
             if self._socket is not None:
                 return self._socket
             if self._closed:
-                raise Unavailable(f"this client's connection to {self._path} is closed")
+                raise Unavailable(f"this client's connection to {self._system.path} is closed")
             self._database.run(lambda db: None, timeout_s)
             if self._database.is_stand_in:
                 return None
@@ -220,7 +218,7 @@ class SqliteProcess:
                 with contextlib.suppress(Unavailable):
                     self._clean_up_dead(None, timeout_s, signal_socket)
             except OSError as error:
-                raise Unavailable(f"{self._folder} cannot be used: {error.strerror}") from error
+                raise Unavailable(f"{self._system.folder} cannot be used: {error.strerror}") from error
             self._socket = signal_socket
             return signal_socket
 
@@ -240,7 +238,7 @@ class SqliteProcess:
             except OSError as error:
                 log.warning(
                     "the folder %s, which holds this client's lock file and notification socket, cannot be used: %s",
-                    self._folder,
+                    self._system.folder,
                     error.strerror,
                 )
         for address in list(self._watched):

@@ -115,4 +115,4 @@ def _ping(state: SessionState) -> Operation[None]:
 
 
 def _request(op: str, body: Callable[[Any], Any] | ClaimOperation) -> Request[Any]:
-    return Request(op, body, lambda result: result)
+    return Request(op, body)

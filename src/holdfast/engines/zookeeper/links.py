@@ -221,7 +221,7 @@ class ZooKeeperLinkBase:
         def start(link: ZooKeeperLinkBase) -> Operation[None]:
             return link.watcher.watch(turnstile)
 
-        return Request("watch", start, lambda result: result)
+        return Request("watch", start)
 
     def abandon(self) -> None:
         for link in self._others.values():

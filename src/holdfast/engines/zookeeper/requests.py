@@ -71,29 +71,20 @@ def writes(requests: Sequence[Any]) -> bool:
     return any(type(request) not in _READS for request in requests)
 
 
-class RequestBatch:
-    """A collector that passes the replies to ``done`` as one list, once all have arrived.
+def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:
+    """Send the requests in order, without waiting. ``done`` is called once, with a reply or an exception for each.
 
     The connection's I/O thread calls ``done``, or the sending thread if the session has ended.
     """
+    replies: list[Any] = [exceptions.ConnectionLoss()] * len(requests)
+    arrived = itertools.count(1)
 
-    __slots__ = ("_arrived", "_done", "replies")
+    def put(index: int, reply: Any) -> None:
+        replies[index] = reply
+        if next(arrived) == len(replies):
+            done(replies)
 
-    def __init__(self, count: int, done: Callable[[list[Any]], None]) -> None:
-        self.replies: list[Any] = [exceptions.ConnectionLoss()] * count
-        self._arrived = itertools.count(1)
-        self._done = done
-
-    def put(self, index: int, reply: Any) -> None:
-        self.replies[index] = reply
-        if next(self._arrived) == len(self.replies):
-            self._done(self.replies)
-
-
-def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:
-    """Send the requests in order, without waiting. ``done`` is called once, with a reply or an exception for each."""
-    batch = RequestBatch(len(requests), done)
-    post(client, [(request, ReplySlot(batch.put, index)) for index, request in enumerate(requests)])
+    post(client, [(request, ReplySlot(put, index)) for index, request in enumerate(requests)])
 
 
 def step_results(reply: Any) -> list[Any]:

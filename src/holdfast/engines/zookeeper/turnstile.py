@@ -262,21 +262,17 @@ class TurnstileOperations:
     def _delete(self, own: OwnClaim) -> Operation[bool]:
         """Delete a claim's znode, and return whether it existed."""
         tried, own.leaving = own.leaving, True
-        request = self._delete_request(own)
+        request = Delete(own.path, -1)
+        if own.admitted and own.waited:
+            # Others may be waiting, and a write to the znode tells the next one that it is admitted. After a plain
+            # deletion, it would have to read the queue again.
+            request = Transaction([SetData(own.path, b"", -1), request])
         # ZooKeeper refuses to delete the parent if it has other children.
         reply, *_ = yield [request, Delete(own.parent, -1)] if own.deletes_parent else [request]
         existed = self.state.has_succeeded(reply, NoNodeError)
         self.state.remove(own)
         # An earlier attempt, whose reply was lost, may have deleted it.
         return tried or existed
-
-    def _delete_request(self, own: OwnClaim) -> Any:
-        # If others may be waiting, write to the znode just before deleting it. The write tells the next waiter that it
-        # is admitted. After a plain deletion, it would have to read the queue again.
-        delete = Delete(own.path, -1)
-        if not (own.admitted and own.waited):
-            return delete
-        return Transaction([SetData(own.path, b"", -1), delete])
 
     def _add_tombstone(self, parent: str, claim_id: str, queued: QueuedClaim | None, existed: bool) -> Operation[bool]:
         """Create a tombstone and delete ``queued`` in one transaction. Return False after a concurrent change."""
