@@ -139,6 +139,8 @@ class AsyncRedisLink(ServerLink["AsyncRedisLink", AsyncSubscriber[str]], AsyncRe
         self._channels.deliver, self._channels.resync = deliver, resync
         if self._subscriber is not None and not self._closed:
             # Every waiter comes here, and the mutex would let only one of them pass in each iteration of the loop.
+            for subscriber in self._subscribers():
+                subscriber.start()
             return False
         try:
             async with asyncio.timeout(timeout_s), self._subscriber_lock:

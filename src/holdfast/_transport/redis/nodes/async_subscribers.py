@@ -25,6 +25,7 @@ class AsyncSubscriber(Generic[K]):
         self.connection: SharedRedisConnection | None = None
         self._subscription, self._node, self._open_connection = subscription, node, open_connection
         self._task: asyncio.Task[None] | None = None
+        self._is_stopped = False
         self._noticed = asyncio.Event()
         self._refusal: HoldfastError | None = None
 
@@ -49,7 +50,12 @@ class AsyncSubscriber(Generic[K]):
         return connection
 
     def start(self) -> None:
-        self._task = asyncio.create_task(self._run(), name="holdfast-signals")
+        """Start the task, or start it again if the application has cancelled it, as with all tasks of its loop.
+
+        The connection delivers meanwhile, but only the task replaces one that is lost.
+        """
+        if not self._is_stopped and (self._task is None or self._task.done()):
+            self._task = asyncio.create_task(self._run(), name="holdfast-signals")
 
     async def _run(self) -> None:
         attempts, connection = 0, self.connection
@@ -110,6 +116,7 @@ class AsyncSubscriber(Generic[K]):
 
     def stop(self) -> None:
         """Cancel the task and close the connection, without waiting for either."""
+        self._is_stopped = True
         if self._task is not None:
             self._task.cancel()
         self.reconnect()
@@ -137,7 +144,7 @@ class AsyncNodeSubscribers(Generic[K]):
         for node in list(self._targets):
             if node not in self._subscribers:
                 self._subscribers[node] = AsyncSubscriber(self._subscription, node, partial(self._open, node))
-                self._subscribers[node].start()
+            self._subscribers[node].start()
 
     async def _open(self, node: K, timeout_s: float) -> SharedRedisConnection:
         return await open_connection(self._targets[node], timeout_s)  # a node's URL may have changed
