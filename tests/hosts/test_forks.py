@@ -255,3 +255,33 @@ def test_what_a_child_of_multiprocessing_holds_at_its_end_is_given_back(url: str
         lease = client.lock("x").try_acquire()
         assert lease is not None
         lease.release()
+
+
+FORK_DURING_AN_IMPORT = """
+import os, signal, sys, threading, time, holdfast
+
+def pause_in_the_module(frame, *_):
+    if frame.f_globals["__name__"] == sys.argv[1] and not importing.is_set():
+        importing.set()
+        forking.wait()
+        time.sleep(0.2)  # a fork that does not wait for the import comes now
+
+hf, importing, forking = holdfast.connect("memory://"), threading.Event(), threading.Event()
+os.register_at_fork(before=forking.set)
+threading.settrace(pause_in_the_module)
+threading.Thread(target=eval, args=(sys.argv[2], globals())).start()
+importing.wait()
+if not (child := os.fork()):
+    signal.alarm(20)
+    eval(sys.argv[2])
+    os._exit(0)
+sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"""
+
+
+@pytest.mark.parametrize(
+    ("module", "call"),
+    [("holdfast.sync.election", "hf.election('a')"), ("holdfast.core.once", "hf.once('a', keep_s=9)")],
+)
+def test_a_child_can_use_what_another_thread_was_importing_at_the_fork(module: str, call: str) -> None:
+    subprocess.run([sys.executable, "-c", FORK_DURING_AN_IMPORT, module, call], check=True, timeout=60)

@@ -103,4 +103,31 @@ def around(before: Callable[[], object], in_parent: Callable[[], object], at_onc
         os.register_at_fork(before=prepare, after_in_parent=in_parent, after_in_child=at_once)
 
 
-around(int, int, check)
+_imports = [threading.RLock()]
+
+
+def importing() -> threading.RLock:
+    """Return the mutex to hold around an import that a connected client puts off. `os.fork` waits for it.
+
+    A child that is forked during another thread's import inherits that module's lock, and would wait for it for ever.
+    """
+    check()
+    return _imports[0]
+
+
+def _await_imports() -> None:
+    # A finalizer in the importing thread may need what the other hooks of this fork have taken.
+    _imports[0].acquire(timeout=10)
+
+
+def _allow_imports() -> None:
+    with contextlib.suppress(RuntimeError):  # the wait has timed out, or was interrupted
+        _imports[0].release()
+
+
+def _forget_imports() -> None:
+    _imports[0] = threading.RLock()
+
+
+in_child(_forget_imports)
+around(_await_imports, _allow_imports, check)

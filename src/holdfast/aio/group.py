@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Self
 
+from .._util import forks
 from ..core.groups import group as groups
 from ..core.groups import rejoining
 from ..core.groups.failure_detector import THRESHOLD
@@ -94,7 +95,8 @@ class Group:
         vanish after an outage, or all at once, keep their nodes for ``grace_s`` seconds: by default the longest lease
         plus ``patience_s``. ``hooks`` get a `RouteEvent` for each change. Raises `Unavailable` during an outage.
         """
-        from ..routing.group_ring import GroupRing
+        with forks.importing():
+            from ..routing.group_ring import GroupRing
 
         ring = GroupRing(self._client.session, self._turnstile, like, grace_s, hooks)
         await ring._nodes.watch.begin()  # pyright: ignore[reportPrivateUsage]

@@ -53,7 +53,8 @@ class AsyncClientBase(CommonClient):
 
     def _new_session(self) -> Session:
         if not isinstance(_running_loop(), asyncio.AbstractEventLoop):
-            from .._runtime.trio_tasks import TrioRuntime
+            with forks.importing():
+                from .._runtime.trio_tasks import TrioRuntime
 
             return self._session_on(TrioRuntime(self._engine.blocking_link()))
         runtime = AsyncioRuntime(self._engine.async_link())

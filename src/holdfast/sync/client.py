@@ -12,6 +12,7 @@ import holdfast
 
 from .._renewer_process import HANG_S, RenewerKind, helper_for
 from .._runtime.threads import drive
+from .._util import forks
 from .._util.secret_url import hide_variables
 from ..contract import Scope
 from ..core.locks import detaching
@@ -103,8 +104,9 @@ class Client(ClientBase):
         """Return a rate limiter that allows at most ``calls`` calls in any period of ``per_s`` seconds. All processes
         that use the same ``name`` share this limit.
         """
-        from ..core import rate_limit
-        from .rate_limit import RateLimit
+        with forks.importing():
+            from ..core import rate_limit
+            from .rate_limit import RateLimit
 
         return RateLimit(self, rate_limit.rules(self.capabilities, name, calls, per_s))
 
@@ -129,9 +131,10 @@ class Client(ClientBase):
         `KeyReused`. A ``serializer`` replaces JSON. In the ``transaction`` of an SQLAlchemy session, and by default in
         one of Django, the run is recorded and its lock released at the commit; with False, at once.
         """
-        from ..core.once import KeyRules, check_marks
-        from ..core.once_results import check_options
-        from .once import Once
+        with forks.importing():
+            from ..core.once import KeyRules, check_marks
+            from ..core.once_results import check_options
+            from .once import Once
 
         engine = self.capabilities
         check_marks(engine, keep_s)
@@ -157,8 +160,9 @@ class Client(ClientBase):
         across a boundary: by default 30 seconds, or a quarter of the period. A tick that is that much too early waits
         for its period. `current_run` tells the function its period and its lease.
         """
-        from ..core.once import periods
-        from .once import OncePer
+        with forks.importing():
+            from ..core.once import periods
+            from .once import OncePer
 
         engine = self.capabilities
         rules = periods(engine, name, period_s, slack_s, tz, at_most_once)
@@ -170,8 +174,9 @@ class Client(ClientBase):
         """Return the cell called ``name``. A cell is a value on the engine that only the current holder of a lock can
         write.
         """
-        from ..core import cell as cells
-        from .cell import Cell
+        with forks.importing():
+            from ..core import cell as cells
+            from .cell import Cell
 
         return Cell(self, cells.check_cell(self.capabilities, name))
 
@@ -179,8 +184,9 @@ class Client(ClientBase):
         """Return the group called ``name``: a membership list that processes join to show
         others that they are alive.
         """
-        from ..core.groups import group as groups
-        from .group import Group
+        with forks.importing():
+            from ..core.groups import group as groups
+            from .group import Group
 
         return Group(self, groups.group_turnstile(self.capabilities, name))
 
@@ -201,8 +207,9 @@ class Client(ClientBase):
         to stop: an eighth of ``ttl_s`` by default. With ``on_unsure="stop"``, it stops being the leader at the first
         failure instead, and with ``"keep_until_deadline"`` only when the lease expires.
         """
-        from ..core import election as elections
-        from .election import Election
+        with forks.importing():
+            from ..core import election as elections
+            from .election import Election
 
         return Election(self, elections.rules(self.capabilities, name, ttl_s, on_unsure, stop_s))
 
@@ -214,23 +221,26 @@ class Client(ClientBase):
 
         If a process dies, the others take over its partitions when its lease of ``ttl_s`` expires, as in `election`.
         """
-        from ..core.partitions import membership
-        from .partitions import Partitions
+        with forks.importing():
+            from ..core.partitions import membership
+            from .partitions import Partitions
 
         ttl_s = lock_options.ttl_of(self.capabilities, ttl_s)
         return Partitions(self, membership.member_turnstile(self.capabilities, name, count, ttl_s), ttl_s)
 
     def barrier(self, name: str, parties: int, ttl_s: float | None = None) -> holdfast.Barrier:
         """Return a barrier for ``parties`` processes. One that dies there counts until its lease expires."""
-        from ..core import barrier
-        from .parties import Barrier
+        with forks.importing():
+            from ..core import barrier
+            from .parties import Barrier
 
         return Barrier(self, barrier.rules(self.capabilities, name, parties, ttl_s))
 
     def latch(self, name: str, parties: int, ttl_s: float | None = None) -> holdfast.Latch:
         """Return a latch that ``parties`` counts open. A death during a count delays others for one lease."""
-        from ..core import latch
-        from .parties import Latch
+        with forks.importing():
+            from ..core import latch
+            from .parties import Latch
 
         return Latch(self, latch.rules(self.capabilities, name, parties, ttl_s))
 
@@ -242,8 +252,9 @@ class Client(ClientBase):
         If all are taken, wait for one. Raises `AcquireTimeout` after ``timeout_s`` seconds. The number is returned one
         second after it was acquired, so that ids made of it and the time do not repeat.
         """
-        from ..core import worker_ids
-        from .parties import WorkerId
+        with forks.importing():
+            from ..core import worker_ids
+            from .parties import WorkerId
 
         return drive(worker_ids.acquire(self.session, WorkerId, name, count, ttl_s, timeout_s))
 

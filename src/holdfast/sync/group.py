@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Self
 
 from .._runtime.threads import drive
+from .._util import forks
 from ..core.groups import group as groups
 from ..core.groups import rejoining
 from ..core.groups.failure_detector import THRESHOLD
@@ -96,7 +97,8 @@ class Group:
         vanish after an outage, or all at once, keep their nodes for ``grace_s`` seconds: by default the longest lease
         plus ``patience_s``. ``hooks`` get a `RouteEvent` for each change. Raises `Unavailable` during an outage.
         """
-        from ..routing.group_ring import GroupRing
+        with forks.importing():
+            from ..routing.group_ring import GroupRing
 
         ring = GroupRing(self._client.session, self._turnstile, like, grace_s, hooks)
         drive(ring._nodes.watch.begin())  # pyright: ignore[reportPrivateUsage]

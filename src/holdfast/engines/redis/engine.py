@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._transport.operations import as_operation, unwrap
 from ..._transport.redis.protocol import ScriptCall, bulk, pack, pack_inbox, pack_milliseconds, wait_command
-from ..._util import clock
+from ..._util import clock, forks
 from ...continuity import Continuity
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Request, with_all_features
 from ...errors import Misuse, OutcomeUnknown
@@ -153,14 +153,17 @@ class RedisEngine:
         target = self._target
         deployment = deployment_at(target, asynchronous=True) if isinstance(target, str) else self.deployment
         if isinstance(deployment, ClusterAddresses):
-            from .async_cluster import AsyncClusterLink
+            with forks.importing():
+                from .async_cluster import AsyncClusterLink
 
             return AsyncClusterLink(deployment, self.changed_channel, self._markers, self._confirms)
         if isinstance(deployment, SentinelAddresses):
-            from .sentinel import AsyncSentinelLink
+            with forks.importing():
+                from .sentinel import AsyncSentinelLink
 
             return AsyncSentinelLink(deployment, self.changed_channel, *self._through_sentinels(deployment))
-        from .async_links import AsyncRedisLink
+        with forks.importing():
+            from .async_links import AsyncRedisLink
 
         return AsyncRedisLink(deployment, self.changed_channel, Witness(self._markers))
 

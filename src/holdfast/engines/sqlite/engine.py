@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote, unquote
 
 from ..._transport.urls import warn_if_relative
+from ..._util import forks
 from ..._util.clock import wall
 from ...continuity import Continuity
 from ...contract import Request, with_all_features
@@ -153,7 +154,8 @@ class SqliteEngine:
         return SqliteLink(self.process())
 
     def async_link(self) -> AsyncSqliteLink:
-        from .async_links import AsyncSqliteLink  # a blocking client loads no asyncio
+        with forks.importing():
+            from .async_links import AsyncSqliteLink  # a blocking client loads no asyncio
 
         return AsyncSqliteLink(self.process())
 
