@@ -55,7 +55,7 @@ class TurnstileListing:
         """Run one SCAN step. Return the next cursor (empty at the end) and the turnstiles found."""
         scan = pack("SCAN", cursor, "MATCH", self._pattern, "COUNT", SCANNED)
         body = scan if node is None else NodeCommand(node, scan)
-        after, keys = yield from as_operation(Request("list", body))
+        after, keys = yield from as_operation(Request[tuple[bytes, list[bytes]]]("list", body))
         addresses = {unquote(key.decode()[len(self._keys.prefix) : -3]) for key in keys}
         named = sorted(address for address in addresses if is_named(address, prefix))
         found = yield from adapt_keys(self._keys, lambda: self._nonempty(named))
