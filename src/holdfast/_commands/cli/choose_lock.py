@@ -136,6 +136,8 @@ def show_sources(advice: LockAdvice) -> None:
         names = " and ".join(measured.here)
         show_text(f"Figures of {names}: {measured.here_source}")
     show_text(f"Figures{' of the others' if measured.here else ''}: {measured.source}")
+    if advice.answers.machines != "one":
+        show_text(f"Each round trip adds {advice.answers.round_trip_ms:g} ms to them (--round-trip-ms).")
 
 
 def print_json(advice: LockAdvice) -> None:
