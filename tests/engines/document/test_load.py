@@ -56,10 +56,10 @@ def test_a_lock_is_acquired_in_a_new_store_whose_writes_take_three_seconds() -> 
 
 
 def test_also_on_aws_whose_clients_round_their_timeouts_down(monkeypatch: pytest.MonkeyPatch) -> None:
-    s3, store = pytest.importorskip("holdfast.engines.document.stores.s3"), SlowStore()
-    aws, write = s3.S3Store("s3://bucket?endpoint=http://127.0.0.1:1"), store.write
-    monkeypatch.setattr(aws, "_new", float)  # a client is just its timeout
-    monkeypatch.setattr(store, "write", lambda *args: write(*args[:-1], aws._client(args[-1])))
+    aws, store = pytest.importorskip("holdfast.engines.document.stores.aws"), SlowStore()
+    clients, write = aws.AwsClients("s3", None, {}, "", "", bool), store.write
+    monkeypatch.setattr(clients, "_new", float)  # a client is just its timeout
+    monkeypatch.setattr(store, "write", lambda *args: write(*args[:-1], clients.get(args[-1])))
     assert store.enter(40.0) is State.ADMITTED
 
 

@@ -92,3 +92,11 @@ def test_the_doctor_learns_what_protects_a_connection_to_mysql(url: str, protect
     from holdfast.engines.document.stores.mysql import MySqlStore
 
     assert MySqlStore(url).access == (protections and ServerAccess(("h",), *protections))
+
+
+@pytest.mark.parametrize(("kind", "url"), [(MongoStore, "mongodb://h/d"), (S3Store, "s3://bucket")])
+def test_a_subclass_of_a_backend_may_name_its_own_place(kind: type, url: str) -> None:
+    class Own(kind):
+        where = identity = property(lambda _: "elsewhere")
+
+    assert Own(url).identity == Own(url).where == "elsewhere"

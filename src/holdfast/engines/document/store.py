@@ -5,7 +5,6 @@ The guide is docs/document-stores.md, and `holdfast.testing.contract` has the te
 
 from __future__ import annotations
 
-import hashlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
@@ -26,11 +25,6 @@ class Document(NamedTuple):
 
     text: str
     version: Any
-
-
-def version_of(text: str) -> str:
-    """Return a version for a database that keeps none. Holdfast never writes the same text twice."""
-    return hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
 
 
 class Throttled(Unavailable):
@@ -131,12 +125,12 @@ class DocumentStore(ABC):
         """Call its method ``lost(why)`` before the first reply from a server that may lack confirmed writes."""
         return Continuity()
 
-    @cached_property
+    @property
     def where(self) -> str:
         """The address of the backend without passwords, for messages."""
         return self.name
 
-    @cached_property
+    @property
     def identity(self) -> str:
         """A string that identifies where this backend keeps its data, such as a server address and a table name.
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import re
 import threading
-from abc import abstractmethod
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -20,7 +19,7 @@ from ...._transport.urls import StoreUrl
 from ...._util.clock import monotonic
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ...common.facts import ServerAccess
-from ..store import DocumentStore, Throttled
+from ..store import Throttled
 from .http_date import pause_of, seconds_of
 
 TIMEOUTS_S = (2, 4, 8, 16, 32)
@@ -76,20 +75,29 @@ class RefusalError(Exception):
         self.reply = reply
 
 
-class AwsStore(DocumentStore):
-    """A backend on one ``service`` of AWS. ``rights`` names the permissions that holdfast needs there.
+class AwsClients:
+    """The boto3 clients for one service, created on first use.
 
-    Its boto3 clients are created on first use. Their own retries are off, because holdfast must know whether a failed
-    request may have been executed.
+    Their own retries are off, because holdfast must know whether a failed request may have been executed. ``rights``
+    names the permissions that holdfast needs. ``is_own`` tells a success of the service from what a proxy may send.
     """
 
-    def __init__(self, service: str, session: Any, settings: Mapping[str, str], where: str, rights: str) -> None:
+    def __init__(
+        self,
+        service: str,
+        session: Any,
+        settings: Mapping[str, str],
+        where: str,
+        rights: str,
+        is_own: Callable[[Mapping[str, Any]], bool],
+    ) -> None:
         self._service = service
         self._given: Any = session
         self._session: Any = session
         self._settings = settings
-        self.where = where
+        self._where = where
         self._rights = rights
+        self._is_own = is_own
         self._clients: dict[int, Any] = {}
         self._paused_until = 0.0
         self._has_worked = False
@@ -97,23 +105,19 @@ class AwsStore(DocumentStore):
         has_tls = not where.startswith("http://")
         self.access = ServerAccess((urlsplit(where).hostname or where,), True, has_tls, has_tls)
 
-    @abstractmethod
-    def _is_own(self, reply: Mapping[str, Any]) -> bool:
-        """Return whether the service itself has sent a success, and not a proxy."""
-
-    def _request(self, method: str, timeout_s: float, expected: Collection[str], **arguments: Any) -> Any:
+    def call(self, method: str, timeout_s: float, expected: Collection[str], **arguments: Any) -> Any:
         """Call a method of the boto3 client, and return the reply, with its ``Body`` as text.
 
         Raises `RefusalError` for the ``expected`` codes, and else the errors of a `DocumentStore`. A request is sent
         again if the connection was closed, as servers do with idle ones. A write then fails only as `OutcomeUnknown`.
         """
         if (left_s := self._paused_until - monotonic()) > 0:
-            raise Throttled(f"{self.where} has asked for a pause, of which {left_s:.1f} s are left", left_s)
+            raise Throttled(f"{self._where} has asked for a pause, of which {left_s:.1f} s are left", left_s)
         writes, attempts = method not in READS, 0
         while True:
             client, attempts = None, attempts + 1
             try:
-                client = self._client(timeout_s)
+                client = self.get(timeout_s)
                 reply = getattr(client, method)(**arguments)
                 if "Body" in reply:
                     reply["Body"] = reply["Body"].read().decode()
@@ -123,7 +127,7 @@ class AwsStore(DocumentStore):
                 code = code_of(error)
                 if client and code in CONDITION_FAILED and "endpoint" in self._settings:
                     client.close()  # MinIO closes this connection without a warning
-                failure = self._converted(error, self._rights, writes)
+                failure = self.converted(error, self._rights, writes)
                 if writes and attempts > 1:
                     raise OutcomeUnknown(*failure.args) from error
                 raise (RefusalError(code, _reply_in(error)) if code in expected else failure) from error
@@ -132,7 +136,7 @@ class AwsStore(DocumentStore):
             self._has_worked = True
             return reply
 
-    def _client(self, timeout_s: float) -> Any:
+    def get(self, timeout_s: float) -> Any:
         """Return a boto3 client whose calls time out after about ``timeout_s`` seconds at most."""
         wait_s = max((one for one in TIMEOUTS_S if one <= timeout_s), default=TIMEOUTS_S[0])
         client = self._clients.get(wait_s)
@@ -165,7 +169,8 @@ class AwsStore(DocumentStore):
         client.meta.events.register("before-sign.s3.PutObject", _send_at_once)
         return client
 
-    def abandon(self) -> None:
+    def forget(self) -> None:
+        """Discard the clients without closing their connections."""
         self._clients = {}
 
     def _look_again(self) -> None:
@@ -177,15 +182,15 @@ class AwsStore(DocumentStore):
 
     def _outage(self, reply: Mapping[str, Any], writes: bool) -> HoldfastError:
         text = (
-            f"{self.where} did not answer itself; check the address, and any proxy in front of it: "
+            f"{self._where} did not answer itself; check the address, and any proxy in front of it: "
             f"HTTP status {_status(reply)}"
         )
         return OutcomeUnknown(text) if writes else Throttled(text, 0.5)
 
-    def _converted(self, error: Exception, rights: str, writes: bool) -> HoldfastError:
+    def converted(self, error: Exception, rights: str, writes: bool) -> HoldfastError:
         """Return the error of a `DocumentStore` for one of `ERRORS`, and prepare for the next call."""
         reply, code = _reply_in(error), code_of(error)
-        text = f"{self.where}: {reply.get('Error', {}).get('Message') or reason(error)}"
+        text = f"{self._where}: {reply.get('Error', {}).get('Message') or reason(error)}"
         status, headers = _status(reply), headers_of(reply)
         if pause_s := pause_of(headers.get("retry-after", ""), headers.get("date")):
             self._paused_until = monotonic() + pause_s

@@ -16,9 +16,10 @@ from ...._util.messages import get_logger
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...common.facts import ServerAccess
 from ..names import LAYOUT_KEY
-from ..store import Document, DocumentStore, Throttled
+from ..store import Document, Throttled
 from .http_client import PAUSE_S, HttpAccess, HttpClient, HttpReply
 from .http_date import seconds_of
+from .server_store import ServerStore
 
 log = get_logger("holdfast.consul")
 
@@ -35,7 +36,7 @@ MALFORMED = (LookupError, TypeError, ValueError)
 """What taking apart a reply raises if it is not Consul's."""
 
 
-class ConsulStore(DocumentStore):
+class ConsulStore(ServerStore):
     """A backend that keeps each document under a key in Consul.
 
     ``url`` has the form ``consul://:TOKEN@host:8500/folder?dc=DATACENTER``, or ``consuls://`` for TLS.
@@ -54,14 +55,14 @@ class ConsulStore(DocumentStore):
         self._folder = f"{parts.path or 'holdfast'}/"
         if {"", ".", ".."} & set(self._folder.split("/")[:-1]):
             raise Misuse(f"Consul has no folder {self._folder!r}: leave out the needless slashes and dots")
-        self.where = f"http{'s' * has_tls}://{f'[{host}]' if ':' in host else host}:{port}".lower()
+        self._where = f"http{'s' * has_tls}://{f'[{host}]' if ':' in host else host}:{port}".lower()
         self._clock = parts.choice("clock", "servers", "yes", "no")
         self._place: dict[str, str] = {one: parts.options[one].lower() for one in ("dc", "ns") if one in parts.options}
         self._is_placed = "dc" in self._place
-        access = _ConsulAccess(self.where, parts)
+        access = _ConsulAccess(self._where, parts)
         self._http = HttpClient("Consul", access)
         self._is_closed = False
-        self.identity = f"consul:{self.where}/{self._folder}?{urlencode(self._place)}".removesuffix("?")
+        self._identity = f"consul:{self._where}/{self._folder}?{urlencode(self._place)}".removesuffix("?")
         self.access = ServerAccess((host.lower(),), bool(access.headers()), has_tls, has_tls and access.verifies)
 
     def read(self, key: str, timeout_s: float) -> Document | None:
@@ -153,7 +154,7 @@ class ConsulStore(DocumentStore):
 
     def _send(self, method: str, path: str, body: Any, timeout_s: float, *, waits: bool = False) -> HttpReply:
         if waits and self._is_closed:
-            raise Unavailable(f"the connections to Consul at {self.where} were closed")
+            raise Unavailable(f"the connections to Consul at {self._where} were closed")
         self._is_closed = False
         return self._http.exchange(method, path, body, timeout_s, waits=waits)
 

@@ -12,8 +12,9 @@ from ...._util.messages import get_logger
 from ....errors import Misuse, shown
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
-from ..store import Document, Throttled, version_of
+from ..store import Document, Throttled
 from . import aws
+from .server_store import ServerStore, version_of
 
 log = get_logger("holdfast.dynamodb")
 
@@ -50,7 +51,7 @@ CREATION_S = 60.0
 _TABLE = re.compile(r"[A-Za-z0-9_.-]{3,255}")
 
 
-class DynamoStore(aws.AwsStore):
+class DynamoStore(ServerStore):
     """A backend that keeps holdfast's data in one DynamoDB table.
 
     ``session`` is a `boto3.Session`, or a URL like ``dynamodb://eu-west-1/holdfast``. With ``create=True``, the table
@@ -79,9 +80,10 @@ class DynamoStore(aws.AwsStore):
         settings = {name: value for name, value in settings.items() if value}
         self.table = table
         self._creates = create
-        where = settings.get("endpoint") or f"DynamoDB in {settings.get('region', 'the default region')}"
-        super().__init__("dynamodb", session, settings, where, RIGHTS)
-        self.identity = f"dynamodb:{self.where}/{self.table}"
+        self._where = settings.get("endpoint") or f"DynamoDB in {settings.get('region', 'the default region')}"
+        self._clients = aws.AwsClients("dynamodb", session, settings, self._where, RIGHTS, _is_own)
+        self._identity = f"dynamodb:{self._where}/{self.table}"
+        self.access = self._clients.access
 
     def read(self, key: str, timeout_s: float) -> Document | None:
         found = self._call("get_item", timeout_s, Key=_key(key), ConsistentRead=True).get("Item")
@@ -141,22 +143,22 @@ class DynamoStore(aws.AwsStore):
         arguments |= {"TableName": self.table, "ReturnConsumedCapacity": "TOTAL"}
         for is_created in (False, True):
             try:
-                return self._request(method, timeout_s, (*expected, "ResourceNotFoundException"), **arguments)
+                return self._clients.call(method, timeout_s, (*expected, "ResourceNotFoundException"), **arguments)
             except aws.RefusalError as refusal:
                 if refusal.code in expected:
                     raise
             if not is_created:
                 self._create()
-        raise Throttled(f"{self.where} does not show the new table {self.table} yet")
+        raise Throttled(f"{self._where} does not show the new table {self.table} yet")
 
     def _create(self) -> None:
         """Create the table and wait until it is usable, or raise `Misuse` if that was not asked for."""
         if not self._creates:
             raise Misuse(
-                f"{self.where} has no table {self.table}: add ?create=true to the URL, or run: "
+                f"{self._where} has no table {self.table}: add ?create=true to the URL, or run: "
                 f"{COMMAND.format(self.table)}"
             )
-        client = self._client(CREATION_S)
+        client = self._clients.get(CREATION_S)
         try:
             try:
                 client.create_table(TableName=self.table, **TABLE)
@@ -166,7 +168,7 @@ class DynamoStore(aws.AwsStore):
             attempts = {"Delay": 1, "MaxAttempts": round(CREATION_S)}
             client.get_waiter("table_exists").wait(TableName=self.table, WaiterConfig=attempts)
         except aws.ERRORS as error:
-            raise self._converted(error, CREATION_RIGHTS, writes=False) from error
+            raise self._clients.converted(error, CREATION_RIGHTS, writes=False) from error
         try:
             cleaning = {"Enabled": True, "AttributeName": "expires"}
             client.update_time_to_live(TableName=self.table, TimeToLiveSpecification=cleaning)
@@ -177,9 +179,13 @@ class DynamoStore(aws.AwsStore):
                 error,
             )
 
-    def _is_own(self, reply: Mapping[str, Any]) -> bool:
-        # boto3 takes any status 200 for a write that is done, or a missing item.
-        return "ConsumedCapacity" in reply or "x-amz-json" in aws.headers_of(reply).get("content-type", "")
+    def abandon(self) -> None:
+        self._clients.forget()
+
+
+def _is_own(reply: Mapping[str, Any]) -> bool:
+    """Return whether DynamoDB sent a reply. boto3 takes any status 200 for a write that is done, or a missing item."""
+    return "ConsumedCapacity" in reply or "x-amz-json" in aws.headers_of(reply).get("content-type", "")
 
 
 def _key(key: str) -> dict[str, Any]:

@@ -30,8 +30,9 @@ from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ...common.facts import ServerAccess
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
-from ..store import Document, DocumentStore, DocumentWatch, Throttled, version_of
+from ..store import Document, DocumentWatch, Throttled
 from .mongodb_watch import MongoWatch
+from .server_store import ServerStore, version_of
 
 log = get_logger("holdfast.mongodb")
 
@@ -51,7 +52,7 @@ NO_COMMAND = (59, 115, 303)
 """The error codes for a command that the server lacks, as servers before 4.4.2 lack ``hello``."""
 
 
-class MongoStore(DocumentStore):
+class MongoStore(ServerStore):
     """A backend that keeps holdfast's locks and values in one MongoDB collection.
 
     ``client`` is a `pymongo.MongoClient`, whose read and write settings are ignored, or a URL like
@@ -65,8 +66,8 @@ class MongoStore(DocumentStore):
         self._url = ""
         self._client: Any = None
         if isinstance(client, str):
-            self._url, self.where, database, collection = _parse(client, database, collection)
-            self.access = _access(self._url, self.where)
+            self._url, self._where, database, collection = _parse(client, database, collection)
+            self.access = _access(self._url, self._where)
         elif not isinstance(client, pymongo.MongoClient):
             raise Misuse(
                 "MongoStore takes a pymongo.MongoClient or a URL, even in an asyncio program, not "
@@ -75,9 +76,9 @@ class MongoStore(DocumentStore):
         else:
             self._client = client
             servers = client.topology_description.server_descriptions()
-            self.where = ",".join(sorted(f"{host}:{port}" for host, port in servers))
+            self._where = ",".join(sorted(f"{host}:{port}" for host, port in servers))
         self._names = database, collection
-        self.identity = f"mongodb:{self.where}/{database}.{collection}"
+        self._identity = f"mongodb:{self._where}/{database}.{collection}"
         self._mutex = threading.RLock()
         self._is_closed = False
         self._inherited: list[Any] = []

@@ -16,6 +16,7 @@ from ....errors import Misuse, Unavailable, Unsupported, shown
 from ..names import LAYOUT_KEY
 from ..store import Document
 from . import aws
+from .server_store import ServerStore
 
 OPTIONS = ("endpoint", "region", "profile", "addressing", "folder", "sse", "kms_key")
 
@@ -37,7 +38,7 @@ EMPTY_KEPT = 4096
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 
 
-class S3Store(aws.AwsStore):
+class S3Store(ServerStore):
     """A backend that keeps holdfast's data as objects in one bucket of S3 or of an S3-compatible service.
 
     ``session`` is a `boto3.Session`, or a URL like ``s3://bucket/folder?region=eu-west-1``. ``addressing`` is boto3's
@@ -83,9 +84,11 @@ class S3Store(aws.AwsStore):
             self._encryption["SSEKMSKeyId"] = kms_key
         self.bucket = bucket
         self._prefix = f"{folder or 'holdfast'}/"
-        super().__init__("s3", session, settings, settings.get("endpoint", "S3"), RIGHTS)
-        self.identity = f"s3:{self.where}/{self.bucket}/{self._prefix}"
-        if self.where.rstrip("/").endswith(SLOW):
+        self._where = settings.get("endpoint", "S3")
+        self._clients = aws.AwsClients("s3", session, settings, self._where, RIGHTS, self._is_own)
+        self._identity = f"s3:{self._where}/{self.bucket}/{self._prefix}"
+        self.access = self._clients.access
+        if self._where.rstrip("/").endswith(SLOW):
             self.write_every_s = 1.0
         self._has_ids = False
         self._empty: dict[str, str] = {}
@@ -134,7 +137,7 @@ class S3Store(aws.AwsStore):
             if keys or not found["IsTruncated"]:
                 return keys
             if (token := found.get("NextContinuationToken")) in (None, start.get("ContinuationToken")):
-                raise Unavailable(f"{self.where} has cut a listing short, and does not say where it goes on")
+                raise Unavailable(f"{self._where} has cut a listing short, and does not say where it goes on")
             start = {"ContinuationToken": token}
 
     def rough_time(self, timeout_s: float) -> float | None:
@@ -146,14 +149,14 @@ class S3Store(aws.AwsStore):
     def _call(self, method: str, timeout_s: float, *expected: str, **arguments: Any) -> Any:
         codes = (*expected, "NoSuchBucket", "NotImplemented")
         try:
-            return self._request(method, timeout_s, codes, Bucket=self.bucket, **arguments)
+            return self._clients.call(method, timeout_s, codes, Bucket=self.bucket, **arguments)
         except aws.RefusalError as refusal:
             if refusal.code in expected:
                 raise
             if refusal.code == "NoSuchBucket":
-                raise Misuse(f"{self.where} has no bucket {self.bucket}: create it first") from None
+                raise Misuse(f"{self._where} has no bucket {self.bucket}: create it first") from None
             lacks = "conditional writes" + " or the encryption that was asked for" * bool(self._encryption)
-            raise Unsupported(f"{self.where} does not support {lacks}, so it cannot keep locks") from None
+            raise Unsupported(f"{self._where} does not support {lacks}, so it cannot keep locks") from None
 
     def _is_own(self, reply: Mapping[str, Any]) -> bool:
         """Return whether S3 sent a reply. A web server has ETags too, and not every compatible server has ids."""
@@ -163,3 +166,6 @@ class S3Store(aws.AwsStore):
             return False
         self._has_ids |= has_id
         return "ETag" in reply or "IsTruncated" in reply
+
+    def abandon(self) -> None:
+        self._clients.forget()

@@ -13,8 +13,9 @@ from ....._util.clock import monotonic
 from .....errors import Misuse, Unavailable
 from ....common.facts import ServerAccess
 from ...names import LAYOUT_KEY
-from ...store import Document, DocumentStore, DocumentWatch
+from ...store import Document, DocumentWatch
 from ..http_date import seconds_of
+from ..server_store import ServerStore
 from .access import KUBECONFIG, ClientAccess, ClusterAccess, PodAccess
 from .api import ApiServer, fields
 from .kubeconfig import KubeconfigAccess
@@ -28,7 +29,7 @@ NAMES_ONLY = "application/json;as=Table;v=v1;g=meta.k8s.io"
 """The Accept header that asks for a table of names instead of whole objects."""
 
 
-class KubernetesStore(DocumentStore):
+class KubernetesStore(ServerStore):
     """A backend that keeps holdfast's data in Lease objects in one namespace of a Kubernetes cluster.
 
     ``target`` is a URL such as ``kubernetes://``, ``kubernetes://CONTEXT/NAMESPACE`` or
@@ -53,8 +54,8 @@ class KubernetesStore(DocumentStore):
         self._path = f"/apis/coordination.k8s.io/v1/namespaces/{quote(self.namespace, safe='')}/leases"
         url = urlsplit(access.server)
         has_tls = url.scheme == "https"
-        self.where = f"{self.api.access.server}, namespace {self.namespace}"
-        self.identity = f"kubernetes:{self.api.access.server}/{self.namespace}"
+        self._where = f"{self.api.access.server}, namespace {self.namespace}"
+        self._identity = f"kubernetes:{self.api.access.server}/{self.namespace}"
         self.access = ServerAccess((url.hostname or "",), True, has_tls, has_tls and access.verifies)
         self._listing: tuple[str, float, list[str]] = ("", 0.0, [])
         self._named = {tail_of(name): name for name in lease.split(",") if lease}

@@ -16,7 +16,8 @@ from pymysql.constants import ER  # type: ignore[import-untyped]
 from ....._util.clock import monotonic
 from .....errors import Misuse, OutcomeUnknown, Unavailable, shown
 from ....common.facts import ServerAccess
-from ...store import AdvisoryLocks, Document, DocumentStore, version_of
+from ...store import AdvisoryLocks, Document
+from ..server_store import ServerStore, version_of
 from .connection import REFUSED, MySqlConnection, number_of
 from .named_locks import NamedLocks
 from .pool import ShrinkingPool
@@ -33,7 +34,7 @@ CREATE TABLE IF NOT EXISTS {table} (
 _TABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 
 
-class MySqlStore(DocumentStore):
+class MySqlStore(ServerStore):
     """A backend in one table of a MySQL or MariaDB database.
 
     ``target`` is a URL like ``mysql://user:password@host:3306/database?table=holdfast``, or a PyMySQL
@@ -56,8 +57,8 @@ class MySqlStore(DocumentStore):
         has_tls = "ssl_ca" in self._settings or context is not None
         is_checked = has_tls and (context is None or context.check_hostname)
         host, port = self._settings["host"], self._settings["port"]
-        self.where = str(socket or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}"))
-        self.identity = f"mysql:{socket or f'{host}:{port}'}/{self._settings['database']}/{self.table}"
+        self._where = str(socket or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}"))
+        self._identity = f"mysql:{socket or f'{host}:{port}'}/{self._settings['database']}/{self.table}"
         if socket is None:
             has_login = "password" in self._settings or "ssl_cert" in self._settings
             self.access = ServerAccess((host,), has_login, has_tls, is_checked)
