@@ -134,17 +134,19 @@ class ObservedQueues:
         self._woken = environment.waits
         self._nudge = nudge
         self._queues: dict[str, _Watched] = {}
+        self._address_of: dict[str, str] = {}  # by a claim's id, so that a signal does not search all queues
         self._early: OrderedDict[Signal, None] = OrderedDict()
 
     def add(self, turnstile: Turnstile, statuses: Mapping[str, ClaimStatus], queue: ClaimQueue | None) -> None:
         """Begin to signal the changes of this client's claims, whose ``statuses`` are by their ids."""
+        new = {id: status for id, status in statuses.items() if status.token and id not in self._address_of}
         watched = self._queues.get(turnstile.address)
-        new = {id: status for id, status in statuses.items() if status.token and not (watched and id in watched.places)}
         if watched is None:
             if not new:
                 return
             watched = self._queues.setdefault(turnstile.address, _Watched(turnstile, moved_at=self._clock()))
         for id, status in new.items():
+            self._address_of[id] = turnstile.address
             admitted, wanted = (Signal(kind, id) in self._early for kind in (model.ADMITTED, model.WANTED))
             admitted |= status.state is State.ADMITTED
             watched.places[id] = _WatchedClaim(admitted, wanted or status.wanted, self._clock())
@@ -161,7 +163,7 @@ class ObservedQueues:
         """Stop signalling the changes of a claim."""
         watched = self._queues.get(turnstile.address)
         if watched is not None:
-            watched.places.pop(claim_id, None)
+            self._forget(watched, claim_id)
             self._drop_unused(watched)
 
     def ahead(self, turnstile: Turnstile, claim_id: str) -> str:
@@ -171,6 +173,10 @@ class ObservedQueues:
             return ""
         ids = list(queue.claims)
         return ids[ids.index(claim_id) - 1]
+
+    def _forget(self, watched: _Watched, claim_id: str) -> None:
+        watched.places.pop(claim_id, None)
+        self._address_of.pop(claim_id, None)
 
     def watch(self, turnstile: Turnstile, queue: ClaimQueue | None) -> None:
         """Begin to signal when the members differ from those of ``queue``."""
@@ -328,7 +334,7 @@ class ObservedQueues:
         for claim_id, place in places:
             entry = None if queue is None else queue.claims.get(claim_id)
             if entry is None or self._is_given_up(entry):
-                watched.places.pop(claim_id, None)
+                self._forget(watched, claim_id)
                 if self.waker is not None:
                     self.waker.leave(claim_id, may_block=False)  # a hung connection must not hold up a renewal
             elif entry.admitted:
@@ -369,8 +375,8 @@ class ObservedQueues:
 
     def hear(self, signal: Signal) -> None:
         """Deliver a signal, unless a poll or another client has brought it before."""
-        places = (watched.places.get(signal.key) for watched in list(self._queues.values()))
-        if (place := next(filter(None, places), None)) is None:
+        watched = self._queues.get(self._address_of.get(signal.key, ""), _UNWATCHED)
+        if (place := watched.places.get(signal.key)) is None:
             self._early[signal] = None
             while len(self._early) > MOST_EARLY:
                 self._early.popitem(last=False)
