@@ -219,3 +219,22 @@ with hf.lock("main", ttl_s=600):
     print(os.waitpid(child, 0)[1])
 """
     assert run(program, redis_url) == (0, "0\n", "")
+
+
+PATCHED_LATE = """
+from holdfast.engines.postgres.system import REAL
+import gevent.monkey
+gevent.monkey.patch_all()
+
+lock, local = REAL.lock(), REAL.thread_local()
+local.name = "first"
+lock.acquire()
+gevent.spawn(lock.release)
+assert lock.acquire(timeout=10), "a greenlet that waits stops all others"
+assert not gevent.spawn(hasattr, local, "name").get()
+"""
+
+
+def test_postgresql_heeds_a_patch_that_comes_after_its_import() -> None:
+    """That is the order under gunicorn's --preload."""
+    subprocess.run([sys.executable, "-c", PATCHED_LATE], check=True, timeout=60)

@@ -54,10 +54,6 @@ class System:
     ready_sockets = staticmethod(connecting.ready_sockets)
     in_own_thread = staticmethod(own_thread.in_own_thread)
     wake_socket: Callable[[], WakeSocket] = WakeSocket
-    thread_local: Callable[[], Any] = threading.local
-    lock: Callable[[], threading.Lock] = threading.Lock
-    event: Callable[[], threading.Event] = threading.Event
-    condition: Callable[[], threading.Condition] = threading.Condition
     queue: Callable[[], ThreadQueue[Any]] = ThreadQueue
 
     def new_inbox(self) -> str:
@@ -66,6 +62,20 @@ class System:
     def thread(self, function: Callable[[], None], name: str) -> threading.Thread:
         """Return a daemon thread that has not been started."""
         return threading.Thread(target=function, name=name, daemon=True)
+
+    # These look their classes up at each call, since gevent may patch `threading` after this module was imported.
+
+    def thread_local(self) -> Any:
+        return threading.local()
+
+    def lock(self) -> threading.Lock:
+        return threading.Lock()
+
+    def event(self) -> threading.Event:
+        return threading.Event()
+
+    def condition(self) -> threading.Condition:
+        return threading.Condition()
 
 
 REAL = System()
