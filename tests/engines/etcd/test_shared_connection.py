@@ -56,3 +56,25 @@ def test_a_new_connection_starts_only_the_watches_that_were_not_removed() -> Non
         assert [b"kept" in call.args[1] for call in connection.send.call_args_list] == [True]
 
     asyncio.run(main())
+
+
+def test_a_new_watch_connects_again_after_all_tasks_were_cancelled() -> None:
+    async def main() -> None:
+        connects = asyncio.Queue()
+
+        async def connect(attempts: object) -> None:
+            connects.put_nowait(attempts)
+            await asyncio.Event().wait()
+
+        watches = KeyWatches(MagicMock(connect=connect), asyncio.get_running_loop())
+        for key in (b"first", b"second"):
+            watches.add(KeyRange(key), 0, Mock())
+            await asyncio.wait_for(connects.get(), 20.0)
+            for task in (tasks := asyncio.all_tasks() - {asyncio.current_task()}):
+                task.cancel()
+            await asyncio.wait(tasks)
+        await watches.close()
+        watches.add(KeyRange(b"late"), 0, Mock())
+        assert asyncio.all_tasks() == {asyncio.current_task()}
+
+    asyncio.run(main())

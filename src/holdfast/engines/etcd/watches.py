@@ -108,12 +108,14 @@ class KeyWatches:
         self._call: Http2Call | None = None
         self._refusal = ""  # why etcd refused a watch, which mostly is an expired login
         self._task: asyncio.Task[None] | None = None
+        self._is_closed = False
 
     def add(self, keys: KeyRange, revision: int, callback: WatchCallback, *, deletes_only: bool = False) -> KeyWatch:
         """Start and return a watch from ``revision`` on, or from now on if that is 0."""
         new = KeyWatch(next(self._ids), keys, revision, callback, deletes_only, self._loop.create_future())
         self._watches[new.id] = new
-        if self._task is None:
+        # The application may have cancelled the task, with all others of its loop.
+        if not self._is_closed and (self._task is None or self._task.done()):
             self._task = self._loop.create_task(self._run(), name="holdfast-etcd-signals")
         else:
             self._send(new.start_request)
@@ -213,6 +215,7 @@ class KeyWatches:
             self._call.end()
 
     async def close(self) -> None:
+        self._is_closed = True
         self._watches.clear()
         if self._task is not None:
             self._task.cancel()
