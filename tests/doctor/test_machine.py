@@ -17,7 +17,6 @@ from holdfast.core.renewal.registry import JITTER, RENEW_SHARE
 from holdfast.doctor import examine, machine, ttl
 from holdfast.doctor.machine import Machine, NtpState, Pauses, throttling, watch_pauses
 from holdfast.engines import engine_for
-from holdfast.engines.common.facts import EngineFacts, NodeFacts
 from holdfast.lab.servers import eventually
 
 CALM = Machine(Pauses(2.0, 1800, 0.002, 0.0005, 0.0), 0.0, 0.0, "tsc", NtpState(True, 0.01, 3.0), 0.0, 0.0)
@@ -99,16 +98,11 @@ def test_the_kernel_tells_how_its_clock_is_kept_without_being_asked_to_change_it
 # -- how long a lease should be
 
 
-def measured(trip_s: float, least_ttl_s: float = 0.0, most_ttl_s: float | None = None) -> EngineFacts:
-    nodes = [NodeFacts("a server", trips_s=[trip_s])]
-    return EngineFacts("redis", nodes, least_ttl_s=least_ttl_s, most_ttl_s=most_ttl_s)
-
-
 @pytest.mark.parametrize("worst_pause_s", [0.0, 0.05, 0.4, 3.0])
 @pytest.mark.parametrize("trip_p99_s", [0.0001, 0.02, 0.5])
 def test_the_suggested_lease_survives_what_it_was_made_for(worst_pause_s: float, trip_p99_s: float) -> None:
     """By the protocol's own rules: renewed as late as may be, the first try dies in silence, and then all goes slow."""
-    suggestion = ttl.suggest(measured(trip_p99_s), worst_pause_s, server_pause_s=0.01)
+    suggestion = ttl.suggest(worst_pause_s=worst_pause_s, trip_p99_s=trip_p99_s, server_pause_s=0.01)
     for ttl_s in (suggestion.ttl_s, suggestion.least_s):
         deadline_s, due_s = trusted_s(ttl_s), ttl_s * RENEW_SHARE * (1 + JITTER)
         dead_try_s = (deadline_s - due_s) / 2
@@ -117,13 +111,13 @@ def test_the_suggested_lease_survives_what_it_was_made_for(worst_pause_s: float,
 
 
 def test_what_is_suggested_stays_within_what_the_engine_takes() -> None:
-    assert ttl.suggest(measured(0, least_ttl_s=7), 0).ttl_s == 8
-    assert ttl.suggest(measured(0, most_ttl_s=2.5), 0).ttl_s == 2.5
-    assert ttl.suggest(measured(0), 100).ttl_s > 600  # beyond the neat ones
+    assert ttl.suggest(worst_pause_s=0, trip_p99_s=0, least_ttl_s=7).ttl_s == 8
+    assert ttl.suggest(worst_pause_s=0, trip_p99_s=0, most_ttl_s=2.5).ttl_s == 2.5
+    assert ttl.suggest(worst_pause_s=100, trip_p99_s=0).ttl_s > 600  # beyond the neat ones
 
 
 def test_a_ttl_that_is_too_short_too_long_or_not_granted_is_told() -> None:
-    suggestion = ttl.suggest(measured(0.001), 0.01)
+    suggestion = ttl.suggest(worst_pause_s=0.01, trip_p99_s=0.001)
 
     def found(ttl_s: float, least_s: float = 0.05, most_s: float | None = None) -> list[tuple[str, str]]:
         return [(one.severity, one.check) for one in ttl.judge(ttl_s, suggestion, least_s, most_s)]
@@ -135,7 +129,7 @@ def test_a_ttl_that_is_too_short_too_long_or_not_granted_is_told() -> None:
 
 
 def test_a_lease_that_a_failover_outlasts_is_told_and_how_long_one_would_have_to_be() -> None:
-    suggestion = ttl.suggest(measured(0.001), 0.01, failover_s=32)
+    suggestion = ttl.suggest(worst_pause_s=0.01, trip_p99_s=0.001, failover_s=32)
     assert suggestion.outlasts_s is not None
     told = ttl.judge(15, suggestion, 0.05, None)
     assert [(one.severity, one.check) for one in told] == [("fine", "ttl"), ("note", "failover")]

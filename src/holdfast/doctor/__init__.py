@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from types import ModuleType
 
+from .._util.numbers import percentile
 from ..contract import Engine
 from ..core.locks.options import DEFAULT_TTL_S
 from ..engines.common.facts import EngineFacts, read_facts
@@ -62,10 +63,7 @@ def examine(
     facts = read_facts(engine, timeout_s=timeout_s, measure_s=measure_s)
     machine = machines.examine(watch_s)
     used_s = ttl_s or facts.ttl_s or DEFAULT_TTL_S
-    rules = RULES.get(facts.engine, document)
-    server_pause_s = rules.server_pause_s(facts) if hasattr(rules, "server_pause_s") else 0.0
-    failover_s = rules.failover_s(facts) if hasattr(rules, "failover_s") else None
-    suggestion = ttl.suggest(facts, machine.pauses.worst_s, server_pause_s, failover_s)
+    suggestion = suggest_ttl(facts, machine)
     findings = [
         *judge(facts),
         *machines.judge(machine),
@@ -81,3 +79,19 @@ def judge(facts: EngineFacts) -> list[Finding]:
         return [Finding("note", "scope", what, why, "to lock between processes, use the URL of a server, or sqlite://")]
     found: list[Finding] = RULES.get(facts.engine, document).judge(facts)
     return found if facts.access is None else found + access.judge(facts.access)
+
+
+def suggest_ttl(facts: EngineFacts, machine: Machine) -> TtlSuggestion:
+    """Suggest a TTL by the stalls of ``machine`` and the round trips in ``facts``."""
+    rules = RULES.get(facts.engine)
+    trips_s = [took_s for node in facts.nodes for took_s in node.trips_s]
+    calls_s = [took_s / 2 for node in facts.nodes for took_s in node.pairs_s]
+    server_pause_s, failover_s = getattr(rules, "server_pause_s", None), getattr(rules, "failover_s", None)
+    return ttl.suggest(
+        worst_pause_s=machine.pauses.worst_s,
+        trip_p99_s=max(percentile(trips_s, 0.99), percentile(calls_s, 0.99)),
+        server_pause_s=server_pause_s(facts) if server_pause_s else 0.0,
+        failover_s=failover_s(facts) if failover_s else None,
+        least_ttl_s=facts.least_ttl_s,
+        most_ttl_s=facts.most_ttl_s,
+    )

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from .._util.numbers import duration, percentile
+from .._util.numbers import duration
 from ..core.claim_state import DRIFT_FLOOR_S, DRIFT_SHARE
 from ..core.renewal.registry import JITTER, RENEW_SHARE
-from ..engines.common.facts import EngineFacts
 from .findings import Finding, Findings, fine, note, risky, run
 
 TRIPS = 4
@@ -54,19 +53,22 @@ class TtlSuggestion(NamedTuple):
 
 
 def suggest(
-    facts: EngineFacts, worst_pause_s: float, server_pause_s: float = 0.0, failover_s: float | None = None
+    *,
+    worst_pause_s: float,
+    trip_p99_s: float,
+    server_pause_s: float = 0.0,
+    failover_s: float | None = None,
+    least_ttl_s: float = 0.0,
+    most_ttl_s: float | None = None,
 ) -> TtlSuggestion:
-    """Suggest a TTL by the round trips and limits in ``facts``, and the longest stalls of client and server."""
-    pings_s = [took_s for node in facts.nodes for took_s in node.trips_s]
-    calls_s = [took_s / 2 for node in facts.nodes for took_s in node.pairs_s]
-    trips_s = TRIPS * max(percentile(pings_s, 0.99), percentile(calls_s, 0.99))
     pause_s = max(LEAST_PAUSE_S, PAUSE_TIMES * worst_pause_s)
+    trips_s = TRIPS * trip_p99_s
     needs_s = pause_s + server_pause_s + trips_s
     least_s = (2 * needs_s + DRIFT_FLOOR_S) / REMAINING_SHARE
     outlasts_s = None if failover_s is None else (needs_s + failover_s + DRIFT_FLOOR_S) / REMAINING_SHARE
-    enough_s = max(least_s, facts.least_ttl_s)
+    enough_s = max(least_s, least_ttl_s)
     round_s = next((ttl_s for ttl_s in ROUND_TTLS_S if ttl_s >= enough_s), enough_s)
-    ttl_s = round_s if facts.most_ttl_s is None else min(round_s, facts.most_ttl_s)
+    ttl_s = round_s if most_ttl_s is None else min(round_s, most_ttl_s)
     return TtlSuggestion(ttl_s, least_s, pause_s, server_pause_s, trips_s, failover_s, outlasts_s)
 
 

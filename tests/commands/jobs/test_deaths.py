@@ -14,7 +14,7 @@ from holdfast._commands.jobs.command import JobCommand
 from holdfast._commands.jobs.items import item
 from holdfast._commands.jobs.job_input import JobInput
 from holdfast._commands.jobs.member import JobMember
-from holdfast._commands.jobs.publishing import BlockWriter
+from holdfast._commands.jobs.publishing import publish
 from holdfast._commands.jobs.records import JobRecords
 from holdfast._commands.jobs.report import JobSettings
 from holdfast._commands.jobs.results import completions
@@ -183,12 +183,12 @@ def test_a_publisher_that_was_overtaken_publishes_nothing_twice(fleet: Fleet) ->
         if calls == 2:
             with fleet.engine.lock:
                 del fleet.engine.queues[f"lock:each:in:{JOB}"]
-            BlockWriter(quick, JobInput(lines(30))).publish(state, lambda: True, lambda partition: None)
+            publish(quick, state, JobInput(lines(30)), lambda: True, lambda partition: None)
         return True
 
     with share, pytest.raises(StaleToken):
-        BlockWriter(paused, JobInput(lines(30))).publish(state, going, lambda partition: None)
-    BlockWriter(paused, JobInput(lines(30))).publish(state, lambda: True, lambda partition: None)
+        publish(paused, state, JobInput(lines(30)), going, lambda partition: None)
+    publish(paused, state, JobInput(lines(30)), lambda: True, lambda partition: None)
     (published,) = paused.count(state).published
     assert (published.fingerprint.items, published.blocks) == (30, 1)
 

@@ -11,7 +11,7 @@ import pytest
 
 from holdfast._commands.jobs.items import NEWER_BLOCK, item, pack, unpack
 from holdfast._commands.jobs.job_input import JobInput
-from holdfast._commands.jobs.publishing import BlockWriter
+from holdfast._commands.jobs.publishing import StreamPublisher, publish
 from holdfast._commands.jobs.reading import start_reading
 from holdfast.errors import HoldfastError, Misuse
 from tests.support.job_members import Fleet, lines, until
@@ -95,7 +95,7 @@ def test_what_arrives_later_is_published_once_and_beside_other_members(fleet: Fl
     mine, theirs = fleet.store("mine"), fleet.store("theirs")
     state, share = mine.enter(3, lambda state: mine.members(state).join(), has_input=True)
     given = JobInput(lines(10), is_complete=False)
-    publisher = BlockWriter(mine, given)
+    publisher = StreamPublisher(mine, given)
     told: list[int] = []
 
     def publish_more() -> int:
@@ -105,11 +105,11 @@ def test_what_arrives_later_is_published_once_and_beside_other_members(fleet: Fl
     with share:
         assert publish_more() == 10
         assert publish_more() == 10
-        BlockWriter(theirs, JobInput(lines(20, 5))).publish(state, lambda: True, told.append)
+        publish(theirs, state, JobInput(lines(20, 5)), lambda: True, told.append)
         assert mine.count(state).items == 25
         given.add([*lines(10, 10), b"item 0", b"new"])
         assert publish_more() == 27
-        BlockWriter(theirs, JobInput([*lines(25), b"item 0", b"new"])).publish(state, lambda: True, told.append)
+        publish(theirs, state, JobInput([*lines(25), b"item 0", b"new"]), lambda: True, told.append)
         assert mine.count(state).items == 27
     assert set(told) == {0, 1, 2}
 

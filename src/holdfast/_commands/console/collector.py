@@ -19,7 +19,6 @@ from ...errors import HoldfastError
 from ...model import MARK, NEVER_S, Snapshot, Turnstile
 from ..status.document import document, lock_as_dict
 from ..status.follow import BUSY_SHARE, StatusFollower
-from ..status.listing import find
 from ..status.members import LeaseLengths
 from ..status.overview import RECORDED, Overview, look_at_turnstiles, read_records, summarize
 from ..status.partitions import PartitionsStatus
@@ -192,8 +191,8 @@ class StatusCollector:
     async def _list(self) -> None:
         """List the turnstiles without reading them, and publish the locks that are new or gone."""
         began = self._runtime.now()
-        found = (await find(self._session)).turnstiles
-        before, self._turnstiles = self._turnstiles, {one.address: one for one in found}
+        before, self._turnstiles = self._turnstiles, await self._pages()
+        found = list(self._turnstiles.values())
         new = [one for one in found if one.address not in before]
         gone = before.keys() - self._turnstiles.keys()
         self._forget(gone)
@@ -211,6 +210,16 @@ class StatusCollector:
         self._list_at = began + max(EVERY_S, self._add_cost("list", len(found) + 1, began) / PART_SHARE)
         if any(one.kind in FLEET for one in new):
             self._fleet_at = self._signalled_at
+
+    async def _pages(self) -> dict[str, Turnstile]:
+        """Return all turnstiles by address."""
+        found: dict[str, Turnstile] = {}
+        page = await self._session.call(self._engine.page(""))
+        while True:
+            found |= {one.turnstile.address: one.turnstile for one in page.found}
+            if not page.next:
+                return dict(sorted(found.items()))
+            page = await self._session.call(self._engine.page("", page.next))
 
     async def _read_view(self) -> None:
         began = self._runtime.now()

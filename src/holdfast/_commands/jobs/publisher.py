@@ -14,7 +14,7 @@ from ..._util.clock import monotonic
 from ...errors import LeaseLost, OutcomeUnknown, StaleToken, Unavailable
 from .job_input import JobInput
 from .partitions import OwnedPartitions
-from .publishing import BlockWriter
+from .publishing import StreamPublisher, publish
 from .records import JobRecords
 from .results import dead_items
 
@@ -54,9 +54,17 @@ class InputPublisher:
 
     def run(self, announced: contextlib.ExitStack) -> None:
         """Publish all items, and then close ``announced``, which holds that lease."""
+        partitions = self._partitions
         with announced:
             if self._given:
-                self._follow_input()
+                if self._given.is_complete:
+                    self._repeat(
+                        lambda: publish(
+                            self._records, partitions.state, self._given, self._may_go_on, partitions.reload
+                        )
+                    )
+                else:
+                    self._follow_input()
                 if self._may_go_on():
                     self._repeat(self._update_skip_list)
         self.published = math.inf
@@ -66,12 +74,12 @@ class InputPublisher:
 
     def _follow_input(self) -> None:
         """Publish items as they arrive, until the input ends or this member stops."""
-        writer = BlockWriter(self._records, self._given)
+        publisher = StreamPublisher(self._records, self._given)
         is_complete = False
         while not is_complete and self._may_go_on():
             is_complete = self._given.wait_until_complete(PAUSE_S)
             last = len(self._given) - 1
-            self._repeat(lambda: writer.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
+            self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
             self.published = last
 
     def _update_skip_list(self) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from ...errors import AcquireTimeout
 from ...model import Change
-from ...sync import Lease
+from ...sync import Lease, OpenCell
 from .items import JobItem, blocks, pack, unpack
 from .job_input import JobInput
 from .records import JobRecords
@@ -25,48 +25,58 @@ def is_published(records: JobRecords, state: JobState, counters: JobCounters, gi
     )
 
 
-class BlockWriter:
-    """Adds the items of ``given`` that a job lacks to its blocks, also while they still arrive, as from a pipe."""
+def publish(
+    records: JobRecords,
+    state: JobState,
+    given: JobInput,
+    may_go_on: Callable[[], bool],
+    on_published: Callable[[int], None],
+) -> None:
+    """Publish the missing items of ``given``, which must be complete, for as long as ``may_go_on()``.
+
+    ``on_published`` is called for each partition that got new items. After `StaleToken`, `LeaseLost`, `Unavailable` or
+    `OutcomeUnknown`, call this again to publish the rest.
+    """
+    lease = _lock(records, may_go_on)
+    if lease is not None:
+        with lease:
+            published = dict(records.published(state))
+            for partition in _differing(state, published, given):
+                opened = records.input_cell(state, partition).open(lease)
+                if _add(
+                    opened, _missing(records, state, partition, PublishedInput.load(opened.value), given), may_go_on
+                ):
+                    on_published(partition)
+
+
+class StreamPublisher:
+    """A publisher of input that is still arriving, as from a pipe."""
 
     def __init__(self, records: JobRecords, given: JobInput) -> None:
         self._records = records
         self._given = given
-        # A complete input is compared by its fingerprints. Only for a stream is each published item marked.
-        self._is_stream = not given.is_complete
-        # The last block of a stream that this process has read or written, by partition.
+        # The last block that this process has read or written, by partition.
         self._read: dict[int, int] = {}
 
     def publish(self, state: JobState, may_go_on: Callable[[], bool], on_published: Callable[[int], None]) -> None:
-        """Publish the missing items that have arrived, for as long as ``may_go_on()``.
+        """Publish the items that have arrived. Callbacks and errors are as for the function `publish`."""
+        partitions = self._given.unpublished(state.partitions)
+        lease = _lock(self._records, may_go_on) if partitions else None
+        if lease is not None:
+            with lease:
+                for partition in partitions:
+                    opened = self._records.input_cell(state, partition).open(lease)
+                    self._find_already_uploaded(state, partition, PublishedInput.load(opened.value).blocks)
+                    if _add(opened, self._blocks(state, partition), may_go_on):
+                        on_published(partition)
 
-        ``on_published`` is called for each partition that got new items. After `StaleToken`, `LeaseLost`, `Unavailable`
-        or `OutcomeUnknown`, call this again to publish the rest.
-        """
-        records, given = self._records, self._given
-        arrived = given.unpublished(state.partitions) if self._is_stream else []
-        if (self._is_stream and not arrived) or (lease := _lock(records, may_go_on)) is None:
-            return
-        with lease:
-            for partition in arrived or _differing(state, dict(records.published(state)), given):
-                opened = records.input_cell(state, partition).open(lease)
-                before = published = PublishedInput.load(opened.value)
-                for block in self._blocks(state, partition, before):
-                    if not may_go_on():
-                        break
-                    fingerprint = published.fingerprint.plus(bytes.fromhex(one.id) for one in block)
-                    published = PublishedInput(fingerprint, published.blocks + 1)
-                    opened.put(published.dump(), [Change(str(published.blocks), pack(block), True)])
-                if published != before:
-                    on_published(partition)
-
-    def _blocks(self, state: JobState, partition: int, published: PublishedInput) -> Iterator[list[JobItem]]:
-        """Yield the blocks to add. For a stream, asking for the next marks the last as published."""
-        if not self._is_stream:
-            yield from _missing(self._records, state, partition, published, self._given)
-            return
-        for number in range(self._read.get(partition, 0) + 1, published.blocks + 1):
+    def _find_already_uploaded(self, state: JobState, partition: int, blocks: int) -> None:
+        for number in range(self._read.get(partition, 0) + 1, blocks + 1):
             self._given.mark_published(read_block(self._records, state, partition, number)[1])
             self._read[partition] = number
+
+    def _blocks(self, state: JobState, partition: int) -> Iterator[list[JobItem]]:
+        """Yield the unpublished blocks. Asking for the next marks the last as published."""
         for block in blocks(self._given.unpublished_items(partition, state.partitions)):
             yield block
             self._given.mark_published(block)
@@ -91,6 +101,18 @@ def read_block(
     found = records.input_cell(state, partition).read([str(number)])
     data = found.entries.get(str(number))
     return PublishedInput.load(found.value), [] if data is None else unpack(data, number)
+
+
+def _add(opened: OpenCell, missing: Iterator[list[JobItem]], may_go_on: Callable[[], bool]) -> bool:
+    """Append the ``missing`` blocks while ``may_go_on()``, and return whether any was written."""
+    before = published = PublishedInput.load(opened.value)
+    for block in missing:
+        if not may_go_on():
+            break
+        fingerprint = published.fingerprint.plus(bytes.fromhex(one.id) for one in block)
+        published = PublishedInput(fingerprint, published.blocks + 1)
+        opened.put(published.dump(), [Change(str(published.blocks), pack(block), True)])
+    return published != before
 
 
 def _differing(

@@ -214,18 +214,17 @@ async def _copy_in(
 
 async def delete_copies(
     store: StoreClientState, prefix: bytes, gone: Callable[[Sequence[bytes]], Sequence[bytes]], *, dry: bool
-) -> tuple[int, int]:
-    """Delete the imported keys under ``prefix`` that their source no longer has. Return how many, and of how many.
+) -> int:
+    """Delete the imported keys under ``prefix`` that their source no longer has, and return their number.
 
     ``gone`` picks them from a batch of keys. Keys that an application wrote stay. ``dry`` only counts.
     """
-    scan, deleted, imported = KeyScan(store, prefix, copied=True), 0, 0
+    scan, count = KeyScan(store, prefix, copied=True), 0
     while not scan.done:
         page = await store.execute(scan.next_page())
         keys = gone([key for _, key in page.keys]) if page.keys else ()
-        imported += len(page.keys)
-        deleted += (await _copy_in(store, [(key, None, 0) for key in keys], CopyRules(dry=dry))).count(WRITTEN)
-    return deleted, imported
+        count += (await _copy_in(store, [(key, None, 0) for key in keys], CopyRules(dry=dry))).count(WRITTEN)
+    return count
 
 
 def _checked(given: object) -> StoredItem:

@@ -9,6 +9,7 @@ from ..._runtime.threads import drive
 from .blocking import ShardedStore
 from .bulk import Restored, added, delete_copies
 from .redis_source import OWN, RedisSource
+from .scan import KeyScan
 
 MOST_ROUNDS = 4
 """The limit of passes over the keys, since applications may keep changing them."""
@@ -68,18 +69,10 @@ def import_redis(
       and that of all imported keys. It raises to stop the import. Unless it returns True, it is called again before
       the deletion if it would remove most of them then.
     """
-
-    def sweep(*, dry: bool) -> tuple[int, int]:
-        running = store._open()  # pyright: ignore[reportPrivateUsage]
-        return drive(delete_copies(running, source.prefix, source.missing, dry=dry))
-
-    def is_confirmed() -> bool:
-        if confirm is None or not delete or dry_run:
-            return True
-        gone, imported = sweep(dry=True)
-        return 2 * gone > imported and confirm(gone, imported)
-
-    agreed = is_confirmed()
+    agreed = not delete or dry_run
+    if confirm is not None and not agreed:
+        gone, imported = _count_gone(store, source)
+        agreed = 2 * gone > imported and confirm(gone, imported)
     first, done = None, Restored()
     left_out: dict[str, tuple[int, list[bytes]]] = {}
     for number in range(1, MOST_ROUNDS + 1):
@@ -96,6 +89,22 @@ def import_redis(
         first = first or done
         if dry_run or (number > 1 and not done.written):
             break
-    if not agreed:
-        is_confirmed()  # it raises to stop the deletion
-    return ImportReport(first or done, done, left_out, sweep(dry=dry_run)[0] if delete else 0)
+    deleted = 0
+    if confirm is not None and not agreed:
+        gone, imported = _count_gone(store, source)
+        if 2 * gone > imported:
+            confirm(gone, imported)
+    if delete:
+        running = store._open()  # pyright: ignore[reportPrivateUsage]
+        deleted = drive(delete_copies(running, source.prefix, source.missing, dry=dry_run))
+    return ImportReport(first or done, done, left_out, deleted)
+
+
+def _count_gone(store: ShardedStore, source: RedisSource) -> tuple[int, int]:
+    """Return how many of the store's imported keys ``source`` lacks, and how many there are."""
+    running = store._open()  # pyright: ignore[reportPrivateUsage]
+    scan, gone, imported = KeyScan(running, source.prefix, copied=True), 0, 0
+    while not scan.done:
+        keys = [key for _, key in drive(running.execute(scan.next_page())).keys]
+        gone, imported = gone + len(source.missing(keys)), imported + len(keys)
+    return gone, imported
