@@ -233,7 +233,9 @@ def test_a_leaving_member_that_takes_long_holds_up_no_other_partition_and_others
         leaving = await clients.in_background(first.leave)
         await until(lambda: gate.inside == [5])
         await until(lambda: set(first.owned) == {5})
-        assert await go(other.partitions("p", 8).members()) == []
+        async with asyncio.timeout(30):  # it retires only after it has released the other partitions
+            while await go(other.partitions("p", 8).members()):
+                await asyncio.sleep(0.005)
         with pytest.raises(Misuse, match="same count"):
             await go(other.partitions("p", 9).join())
         second = await go(other.partitions("p", 8).join(**ledger.callbacks("second")))
