@@ -152,7 +152,7 @@ def test_a_machine_that_starts_no_more_threads_is_one_clear_line(on: Commands) -
     done = subprocess.run(command, input="a\n", capture_output=True, text=True, check=False, env=on.environment,
                           timeout=40)  # fmt: skip
     assert done.returncode == 1
-    assert done.stderr.splitlines()[-1].endswith("fewer --workers")
+    assert done.stderr.splitlines()[-1].endswith("use fewer workers")
     assert "Traceback" not in done.stderr
 
 

@@ -234,7 +234,7 @@ def test_a_leaving_member_that_takes_long_holds_up_no_other_partition_and_others
         await until(lambda: gate.inside == [5])
         await until(lambda: set(first.owned) == {5})
         async with asyncio.timeout(30):  # it retires only after it has released the other partitions
-            while await go(other.partitions("p", 8).members()):
+            while await go(other.partitions("p", 8).members()):  # noqa: ASYNC110
                 await asyncio.sleep(0.005)
         with pytest.raises(Misuse, match="same count"):
             await go(other.partitions("p", 9).join())

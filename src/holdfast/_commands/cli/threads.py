@@ -33,7 +33,7 @@ def end_if_scarce(error: object) -> None:
     if isinstance(error, MemoryError) or (isinstance(error, RuntimeError) and "start new thread" in str(error)):
         with _ending:
             try:
-                say("this machine allows no more threads or memory: raise ulimit -v or -u, or give `each` fewer --workers")
+                say("this machine allows no more threads or memory: raise ulimit -v or -u, or use fewer workers")
             finally:
                 os._exit(1)
 
