@@ -267,7 +267,8 @@ class WatchConnection:
 def connected_watches() -> tuple[Any, list[Any]]:
     connection: Any = WatchConnection()
     watches: Any = KeyWatches(None, asyncio.get_running_loop())  # type: ignore[arg-type]
-    watches._task = watches._connection = watches._call = connection
+    watches._task = asyncio.current_task()
+    watches._connection = watches._call = connection
     return watches, connection.messages
 
 

@@ -47,7 +47,7 @@ def test_a_new_connection_starts_only_the_watches_that_were_not_removed() -> Non
     async def main() -> None:
         connection = MagicMock(lost=asyncio.get_running_loop().create_future())
         watches = KeyWatches(Mock(connect=AsyncMock(return_value=connection), members=MagicMock()), Mock())
-        watches._task = Mock()  # the test connects
+        watches._task = asyncio.current_task()  # the test connects
         removed, _ = (watches.add(KeyRange(key), 1, Mock()) for key in (b"removed", b"kept"))
         watches.remove(removed)
         connection.lost.set_result(None)

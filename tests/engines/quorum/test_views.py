@@ -38,13 +38,13 @@ def test_listings_that_overlap_leave_each_others_pages_whole(monkeypatch: pytest
         yield "names"
         return ["lock:a", "lock:b", "lock:c"]
 
-    def status(*of: Any) -> Any:
+    def look(*of: Any) -> Any:
         yield "standing"
-        return []
+        return SimpleNamespace(claims=())
 
     monkeypatch.setattr(listing, "PAGE", 2)
     monkeypatch.setattr(listing, "_names", names)
-    monkeypatch.setattr(listing, "_status", status)
+    monkeypatch.setattr(listing, "look", look)
     nodes: Any = SimpleNamespace(size=3, listed=[])
 
     def page(start: str) -> Any:
@@ -53,7 +53,7 @@ def test_listings_that_overlap_leave_each_others_pages_whole(monkeypatch: pytest
     first = page("")
     assert [next(first), next(first)] == ["names", "standing"]
     other = page("lock:b")
-    assert next(other) == "standing"
+    assert [next(other), next(first)] == ["standing", "standing"]
     for talk, expected in ((first, "lock:b"), (other, "")):
         with pytest.raises(StopIteration) as over:
             next(talk)
