@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import Callable, Iterator
+from itertools import chain, repeat
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,7 +17,7 @@ from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.quorum import cell_openings
 from holdfast.engines.quorum import cells as quorum_cells
 from holdfast.engines.quorum.rounds import QuorumRound, answered_by
-from holdfast.errors import OutcomeUnknown
+from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.lab.servers.postgres import PostgresServer
 from holdfast.testing.contract import cell_races, turnstile_races
 from holdfast.testing.contract.cell_races import *  # noqa: F403
@@ -103,3 +105,11 @@ def test_a_quorum_accepts_only_one_of_two_puts_that_split_its_nodes(
         fast = seat.put("c", writer, version, "fast", b"fast")
         slow = seat.put("c", writer, version, "slow", b"slow")
     assert fast.accepted != slow.accepted
+
+
+@pytest.mark.parametrize("first", [OutcomeUnknown, Unavailable])
+def test_a_racer_that_gives_up_remembers_an_attempt_that_may_have_landed(first: type[Exception]) -> None:
+    seat = Mock(call=Mock(side_effect=chain([first("the first")], repeat(Unavailable("a later one")))))
+    (racer,) = Race(lambda: seat).racers(1, connected=False)
+    with pytest.raises(first, match="a later one"):
+        racer.call(Mock())

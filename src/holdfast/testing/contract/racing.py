@@ -218,6 +218,8 @@ class Racer(Seat):
             except (OutcomeUnknown, Unavailable) as error:
                 note(f"{self._name} gets {error!r}")
                 self.was_unsure |= isinstance(error, OutcomeUnknown)
+                if attempt == TRIES and self.was_unsure:  # although the last attempt may have had no effect
+                    raise OutcomeUnknown(str(error)) from error
                 if attempt == TRIES:
                     raise
                 time.sleep(0.002 * attempt)
