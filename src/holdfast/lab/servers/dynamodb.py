@@ -8,6 +8,9 @@ from pathlib import Path
 
 from .server import ServerProcess, find_program
 
+# dynalite ends when a client is killed between the header and the body of a request, as happens in a storm.
+_OUTLIVE_CLIENTS = 'process.on("uncaughtException", (error) => { if (error.code !== "ECONNRESET") throw error; });\n'
+
 
 class DynamoServer(ServerProcess):
     """A DynamoDB emulator (dynalite) for tests. It keeps its data when it is restarted."""
@@ -28,6 +31,13 @@ class DynamoServer(ServerProcess):
         program = find_program("dynamodb", "dynalite", package="dynalite of npm")
         listen = ["--host", "127.0.0.1", "--port", str(self.port)]
         return [program, *listen, "--path", str(self.folder / "data"), "--createTableMs", "0"]
+
+    def environment(self) -> dict[str, str]:
+        return {"NODE_OPTIONS": "--require ./outlive_clients.cjs"}
+
+    def launch(self) -> None:
+        (self.folder / "outlive_clients.cjs").write_text(_OUTLIVE_CLIENTS)
+        super().launch()
 
     def answers(self) -> bool:
         socket.create_connection(("127.0.0.1", self.port), 1).close()
