@@ -66,6 +66,19 @@ def test_a_waiter_rests_for_less_time_than_those_ahead_need(write_s: float, pace
     assert queue.take_rests() == pytest.approx([2 * place_s, place_s])
 
 
+def test_the_pace_of_a_queue_is_smoothed_and_counts_only_from_one_departure_to_the_next() -> None:
+    queue = Queue("abcdef")
+    queue.last.client._documents.requests.write_s = 9.0
+    queue.last.now += 0.02
+    queue.leave("a")
+    queue.last.now += 0.03
+    Machine(queue.store).enter("g")
+    queue.push()
+    queue.last.now += 0.03
+    queue.leave("b")
+    assert queue.take_rests()[-1] == pytest.approx((0.02 + 0.06) / 2)
+
+
 @pytest.mark.parametrize("also", ["holds", "watches the members"])
 def test_a_waiter_does_not_rest_if_each_change_concerns_its_client(also: str) -> None:
     queue = Queue("a" if also == "holds" else "za")
