@@ -46,10 +46,10 @@ QUICK = {
     "two fills": Scene("vv-", (keeper(_LOSS), other(fill("a")))),
     "a fill beside a purge": Scene("ttt", (keeper(_LOSS), other(_PURGE))),
     "a move beside a purge": Scene("ttt", (keeper(_MOVE), other(_PURGE))),
-    "a read beside a purge": Scene("vtt", (slow("get"), keeper(compare, _PURGE))),
 }
 
 DEEP = {
+    "a read beside a purge": Scene("vtt", (slow("get"), keeper(compare, _PURGE))),
     "a deletion that one node has": Scene("t--", (slow("get", cut_off="c"), quick("set"), keeper(_PURGE)), pauses=1),
     "a slow read, and a write": Scene("ttt", (slow("get", cut_off="c"), quick("set"), keeper(_PURGE))),
     "a write with a timeout": Scene("ttt", (slow("set", cut_off="c"), keeper(_PURGE)), timeouts=1, pauses=1),
