@@ -203,4 +203,7 @@ class _ConsulAccess(HttpAccess):
         context = ssl.create_default_context(cafile=self._options.get("ca"))
         if "cert" in self._options:
             context.load_cert_chain(self._options["cert"], self._options.get("key"))
+        if not self.verifies:
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
         return context

@@ -55,7 +55,7 @@ class HttpAccess(ABC):
 
     @abstractmethod
     def tls(self) -> ssl.SSLContext:
-        """Return the CAs and the client's certificate for a new connection, which applies `verifies` to them."""
+        """Return the TLS settings for a new connection."""
 
     def log_in(self, timeout_s: float) -> None:  # noqa: B027
         """Get the credentials for the next request, if that can take time."""
@@ -230,8 +230,6 @@ class HttpConnection:
             self._http = http.client.HTTPConnection(host, port, timeout=timeout_s)
         self._http.auto_open = 0  # an automatic reconnect by http.client would not use TLS
         tls = access.tls() if url.scheme == "https" else None
-        if tls is not None and not access.verifies:
-            tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
         try:
             self._http.connect()
             if tls is not None:

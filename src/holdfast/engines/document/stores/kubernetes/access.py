@@ -25,11 +25,14 @@ class ClusterAccess(HttpAccess):
     namespace: str
 
 
-def tls_context(ca_file: str | None = None, ca_text: str | None = None) -> ssl.SSLContext:
+def tls_context(ca_file: str | None = None, ca_text: str | None = None, *, verify: bool = True) -> ssl.SSLContext:
     """Return TLS settings that trust the given CAs, or else the system's, by the rules of kubectl."""
     context = ssl.create_default_context(cafile=ca_file, cadata=ca_text)
     # The certificates of many clusters do not follow RFC 5280 in every detail, and their CA may be an intermediate one.
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+    if not verify:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     return context
 
 
@@ -96,7 +99,7 @@ class ClientAccess(ClusterAccess):
         return {one["key"]: one["value"] for one in self._settings.auth_settings().values() if one["in"] == "header"}
 
     def tls(self) -> ssl.SSLContext:
-        context = tls_context(self._settings.ssl_ca_cert)
+        context = tls_context(self._settings.ssl_ca_cert, verify=self.verifies)
         if self._settings.cert_file:
             context.load_cert_chain(self._settings.cert_file, self._settings.key_file)
         return context

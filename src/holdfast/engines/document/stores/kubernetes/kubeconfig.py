@@ -101,7 +101,7 @@ class KubeconfigAccess(ClusterAccess):
 
     def headers(self) -> Mapping[str, str | Sequence[str]]:
         _, _, _, user, headers, program = self._context
-        token = program.token if program else str(user.get("token") or "").strip()
+        token = program.credentials.token if program else str(user.get("token") or "").strip()
         if user.get("tokenFile") and (not token or os.path.exists(user["tokenFile"])):
             token = token_in(Path(user["tokenFile"]))
         return {**({"Authorization": f"Bearer {token}"} if token else {}), **headers}
@@ -121,8 +121,8 @@ class KubeconfigAccess(ClusterAccess):
 
     def tls(self) -> ssl.SSLContext:
         _, _, cluster, user, _, program = self._context
-        context = tls_context(ca_text=_data(cluster, "certificate-authority") or None)
-        certificate = program.certificate if program else _data(user, "client-certificate")
+        context = tls_context(ca_text=_data(cluster, "certificate-authority") or None, verify=self.verifies)
+        certificate = program.credentials.certificate if program else _data(user, "client-certificate")
         if certificate:
             with tempfile.TemporaryDirectory() as folder:  # ssl loads only files; only their owner can read this one
                 file = Path(folder) / "client.pem"

@@ -9,7 +9,7 @@ import os
 import subprocess
 import threading
 from collections.abc import Mapping
-from typing import IO, Any
+from typing import IO, Any, NamedTuple
 
 from ....._util.clock import monotonic, wall
 from .....errors import Misuse, Unavailable
@@ -25,6 +25,13 @@ REST_S = 1.0
 """How long the outcome of a run stands at least, even if it is a failure or the server refuses it."""
 
 
+class Credentials(NamedTuple):
+    """A token, or a certificate with its key."""
+
+    token: str = ""
+    certificate: str = ""
+
+
 class LoginProgram:
     """A login program that runs in the background, so that no request waits longer than its own timeout.
 
@@ -32,8 +39,7 @@ class LoginProgram:
     """
 
     def __init__(self, login: Mapping[str, Any], cluster: Mapping[str, Any]) -> None:
-        self.token = self.certificate = ""
-        """The credentials: a token, or a certificate with its key."""
+        self.credentials = Credentials()
         self._command = [str(part) for part in (login["command"], *(login.get("args") or ()))]
         self._name = f"the login program {self._command[0]} of the kubeconfig"
         self._hint = " ".join(str(login.get("installHint") or "").split())
@@ -69,7 +75,7 @@ class LoginProgram:
             self._expires_at = self._refresh_at = -math.inf
 
     def wait(self, timeout_s: float) -> None:
-        """Return when the credentials are valid. Raises `Unavailable`, or `Misuse` if the program is not installed."""
+        """Return when `credentials` are valid. Raises `Unavailable`, or `Misuse` if the program is not installed."""
         with self._mutex:
             done = self._done
             if (
@@ -118,8 +124,10 @@ class LoginProgram:
         try:
             status = json.loads(output)["status"]
             certificate = status.get("clientCertificateData")
-            token = (status.get("token") or "").strip() if certificate else status["token"].strip()
-            with_key = f"{certificate}\n{status['clientKeyData']}" if certificate else ""
+            found = Credentials(
+                (status.get("token") or "").strip() if certificate else status["token"].strip(),
+                f"{certificate}\n{status['clientKeyData']}" if certificate else "",
+            )
             expires_at, now = time_of(status.get("expirationTimestamp")), wall()
         except (ValueError, KeyError, TypeError, AttributeError):
             showing.join(REST_S)
@@ -132,7 +140,7 @@ class LoginProgram:
         expires_at = expires_at if expires_at > now + REST_S else math.inf
         # Many programs return the same token until it expires.
         self._refresh_at = expires_at - EARLY_S if expires_at - EARLY_S > now else expires_at
-        self.token, self.certificate, self._expires_at = token, with_key, expires_at
+        self.credentials, self._expires_at = found, expires_at
         self._failure = Unavailable, "gave credentials that are no longer valid"
 
     def _show(self, errors: IO[bytes]) -> None:
