@@ -9,6 +9,7 @@ import contextlib
 import re
 from collections.abc import Mapping
 
+from .._util import forks
 from ..errors import HoldfastError
 from ..model import Turnstile
 from .claim_state import ClaimState
@@ -36,7 +37,8 @@ async def asked_to_leave(session: Session) -> list[ClaimState]:
 
 async def ask_to_leave(session: Session, claims: Mapping[str, Turnstile], timeout_s: float) -> set[str]:
     """Ask the supervised holders of these claims to leave. Return the ids that are still there after ``timeout_s``."""
-    from .groups import group  # Holders, who only read requests, need no groups.
+    with forks.importing():
+        from .groups import group  # Holders, who only read requests, need no groups.
 
     runtime, left = session.runtime, set(claims)
     queue = requests_turnstile(session.engine.capabilities, EVICTIONS)
