@@ -15,7 +15,7 @@ from .checks.breaches import Breaches
 from .checks.excuses import Excused
 from .clocks import EPOCH_S, Clock
 from .faults import Fault
-from .network import SLOW, Route
+from .network import Route, slow_of
 from .plan import Plan
 from .scheduler import Scheduler
 from .steps import HostSteps, Steps
@@ -60,8 +60,8 @@ class Environment:
             for at, rate in enumerate(plan.rates)
         ]
         self.host_clocks, self.server_clocks = clocks[: plan.hosts], clocks[plan.hosts :]
-        slowest = NEVER_S if plan.has_slow_messages else SLOW
-        slow = min(SLOW * plan.base_s, plan.least_ttl_s / 4), self.breaches.slowed
+        slowest = NEVER_S if plan.has_slow_messages else slow_of(plan)
+        slow = plan.base_s * slow_of(plan), self.breaches.slowed
         route = partial(Route, self.scheduler, self.random, plan.base_s, slowest, one_connection, *slow)
         self.steps = Steps(self.scheduler, plan.hosts)
         self.on_answer: list[Callable[[int, str, float], None]] = []

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
+from .plan import Plan
 from .scheduler import Act, Process, Scheduler
 
 TAIL = 0.55
@@ -19,6 +20,14 @@ LONGEST_S = 20.0
 
 SLOW = 25
 """A message that takes this many times the minimum delay is a disturbance, like a fault. That is one in 350."""
+
+
+def slow_of(plan: Plan) -> float:
+    """Return how many times the minimum delay a message may take in this run without being a disturbance.
+
+    A client waits about a quarter of the TTL for a renewal, which is two messages.
+    """
+    return min(SLOW, plan.least_ttl_s / 8 / plan.base_s)
 
 
 class Route:

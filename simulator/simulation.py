@@ -24,7 +24,7 @@ from .environment import Environment
 from .evictor import Onlooker
 from .host import Host
 from .nemesis import Nemesis
-from .network import SLOW
+from .network import slow_of
 from .plan import Plan
 from .protocols import KINDS
 from .scheduler import Endless
@@ -130,7 +130,7 @@ class Simulation:
         # The final state is that of a system at rest. A slow message could end a lease just before it is judged.
         for routes in (*environment.request_routes, *environment.reply_routes):
             for route in routes:
-                route.slowest = min(route.slowest, SLOW)
+                route.slowest = min(route.slowest, slow_of(plan))
         scheduler.stopped = False
         scheduler.run(ended + self.workload.rest_s(plan))
         self._record_final_state()

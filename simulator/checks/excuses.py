@@ -11,7 +11,7 @@ An excuse that no seed needs is deleted. A fault records a *breach* of these ass
   restart without data, a failover, a wiped node, a reboot. Until: one TTL after the fault.
 - No holder or waiter is evicted. Broken by: the operator. Until: one TTL after the eviction.
 - Nobody is killed or paused; the network delivers; the engine answers; no message is slow. Broken by: these faults; a
-  message that takes 25 times the least delay, or a quarter of a TTL. Until: one TTL, ``patience_s`` and 3 s after the
+  message that takes 25 times the least delay, or an eighth of a TTL. Until: one TTL, ``patience_s`` and 3 s after the
   fault.
 - A lease outlasts a few slow messages or lost races. Broken by: a slow message or a lost compare-and-swap, if the TTL
   is below 300 times the least delay (1,000 on several servers). Until: as in the previous item; one TTL after a lost
@@ -120,6 +120,7 @@ EXCUSES: dict[str, Excuse] = {
     "fault_free": Excuse(RENEWED, own_host=True),
     "deadlines": Excuse((A.HOST_CLOCK, A.ENGINE_CLOCK, A.ONE_PRIMARY, A.DISKS_KEPT)),
     "zombies": Excuse((A.ONE_PRIMARY,)),
+    "max hold": Excuse((A.RUNNING,), own_host=True),  # the holder's process ends it; else it lasts until it expires
     "rate": Excuse(RECORDS, during=True),
     "once: twice": Excuse((*EXCLUSION, A.NO_EVICTION), during=True),
     "rounds: short": Excuse((A.ONE_PRIMARY,)),  # the old primary still lists a party that has left on the new one

@@ -99,7 +99,7 @@ class Group(Workload):
         """Yield the members that have not left and are not in their group. A member is known by its payload."""
         for payload, address in host.memory.get("joined", {}).items():
             if address not in queues or all(claim.payload != payload for claim in queues[address].admitted):
-                yield Difference("is not in its group", "group:x", host.name, payload.decode(), settle_s(host.plan))
+                yield Difference("is not in its group", address, host.name, payload.decode(), settle_s(host.plan))
 
     async def _watch_members(self, host: Host) -> None:
         """Follow the list of members, and remember the latest one."""

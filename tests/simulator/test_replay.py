@@ -163,6 +163,18 @@ def test_a_leader_that_stops_when_unsure_may_be_lost_to_one_slow_renewal() -> No
     assert next(filter(is_told, map(run, slow))).violations == []
 
 
+def test_a_member_of_any_group_has_time_to_join_again_after_a_fault() -> None:
+    outcome = run(saved_plan("group", 53))
+    assert any(event.get("why") == "deadline" and event["key"] == "group:y" for event in outcome.events)
+    assert outcome.violations == []
+
+
+def test_only_a_pause_of_its_holder_lets_a_lease_outlast_its_limit() -> None:
+    outcome = run(saved_plan("detach", 174))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if one.check == "max hold"} == {"RUNNING"}
+
+
 def test_a_client_notices_a_restart_between_its_subscription_and_the_reply() -> None:
     assert not run(saved_plan("extend", 100033)).violations
 
