@@ -18,7 +18,7 @@ from holdfast.lab.rivals.compare import figures
 from holdfast.lab.rivals.member import KEY
 from holdfast.lab.storm.targets import SITES
 from holdfast.lab.storm.workloads.counter import BARE, FENCED
-from simulator.protocols import KINDS
+from simulator.protocols import KINDS, PROTOCOLS
 
 Run = dict[str, Any]
 
@@ -53,9 +53,10 @@ def parts(seeds: str = "1-200", minutes: float = 10) -> Iterator[Part]:
     for servers in ("newest", "oldest", "valkey"):
         command = ["make", "test-servers", f"SERVERS={servers}", f"PYTEST_ARGS={junit}"]
         yield Part("tests", f"{servers}-servers", command, counted)
-    for engine in dict.fromkeys(kind.backend.name for kind in KINDS.values()):
-        arguments = f"SIM_ARGS=--engine {engine} --json {OUT}/simulator.jsonl"
-        yield Part("simulator", engine, ["make", "sim", f"SEEDS={seeds}", arguments], simulated)
+    for protocol in PROTOCOLS:
+        title = f"{KINDS[protocol].backend.name}/{KINDS[protocol].workload.protocol}"
+        arguments = f"SIM_ARGS=--protocol {protocol} --json {OUT}/simulator.jsonl"
+        yield Part("simulator", title, ["make", "sim", f"SEEDS={seeds}", arguments], simulated)
     storm = [sys.executable, "-m", "holdfast", "storm", "--for", f"{minutes:g}m", "--out", OUT]
     for place in SITES:
         yield Part("storms", place, [*storm, "--engine", place], stormed)
