@@ -26,6 +26,7 @@ DATABASES = 32
 Published = list[tuple[bytes, bytes]]
 """The messages that commands published, each as its channel and its text."""
 
+_REQUEST_S = 2e-6
 _LAST_CHANNEL = b"end"
 instruments: list[Callable[[bytes], bytes]] = []
 """The functions that add probes to the scripts of clients, while the reach is measured."""
@@ -143,13 +144,17 @@ class Database:
         self._real = real_redis()
         self._number = number
         self._wall = wall
+        self._read_s = self._shown_s = 0.0
         self._constants = constants
         self._scripts: dict[bytes, bytes] = {}  # the hash by which clients call a script, and that of its edited text
         self.forget()
 
     def execute(self, payload: bytes, count: int) -> tuple[list[Any], Published]:
         """Execute the ``count`` commands that a client sent. Return their replies and messages."""
-        return self._real.execute(self._number, self._wall(), self._with_edited_scripts(payload), count)
+        # A request takes time. Those that have piled up during a halt would otherwise see a clock that stands still.
+        before_s, self._read_s = self._read_s, self._wall()
+        self._shown_s = self._read_s if self._read_s < before_s else max(self._read_s, self._shown_s + _REQUEST_S)
+        return self._real.execute(self._number, self._shown_s, self._with_edited_scripts(payload), count)
 
     def _with_edited_scripts(self, payload: bytes) -> bytes:
         parts: list[bytes] = []

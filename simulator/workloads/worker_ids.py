@@ -62,7 +62,8 @@ class WorkerIds(Workload):
         return was_held
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        verdicts = [progress.check(events), *check_tokens(events), admission.check(events)]
+        # The number is known only at the end, so an `ask` does not say when its token was drawn.
+        verdicts = [progress.check(events), *check_tokens(events, records_asks=False), admission.check(events)]
         return [*verdicts, check_smallest(plan, events), fault_free.check(events)]
 
 

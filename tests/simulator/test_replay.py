@@ -175,6 +175,23 @@ def test_only_a_pause_of_its_holder_lets_a_lease_outlast_its_limit() -> None:
     assert {one.assumption.name for one in outcome.excused if one.check == "max hold"} == {"RUNNING"}
 
 
+def test_a_record_that_nobody_touches_outlasts_a_step_back_of_the_clock() -> None:
+    outcome = run(saved_plan("once@redis", 54))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if one.check == "left"} == {"NO_STEP_BACK"}
+
+
+def test_two_primaries_may_give_a_worker_id_to_two_whose_tokens_differ() -> None:
+    outcome = run(saved_plan("worker-ids@redis", 140))
+    assert outcome.violations == []
+    assert "token order" in {one.check for one in outcome.excused}
+
+
+def test_requests_that_have_waited_for_a_halted_redis_get_tokens_from_its_clock() -> None:
+    """Tokens that are ahead of the clock only count up, and both primaries of a failover would count alike."""
+    assert run(saved_plan("evictions@redis", 67)).violations == []
+
+
 def test_a_client_notices_a_restart_between_its_subscription_and_the_reply() -> None:
     assert not run(saved_plan("extend", 100033)).violations
 
