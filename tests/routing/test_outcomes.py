@@ -117,6 +117,16 @@ def test_an_explicit_tries_counts_refusals_and_the_default_does_not(fleet: Fleet
         assert len(fleet.sent) == sends
 
 
+def test_a_grpc_error_without_a_status_reaches_the_caller_and_blames_no_node(fleet: Fleet) -> None:
+    """An interceptor may raise a bare ``grpc.RpcError``, which has no ``code``."""
+    bare = type("RpcError", (Exception,), {"__module__": "grpc"})
+    fleet.open(failures=1)
+    fleet.errors["a"] = bare()
+    with pytest.raises(bare):
+        fleet.call(fleet.key_of("a"))
+    assert (fleet.sent, fleet.router.avoided()) == (["a"], {})
+
+
 # -- the judge
 
 

@@ -225,6 +225,11 @@ def test_a_hot_key_spills_over_by_the_nodes_weights_and_comes_back(fleet: Fleet)
     assert fleet.call(key) == "a"
 
 
+def test_a_call_that_has_ended_is_no_load(fleet: Fleet) -> None:
+    fleet.open(max_load=1.25)
+    assert [fleet.call(fleet.key_of("a")) for _ in range(10)] == ["a"] * 10
+
+
 def test_the_shipped_hooks_show_a_failure_and_a_broken_hook_harms_no_call(
     fleet: Fleet, caplog: pytest.LogCaptureFixture
 ) -> None:
