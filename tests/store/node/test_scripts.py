@@ -396,6 +396,16 @@ def test_a_walk_leaves_other_stores_alone(node: RedisNode, redis_url: str, name:
         other.close()
 
 
+def test_a_key_that_was_emptied_by_hand_is_absent_for_reads_and_walks(node: RedisNode) -> None:
+    origin, emptied, kept = RequestOrigin("mine", 1), RecordKey(1, b"emptied"), RecordKey(1, b"kept")
+    node.do(JoinStore(origin, markers.SERVING, "one"))
+    node.do(WriteRecords(origin, [(key, Record(WriteStamp(0, 1, 1), b"v", now_ms())) for key in (emptied, kept)]))
+    node.raw(b"SET", f"holdfast:store:{NAME}:0001:emptied".encode(), b"")
+    assert node.do(ReadRecords([emptied], heads=True)).records == [Record(NONE, None)]
+    for walk in ScanRecords(0, 100), ScanRecords(0, 100, heads=False), ScanRecords(0, 100, ended_ms=now_ms() + HOUR_MS):
+        assert list(all_of(node, walk)) == [kept]
+
+
 def test_a_record_of_another_release_is_told_and_not_overwritten(node: RedisNode) -> None:
     origin, place = RequestOrigin("mine", 1), RecordKey(1, b"k")
     node.do(JoinStore(origin, markers.SERVING, "one"))

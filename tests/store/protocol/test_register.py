@@ -70,6 +70,15 @@ def test_a_quiet_read_asks_as_few_as_it_needs_in_one_round_and_a_write_takes_two
     assert {name for name, _ in nodes.asked} < set(nodes.map.sets(nodes.map.partition(K))[0])
 
 
+def test_a_store_that_writes_to_all_nodes_is_read_while_only_one_is_up() -> None:
+    nodes = Nodes(write=3, read=1)
+    client = nodes.client()
+    client.run(client.registers.set(WriteItem(K, b"v"), client.until()))
+    for up in "abc":
+        nodes.down = set("abc") - {up}
+        assert client.run(client.registers.get(K, client.until())).value == b"v"
+
+
 def test_a_write_survives_one_node_that_refuses_and_one_that_is_silent() -> None:
     for trouble in ("down", "deaf", "mute"):
         nodes = Nodes()
@@ -265,6 +274,22 @@ def test_a_holder_reads_its_own_value_in_one_round_from_a_write_quorum(write: in
     nodes.rounds, nodes.asked = 0, []
     assert client.run(client.registers.get_fenced(K, 5, client.until()))[:2] == (stamp, b"v")
     assert (nodes.rounds, len(nodes.asked)) == (1, max(write, read))
+
+
+def test_of_two_reads_under_one_token_at_once_only_the_first_writes_the_value_again() -> None:
+    nodes = Nodes()
+    client, other = nodes.client(1), nodes.client(2)
+    client.run(client.registers.put(WriteItem(K, b"five"), 5, client.until()))
+
+    def meanwhile(name: str, order: NodeRequest) -> None:
+        if isinstance(order, RaiseFence):
+            nodes.before = lambda name, order: None
+            other.run(other.registers.get_fenced(K, 6, other.until()))
+
+    nodes.before = meanwhile
+    nodes.asked.clear()
+    assert client.run(client.registers.get_fenced(K, 6, client.until())).value == b"five"
+    assert [nodes.writes_to(name) for name in "abc"] == [1, 1, 1]
 
 
 def test_what_a_holder_has_read_under_its_token_stays_although_only_one_node_had_it() -> None:

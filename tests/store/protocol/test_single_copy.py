@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from holdfast.errors import OutcomeUnknown
+from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.store.data.requests import NodeRequest, WriteRecords
 from holdfast.store.protocol.register import WriteItem
 from tests.support.store_nodes import Nodes
@@ -48,6 +48,22 @@ def test_a_write_whose_answer_was_lost_does_not_come_back_over_a_later_one(nodes
     with pytest.raises(OutcomeUnknown):
         one.run(one.registers.set(WriteItem(K, b"first"), one.until()))
     assert one.run(one.registers.get(K, one.until())).value == b"later"
+
+
+@pytest.mark.parametrize(("keys", "error"), [([K], Unavailable), ([K, b"new"], OutcomeUnknown)], ids=["none", "some"])
+def test_a_write_whose_node_dies_after_a_refusal_tells_whether_any_key_was_written(
+    nodes: Nodes, keys: list[bytes], error: type[Exception]
+) -> None:
+    one, other = nodes.client(1), nodes.client(2)
+    other.registers.wall_ms = lambda: nodes.wall_ms() - 60_000
+    one.run(one.registers.set(WriteItem(K, b"1"), one.until()))
+    one.run(one.registers.get_fenced(K, 7, one.until()))
+    nodes.before = lambda name, order: nodes.down.add(name)  # it still answers this request
+    with pytest.raises(error, match="no connection to a"):
+        other.run(other.registers.set_many([WriteItem(key, b"2") for key in keys], other.until()))
+    nodes.before, nodes.down = lambda name, order: None, set()
+    found = one.run(one.registers.get_many(keys, one.until()))
+    assert [record.value for record in found] == [b"1", b"2"][: len(keys)]
 
 
 def test_a_write_succeeds_while_its_key_moves_though_the_clock_of_its_writer_is_behind() -> None:
