@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import threading
 from typing import Any
 from unittest import mock
 
 import pytest
 
+from holdfast.engines.document import advisory_waits
 from holdfast.engines.document.advisory_waits import AdvisoryWaits
 from holdfast.engines.document.engine import DocumentEngine
+from holdfast.engines.document.observed_queues import WAITING_S
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, State
@@ -54,6 +57,36 @@ def test_a_waiter_costs_a_thread_only_if_the_store_has_advisory_locks(has_locks:
         for id in "ab":
             link.call(engine.enter(LOCK, Claim(id, 1, 600.0, link.inbox), False), 60.0)
         assert any(one.name == "holdfast-advisory" for one in set(threading.enumerate()) - before) == has_locks
+
+
+def test_a_waiter_with_nothing_to_block_on_polls_ever_more_slowly_up_to_a_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    now, looks, is_over = 0.0, list[float](), threading.Event()
+
+    def let_pass(time_s: float) -> None:
+        nonlocal now
+        now += max(0.0, time_s)
+
+    def look(turnstile: object) -> None:
+        looks.append(now)
+        let_pass(0.01)
+
+    def ahead(*place: object) -> str:
+        if now < 60:
+            return "holder"
+        is_over.set()
+        return ""
+
+    monkeypatch.setattr(advisory_waits, "monotonic", lambda: now)
+    with contextlib.closing(AdvisoryWaits(lambda timeout_s: None, ahead, look)) as waits:
+        waits._left = mock.Mock(wait=let_pass)
+        assert waits.join(LOCK, "a", 0)
+        assert is_over.wait(60)
+    pauses = [later - earlier for earlier, later in itertools.pairwise(looks)]
+    assert len(looks) < 100
+    assert pauses[0] < 0.1
+    assert max(pauses) == pytest.approx(WAITING_S, abs=0.1)
 
 
 class Waiter:

@@ -213,6 +213,31 @@ def test_a_late_reading_of_the_clock_does_not_replace_a_newer_one() -> None:
     assert one.client._documents.timing.reading().told == pytest.approx(store.shows, abs=1)
 
 
+def test_a_claim_keeps_its_date_of_entering_though_another_thread_reads_the_clock_while_it_is_parsed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    store = Fleet()
+    holder = store.machine()
+    documents = holder.client._documents
+
+    def since() -> float:
+        return json.loads(store.read(key_of("queue", "", LOCK.address), 1.0).text)["claims"][0]["since"]
+
+    def overtaken() -> float:
+        monkeypatch.undo()
+        store.step(0.0005)  # two readings differ by a part of their round trips
+        holder._run(documents.read_clock(holder.deadline()))
+        return documents.timing.shift_s()
+
+    holder.enter("a")
+    entered_at = since()
+    holder._run(holder.client.look(LOCK, holder.deadline()))
+    monkeypatch.setattr(documents.timing, "shift_s", overtaken)
+    holder._run(holder.client.look(LOCK, holder.deadline()))
+    assert holder.renew("a") is State.ADMITTED
+    assert since() == entered_at
+
+
 @pytest.mark.parametrize(("clock", "every_s"), [(EXACT, 6), (ROUGH, 20)])
 def test_after_a_step_back_short_runs_get_a_dead_holders_lock_one_lease_later(clock: str, every_s: float) -> None:
     store = Fleet(clock)

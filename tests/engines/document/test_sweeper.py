@@ -11,6 +11,8 @@ import pytest
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.link_operations import LinkOperations
+from holdfast.engines.document.requests import Deadline
+from holdfast.engines.document.sweeper import SWEEP_S
 from holdfast.model import Claim, Turnstile
 from tests.support.document_clients import FaultyStore, Machine
 
@@ -30,6 +32,7 @@ class Shop(FaultyStore):
         return self.now
 
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
+        self.calls["list"] += 1
         return super().list(prefix, after, timeout_s)[:PAGE]
 
     def records(self, name: str) -> int:
@@ -75,3 +78,15 @@ def test_a_record_costs_a_few_reads_however_many_are_live() -> None:
     for number in range(500):
         shop.record(client, f"live:{number}", 1e6)
     assert shop.calls["read"] < 500 * 10
+
+
+def test_a_new_name_costs_no_sweep_until_a_minute_has_passed() -> None:
+    shop = Shop()
+    client = shop.client()
+    for number in range(5):
+        shop.record(client, f"live:{number}", 1e6)
+    assert shop.calls["list"] == 0
+    shop.now += SWEEP_S
+    for _ in range(10):  # the background loop would delete the unused locks first
+        Machine(shop)._run(client.client.unused.delete_next(Deadline(lambda: shop.now, 10.0)))
+    assert shop.calls["list"] > 0

@@ -147,6 +147,15 @@ def test_writes_that_were_given_up_do_not_stay_blocked_on_the_server(
         eventually(lambda: not account.connections(), 30)
 
 
+def test_losing_the_race_to_create_a_document_costs_no_connection(account: Account) -> None:
+    with contextlib.closing(MySqlStore(account.url)) as store:
+        version = store.write("x", "1", None, 60)
+        before = account.connections()
+        assert store.write("x", "2", None, 60) is None
+        assert store.read("x", 60) == ("1", version)
+        assert set(account.connections()) <= set(before)
+
+
 @pytest.mark.parametrize("server_id", [1, 2])
 def test_after_a_failover_to_another_server_nobody_is_let_in_at_once(
     sql: Sql, account: Account, server_id: int
