@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from itertools import pairwise
+from statistics import median
 from typing import Any
 
 import pytest
 
 from holdfast.core.partitions.assigner import reassign
+from holdfast.core.partitions.intervals import RANK_S
 from holdfast.model import Claim, Turnstile
 from tests.support.apis import Api, go
 from tests.support.ledger import Ledger
@@ -152,5 +155,36 @@ def test_a_decline_that_the_assignment_has_lost_counts_until_it_can_be_restored(
         await hf.clock.advance(10)
         assert 0 in after.of(share.member_id)
         assert 0 not in share.owned
+
+    Api("aio").run(scenario)
+
+
+@pytest.mark.parametrize("reply_s", [0.0, 0.4])
+def test_slow_replies_do_not_put_off_the_next_try_to_assign(monkeypatch: pytest.MonkeyPatch, reply_s: float) -> None:
+    """The partitions of a member that has left have no owner until a try succeeds."""
+
+    async def scenario(hf: Any) -> None:
+        stays, leaves = await hf.partitions("p", 4).join(), await hf.other().partitions("p", 4).join()
+        await hf.clock.advance(5)
+        hold_the_lock(hf)
+        session, tried_at = hf.session, list[float]()
+        call_many, enter = session.call_many, hf.engine.enter
+
+        async def slowly(*arguments: Any) -> Any:
+            await session.runtime.sleep(reply_s)
+            return await call_many(*arguments)
+
+        def noting(turnstile: Turnstile, *arguments: Any, **options: Any) -> Any:
+            if turnstile == LOCK:
+                tried_at.append(hf.clock.now())
+            return enter(turnstile, *arguments, **options)
+
+        await leaves.leave()
+        await hf.clock.advance(1)
+        monkeypatch.setattr(session, "call_many", slowly)
+        monkeypatch.setattr(hf.engine, "enter", noting)
+        await hf.clock.advance(BUSY_S + 5)
+        assert median(later - earlier for earlier, later in pairwise(tried_at)) == pytest.approx(2 * RANK_S, abs=0.05)
+        assert len(stays.owned) == 4
 
     Api("aio").run(scenario)

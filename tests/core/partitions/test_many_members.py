@@ -162,3 +162,16 @@ def test_a_member_does_not_ask_the_engine_whether_its_own_partitions_have_arrive
     assert {call.args[0].kind for call in look.call_args_list} == {"partitions"}
     (change,) = members.hf.partitions("p", COUNT).assignment().history
     assert change.steps[-1].what == "every partition is with its owner"
+
+
+def test_members_learn_of_a_new_assignment_without_listing_each_other(
+    members: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for _ in range(3):
+        members.join()
+    engine = members.hf.engine
+    monkeypatch.setattr(engine, "_look", look := Mock(wraps=engine._look))
+    members.shares[0].change_weight(2)
+    members.hf.clock.advance(1)
+    assert [len(share.owned) for share in members.shares] == [30, 15, 15]
+    assert [call.args[0].kind for call in look.call_args_list].count("partitions") == 1, "by the one that assigned"
