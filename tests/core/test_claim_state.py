@@ -109,3 +109,16 @@ def test_no_renewal_overtakes_the_enter_of_a_waiter_that_enters_anew() -> None:
     claim_state.gone(6.0)
     claim_state.sent(6.0, lambda: "new")
     assert claim_state.time_passed(6.0) == ()
+
+
+def test_a_late_reply_from_the_time_of_waiting_does_not_cost_a_lease_its_token() -> None:
+    """A quorum gives a waiter no token, and a renewal of the waiter may be answered after its own request."""
+    claim_state, waiting = ClaimState(LOCK, Claim("id", 1, 15.0), Box(), True, None), ClaimStatus(State.WAITING)
+    claim_state.sent(0.0, str)
+    claim_state.replied(0.0, waiting, 0.0, 1 / 3, -1.0, is_own=True)
+    claim_state.replied(5.1, ADMITTED, 5.2, 1 / 3, -1.0, is_own=True)
+    claim_state.replied(5.0, waiting, 5.2, 1 / 3, -1.0, is_own=False)
+    claim_state.taken(5.2)
+    assert claim_state.token == ADMITTED.token
+    claim_state.replied(10.0, ADMITTED, 10.1, 1 / 3, -1.0, is_own=False)
+    assert claim_state.phase is Phase.HELD

@@ -244,6 +244,19 @@ def test_generators_that_only_acquire_for_their_caller_enter_again(hf: sync.Clie
     assert share(*acquire_all(), *in_block(locks[0]), lease)
 
 
+def test_a_generator_that_enters_a_lock_by_hand_acquires_it_for_its_caller(hf: sync.Client) -> None:
+    outer, inner = (hf.lock("x", reentrant=True, timeout_s=0) for _ in range(2))
+
+    def enter() -> Generator[Any]:
+        yield outer.__enter__()
+
+    (lease,) = enter()
+    with ExitStack() as stack:
+        stack.push(outer)
+        assert share(*in_block(inner), lease)
+    assert lease.state == "RELEASED"
+
+
 @pytest.fixture
 def fixtures_lease(hf: sync.Client) -> Iterator[sync.Lease]:
     with hf.lock("x", reentrant=True) as lease:
@@ -418,6 +431,49 @@ def test_a_blocking_lock_that_another_task_of_the_loop_holds_is_a_certain_deadlo
         return list(await asyncio.gather(request(), request(), return_exceptions=True))
 
     assert [type(result) for result in asyncio.run(main())] == [type(None), Misuse]
+
+
+def test_a_task_waits_for_a_blocking_lock_that_another_task_has_passed_on_to_a_thread(
+    hf: sync.Client, pool: ThreadPoolExecutor
+) -> None:
+    lock, claims = hf.lock("x", timeout_s=100), hf.session.claim_states
+
+    def when_wanted(lease: sync.Lease) -> None:
+        eventually(lambda: len(claims) != 1)  # a waiter has come, or a failed test has closed the client
+        lease.release()
+
+    async def produce() -> None:
+        pool.submit(when_wanted, lock.acquire())
+
+    async def main() -> None:
+        await asyncio.create_task(produce())
+        with hf, lock as lease:
+            assert lease.is_held
+
+    asyncio.run(main())
+
+
+def test_a_task_is_kept_out_of_an_async_block_that_runs_in_no_task() -> None:
+    """Callbacks of the loop run such a block, as Twisted's do. Its thread does not stand still while tasks run."""
+
+    async def scenario(hf: Any) -> None:
+        lock, attempts = hf.lock("x", reentrant=True, cancel_on_lost=False), asyncio.Queue[Any]()
+        lease = await lock.acquire()
+
+        async def block() -> None:
+            async with lease:
+                attempts.put_nowait(asyncio.ensure_future(lock.try_acquire()))
+                await asyncio.sleep(0)
+
+        running = block()
+        asyncio.get_running_loop().call_soon(running.send, None)
+        try:
+            assert await (await attempts.get()) is None
+            assert lease.is_held
+        finally:
+            await asyncio.create_task(running)
+
+    Api("aio").run(scenario)
 
 
 def test_a_program_with_one_thread_is_told_at_once_that_it_acquires_twice() -> None:

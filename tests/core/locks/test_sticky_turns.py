@@ -126,6 +126,32 @@ def test_a_lease_that_is_lost_just_after_a_late_renewal_holds_up_nobody(monkeypa
     Api("aio").run(scenario)
 
 
+def test_a_signal_handler_keeps_the_lock_that_it_takes_while_a_lost_lease_is_forgotten(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario(hf: Any) -> None:
+        lock, drop, taken = hf.lock("x", sticky=True), KeptLease.drop, []
+        await take(lock)
+        (kept,) = hf.session.claim_states.values()
+
+        def drop_and_handle(kept_lease: KeptLease) -> None:
+            monkeypatch.undo()
+            drop(kept_lease)
+            taken.append(lock.acquire())
+
+        monkeypatch.setattr(KeptLease, "drop", drop_and_handle)
+        take_from_engine(hf, kept)
+        hf.session.renewer.lose(kept, "a renewal was refused")
+        (lease,), theirs = taken, hf.other().lock("x")
+        with pytest.raises(AcquireTimeout):
+            theirs.acquire(timeout_s=10)
+        assert lease.is_held
+        lease.release()
+        assert theirs.acquire(timeout_s=10).is_held
+
+    Api("sync").run(scenario)
+
+
 def test_a_failed_attempt_that_is_interrupted_does_not_take_the_lease_from_the_next_here() -> None:
     async def scenario(hf: Any) -> None:
         lock, pass_on = hf.lock("x", sticky=True), KeptLease._pass_on

@@ -242,6 +242,35 @@ def test_a_lease_that_was_renewed_after_it_was_lost_here_is_given_back(runtime: 
     assert "lock:x" not in runtime.engine.queues
 
 
+def test_a_lock_that_was_given_up_just_before_its_caller_learned_of_it_is_given_back_at_once(runtime: Runtime) -> None:
+    session = runtime.session
+    claim_state = lease.new_claim_state(session, LockSpec(Turnstile("lock", "x", 1)))
+    drive(session.enter(claim_state, nowait=True, give_up_at=NEVER_S))
+    session.renewer.drop(claim_state)
+    session.mark_held(claim_state)
+    assert (claim_state.ended, "lock:x" in runtime.engine.queues) == ("lost", True)
+    drive(session.renewer._round())
+    assert "lock:x" not in runtime.engine.queues
+
+
+@pytest.mark.parametrize("others", [0, 1])
+def test_no_renewal_is_sent_for_a_lease_that_was_released_before_the_call_began(
+    runtime: Runtime, monkeypatch: pytest.MonkeyPatch, others: int
+) -> None:
+    """The release has left no tombstone, so on some engines the renewal could bring the claim back."""
+    runtime.engine.__class__ = Small
+    released, *held = take(runtime, *numbered(1 + others))
+    calls: list[Any] = []
+    monkeypatch.setattr(runtime, "spawn", lambda protocol, name: calls.append(protocol))
+    runtime.pass_time(5.0)
+    drive(runtime.session.renewer._round())
+    drive(runtime.session.release(released))
+    (call,) = calls
+    drive(call)
+    assert runtime.ops() == ["leave"] + ["renew"] * others
+    assert all(claim_state.deadline > START_S + 19 for claim_state in held)
+
+
 def test_a_release_that_raises_is_tried_again_after_a_pause(
     runtime: Runtime, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
