@@ -21,7 +21,7 @@ from holdfast.model import Claim, Turnstile
 from tests.support.client_control import renew_now
 from tests.support.observer import Observer
 from tests.support.redis_live import renewed
-from tests.support.zookeeper_live import LONG, Waiter, is_in_doubt
+from tests.support.zookeeper_live import LONG, Waiter, is_in_doubt, session_of
 
 pytestmark = pytest.mark.live
 
@@ -198,6 +198,22 @@ def test_a_released_claim_that_a_restore_brings_back_goes_and_a_held_one_stays(
     look = observer(servers.url)
     assert look.holders("kept") == [kept.token]
     assert look.holders("x") == ([] if lists_ephemerals(servers) else [released.token])
+
+
+@pytest.mark.parametrize("api_name", ["sync"])
+@pytest.mark.parametrize("writes", [0, 1])
+def test_a_restore_is_noticed_even_if_it_has_lost_only_one_write(
+    writes: int, zookeeper_server: ZooKeeperServer, connect: Connect
+) -> None:
+    """The client's first request is logged too, so it gets the zxid of the lost write."""
+    client = connect(f"{zookeeper_server.url}?{LONG}", patience_s=60.0)
+    client.ping()
+    back_up(zookeeper_server)
+    for _ in range(writes):
+        session_of(client).client.create("/lost")
+    restore(zookeeper_server)
+    client.ping()
+    assert is_in_doubt(client) == bool(writes)
 
 
 @pytest.mark.slow

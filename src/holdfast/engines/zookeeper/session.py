@@ -197,7 +197,8 @@ class ZooKeeperSession:
         # A restored ensemble begins a new epoch, the upper half of a zxid, so its zxids may be higher than before. But
         # a true successor gives each session its whole timeout again.
         ended_early = is_new and monotonic() < self._answered_at + self.target.session_timeout_s
-        if zxid < zxid_before or (ended_early and zxid >> 32 != zxid_before >> 32):
+        # The confirmation has just taken a zxid, so the same one as before means that a write is lost.
+        if zxid <= zxid_before or (ended_early and zxid >> 32 != zxid_before >> 32):
             self.continuity.lost("ZooKeeper has lost its data or was restored from a backup")
         if is_new or self._comparisons >= COMPARISONS:
             return
