@@ -1,7 +1,7 @@
 """What happens to a deployment. Each event returns once the deployment serves again.
 
-- ``failover``: ``SENTINEL FAILOVER``, ``CLUSTER FAILOVER``, etcd's transfer of leadership, ``replSetStepDown``, or a
-  clean stop of PostgreSQL and a promotion.
+- ``failover``: ``SENTINEL FAILOVER`` once the replica has caught up, ``CLUSTER FAILOVER``, etcd's transfer of
+  leadership, ``replSetStepDown``, or a clean stop of PostgreSQL and a promotion.
 - ``rolling``: each server is stopped cleanly and started again; the primary last, after a planned failover where there
   is one.
 - ``replace``: a member without data takes the place and address of a follower; then comes a planned failover.

@@ -122,7 +122,11 @@ class Sentinels(_OnRedis[RedisServer]):
         return lambda: self._write(client)
 
     def hand_over(self) -> None:
-        old = self.primary()
+        old, replica = self.primary(), self.followers()[0]
+        # Unlike a cluster, Sentinel promotes a replica that lags. One that has just synchronized counts as connected
+        # for up to a second before it gets any write.
+        offset = int(info(old.port, "INFO REPLICATION")["master_repl_offset"])
+        self.wait("the replica to catch up", lambda: ask(replica.port, "ROLE")[4] >= offset)
         self.wait(
             "a sentinel to begin a failover", lambda: ask(self.sentinels[0].port, "SENTINEL", "FAILOVER", SERVICE)
         )
