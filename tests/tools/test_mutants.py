@@ -135,7 +135,7 @@ def test_a_run_tells_killed_from_surviving_and_continues_with_new_tests(tmp_path
     code, out = run()
     assert code == 1
     assert "<= -> >\n    killed by tests/core/test_less.py::test_less" in out
-    assert "<= -> < (0 tried of 0 tests that reach it)" in out
+    assert "<= -> < (1 tried of 1 tests that reach it)" in out
     assert "| all | 1 | 1 | 0 | 50 % |" in out
 
     write("tests/core/test_same.py", "from holdfast.core.rule import fits\ndef test_same():\n    assert fits(2, 2)\n")

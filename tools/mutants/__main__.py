@@ -21,7 +21,7 @@ from pathlib import Path
 
 from . import targets
 from .mutant import Mutant
-from .reach import Reach, Test
+from .reach import Reach, Test, reaching
 from .results import Results, equivalent, fates, table
 from .trial import try_to_kill
 from .workspace import Workspace
@@ -57,8 +57,8 @@ def main(argv: Sequence[str] | None = None, root: Path = Path(__file__).parents[
         return INTERRUPTED
     survivors = [mutant for mutant in sample if not results.killers.get(mutant.id) and mutant.id not in reasons]
     for mutant in survivors:
-        reaching, untried = sum(test.reaches(mutant) for test in tests), len(results.untried(mutant, tests))
-        print(f"survivor {mutant} ({reaching - untried} tried of {reaching} tests that reach it)")
+        count, untried = len(reaching(mutant, tests)), len(results.untried(mutant, tests))
+        print(f"survivor {mutant} ({count - untried} tried of {count} tests that reach it)")
     counts = fates(sample, parts, results, reasons)
     print(f"\n{len(sample):,} of {len(everything):,} mutants", *table(counts), sep="\n")
     if options.json:

@@ -49,6 +49,14 @@ class Test:
         return sum(self.marks[number] for number in numbers) / max(1, len(numbers))
 
 
+def reaching(mutant: Mutant, tests: Sequence[Test]) -> list[Test]:
+    """Return the tests that reach a mutant, or else those that ran its file.
+
+    A probe sees only the truth of a condition, and not its value or what else it does.
+    """
+    return [test for test in tests if test.reaches(mutant)] or [test for test in tests if test.share_of(mutant.path)]
+
+
 class Reach:
     """The records of a checkout's tests, which are kept in ``folder``."""
 

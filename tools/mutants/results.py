@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from .mutant import Mutant
-from .reach import Test
+from .reach import Test, reaching
 from .trial import Trial
 
 EQUIVALENT = "tools/mutants/equivalent.toml"
@@ -46,7 +46,7 @@ class Results:
 
     def untried(self, mutant: Mutant, tests: Sequence[Test]) -> list[Test]:
         """Return the tests that reach a mutant, and have not been tried on it as they are now."""
-        return [test for test in tests if test.reaches(mutant) and _name(test) not in self._tried[mutant.id]]
+        return [test for test in reaching(mutant, tests) if _name(test) not in self._tried[mutant.id]]
 
 
 def _name(test: Test) -> str:
