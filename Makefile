@@ -136,7 +136,7 @@ one-process: $(VENV)/.ready-test ## look for faults among the threads, tasks and
 storm: $(VENV)/.ready-test ## check all workloads under pauses, kills, network cuts and restarts (MINUTES=10 ENGINE=redis STORM_ARGS=…)
 	@$(BIN)/holdfast storm --for '$(MINUTES)m' $(if $(ENGINE),--engine '$(ENGINE)') $(STORM_ARGS)
 
-clusters: $(VENV)/.ready-test ## measure clusters under failovers, restarts and cuts, 25 minutes; writes docs/project/clusters.md (CLUSTERS_ARGS='--cluster etcd')
+clusters: $(VENV)/.ready-test ## measure clusters under failovers, restarts and cuts, 45 minutes; writes docs/project/clusters.md (CLUSTERS_ARGS='--cluster etcd')
 	@$(BIN)/python -m tools.cluster_table --run $(CLUSTERS_ARGS)
 
 soak: $(VENV)/.ready-test ## check for leaks of held locks, names, timeouts and clients on all engines, about 30 minutes (ENGINE=redis SOAK_ARGS='--held 100000 --minutes 10')

@@ -170,7 +170,7 @@ def main() -> int:
     add("--run", action="store_true", help="measure first")
     add("--cluster", nargs="+", choices=CLUSTERS, help="only these deployments")
     add("--event", nargs="+", choices=EVENTS, help="only these events")
-    add("--jobs", type=int, default=2 * (os.cpu_count() or 1), help="scenarios at a time; two for each core")
+    add("--jobs", type=int, default=os.cpu_count() or 1, help="scenarios at a time; one for each core")
     add("--out", type=Path, default=ROOT / "build" / "clusters", help="the folder for histories and logs")
     add("--show", action="store_true", help="only print the saved results, with a line for each scenario")
     given = parser.parse_args()

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
 from holdfast.lab import history
+from holdfast.lab.clusters.events import EVENTS
 from holdfast.lab.rivals import RIVALS
 from holdfast.lab.rivals.compare import figures
 from holdfast.lab.rivals.member import KEY
@@ -61,7 +62,8 @@ def parts(seeds: str = "1-200", minutes: float = 10) -> Iterator[Part]:
     for place in SITES:
         yield Part("storms", place, [*storm, "--engine", place], stormed)
     yield Part("rivals", "", [*storm, "--rival", ",".join(RIVALS)], beside)
-    yield Part("clusters", "", ["make", "clusters"])  # which saves its results itself
+    for event in EVENTS:  # `make clusters` saves its results itself
+        yield Part("clusters", event, ["make", "clusters", f"CLUSTERS_ARGS=--event {event}"])
     yield Part("soak", "", ["make", "soak", f"SOAK_ARGS=--json {OUT}/soak.json"], soaked)
     yield Part("mutants", "", ["make", "mutants", f"MUTANTS_ARGS=--json {OUT}/mutants.json"], planted)
 
