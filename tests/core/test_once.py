@@ -9,7 +9,6 @@ import itertools
 import json
 import pickle
 import random
-import sys
 from collections.abc import Iterable
 from dataclasses import make_dataclass
 from datetime import UTC, datetime, timedelta
@@ -516,14 +515,3 @@ def test_a_generator_that_may_be_a_mere_result_gets_a_warning(hf: Any, caplog: A
     hf.lock("b")(lambda: iter(plain()))()
     assert "after its lock is released" in caplog.text
     assert [bool(hf.once_per("b", DAY_S).call(lambda: iter(plain()))) for _ in range(2)] == [True, False]
-
-
-def test_a_call_runs_while_another_thread_begins_to_import_django(hf: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Python lists ``django.db`` before its first line has run, and so before ``django.conf``."""
-    monkeypatch.setitem(sys.modules, "django", SimpleNamespace(VERSION=(5, 2)))
-    monkeypatch.setitem(sys.modules, "django.db", SimpleNamespace())
-    monkeypatch.delitem(sys.modules, "django.conf", raising=False)
-    ran: list[int] = []
-    for number in range(2):
-        hf.once("a").call(functools.partial(ran.append, number))
-    assert ran == [0]

@@ -6,13 +6,13 @@ import asyncio
 import collections
 import contextlib
 import inspect
-import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from operator import methodcaller
 from typing import Any, TypeVar
 
 from .._util import clock
+from .._util.modules import imported
 from ..contract import AsyncLink, Deliver, Request
 from ..errors import Misuse
 from ..model import NEVER_S, Signal, Turnstile
@@ -34,9 +34,9 @@ def anyio_shield() -> contextlib.AbstractContextManager[object]:
 
     A cancelled scope cancels its tasks anew in every iteration of the loop, so waiting inside it would spin.
     """
-    if "anyio" not in sys.modules or _running_loop() is None:
+    if (anyio := imported("anyio")) is None or _running_loop() is None:
         return contextlib.nullcontext()
-    scope: contextlib.AbstractContextManager[object] = sys.modules["anyio"].CancelScope(shield=True)
+    scope: contextlib.AbstractContextManager[object] = anyio.CancelScope(shield=True)
     return scope
 
 

@@ -18,6 +18,7 @@ from itertools import filterfalse
 from types import AsyncGeneratorType, CodeType, FrameType, GeneratorType
 from typing import Any, cast
 
+from .._util.modules import imported
 from .._util.thread_queue import is_background
 
 _GENERATOR = CO_GENERATOR | CO_ASYNC_GENERATOR
@@ -176,7 +177,7 @@ def _job(frames: list[FrameType]) -> weakref.ref[Any] | None:
             for value in list[Any](frame.f_locals.values()):
                 if isinstance(value, dict) and "wsgi.version" in value:
                     return weakref.ref(cast("dict[str, object]", value).setdefault("holdfast.request", _Job()))
-    celery, rq = sys.modules.get("celery"), sys.modules.get("rq")
+    celery, rq = imported("celery"), imported("rq")
     task = celery and celery.current_task and celery.current_app.current_worker_task
     job = task.request if task else rq and rq.get_current_job()
     return None if job is None else weakref.ref(job)

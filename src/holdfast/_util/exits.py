@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable
 
 from . import forks
+from .modules import imported
 
 has_begun = False
 """Whether the clean-up has begun."""
@@ -58,7 +59,7 @@ atexit.register(_AfterAtexit())
 
 def watch_child() -> None:
     """Clean up also if this process is a forked child of `multiprocessing`, which runs no `atexit` functions."""
-    if "multiprocessing.util" in sys.modules:
+    if imported("multiprocessing.util"):
         _watch_once(os.getpid(), sys.modules["multiprocessing"].parent_process())
 
 

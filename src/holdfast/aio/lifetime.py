@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import sys
 from functools import partial
 from typing import Any, cast
 
 from .._runtime.asyncio_tasks import AsyncioRuntime, anyio_shield
 from .._util import forks
 from .._util.clock import monotonic
+from .._util.modules import imported
 from ..core.renewal.renewer import Renewer
 from ..core.session import Session
 from ..errors import Misuse
@@ -96,7 +96,7 @@ def _running_loop() -> Any:
     try:
         return asyncio.get_running_loop()
     except RuntimeError:
-        if (trio := sys.modules.get("trio")) is not None:
+        if (trio := imported("trio")) is not None:
             with contextlib.suppress(RuntimeError):
                 return trio.lowlevel.current_trio_token()
         raise

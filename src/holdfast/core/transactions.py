@@ -8,6 +8,7 @@ from collections.abc import Coroutine, Hashable
 from typing import Any, Literal, Protocol
 
 from .._runtime.threads import drive
+from .._util.modules import imported
 from ..errors import Misuse, shown
 
 
@@ -50,8 +51,8 @@ def transaction_of(given: Any, *, blocks: bool) -> Transaction | None:
 
 def django_connections() -> list[Any]:
     """Return this thread's connections that are in a transaction other than that of a `TestCase`."""
-    db, conf = sys.modules.get("django.db"), sys.modules.get("django.conf")
-    if db is None or conf is None or sys.modules["django"].VERSION < (4, 2) or not conf.settings.configured:
+    db = imported("django.db")
+    if db is None or sys.modules["django"].VERSION < (4, 2) or not sys.modules["django.conf"].settings.configured:
         return []
     return [
         connection

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -17,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from .._util import exits, forks
+from .._util.modules import imported
 from ..contract import Capabilities
 from . import last_release
 
@@ -54,7 +54,7 @@ def release_and_terminate(signum: int, frame: object) -> None:
 
 
 def _release_while_the_main_thread_stands_still() -> None:
-    if (monkey := sys.modules.get("gevent.monkey")) is None:
+    if (monkey := imported("gevent.monkey")) is None:
         _release()
         return
     # The handler may have interrupted gevent's hub, which cannot wait. In any other greenlet, a wait would let the

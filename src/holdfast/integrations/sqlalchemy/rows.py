@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import inspect
-import sys
 from typing import TYPE_CHECKING, Any, cast
 
 import sqlalchemy
@@ -12,6 +11,7 @@ from sqlalchemy import BigInteger, ColumnElement, Connection, Select, Table, eve
 from sqlalchemy.orm import InstanceState, Mapped, Mapper, RelationshipDirection, Session, mapped_column, object_session
 from sqlalchemy.orm.attributes import flag_modified
 
+from ..._util.modules import imported
 from ...errors import Misuse, StaleToken, shown
 
 
@@ -40,7 +40,7 @@ class Fenced:
 
 
 def _add_column(cls: type[Fenced]) -> None:
-    sqlmodel: Any = sys.modules.get("sqlmodel")
+    sqlmodel = imported("sqlmodel")
     if sqlmodel is None or not issubclass(cls, sqlmodel.SQLModel):
         column: Any = mapped_column(BigInteger, default=0, server_default="0", nullable=False, use_existing_column=True)
         cls.fence = column
