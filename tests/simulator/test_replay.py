@@ -181,6 +181,12 @@ def test_a_record_that_nobody_touches_outlasts_a_step_back_of_the_clock() -> Non
     assert {one.assumption.name for one in outcome.excused if one.check == "left"} == {"NO_STEP_BACK"}
 
 
+def test_a_key_runs_again_if_an_operator_evicts_its_record() -> None:
+    outcome = run(saved_plan("mistakes@redis", 53))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if "run again" in one.check} == {"NO_EVICTION"}
+
+
 def test_two_primaries_may_give_a_worker_id_to_two_whose_tokens_differ() -> None:
     outcome = run(saved_plan("worker-ids@redis", 140))
     assert outcome.violations == []
