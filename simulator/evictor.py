@@ -12,7 +12,7 @@ from holdfast.lab.storm.intended_effects import surely_waited
 from holdfast.model import ClaimView, Snapshot, Turnstile
 
 from .backends.base import Backend
-from .checks.breaches import Assumption, name_of
+from .checks.breaches import Assumption
 from .clocks import EPOCH_S, Clock
 from .environment import Environment
 from .host import Host
@@ -109,14 +109,15 @@ class Operator(Host):
 
 
 class Onlooker(Operator):
-    """An operator who looks once at each turnstile whose leases a step back of the engine's clock has made longer.
+    """An operator who looks once at each turnstile, if the engine's clock has been set back.
 
-    An engine cuts such a lease when it next touches it.
+    That makes leases longer, and revives any expired claim that is still stored. An engine cuts them when it next
+    touches them.
     """
 
     async def _work(self) -> None:
         environment = self.environment
-        for address, turnstile in list(environment.turnstiles.items()):
-            if environment.breaches.covering((Assumption.NO_STEP_BACK,), name_of(address), environment.scheduler.now):
+        if any(breach.assumption is Assumption.NO_STEP_BACK for breach in environment.breaches.all):
+            for turnstile in list(environment.turnstiles.values()):
                 with contextlib.suppress(HoldfastError):
                     await self.session.call(self.session.engine.look(turnstile))

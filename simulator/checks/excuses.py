@@ -123,6 +123,7 @@ EXCUSES: dict[str, Excuse] = {
     "max hold": Excuse((A.RUNNING,), own_host=True),  # the holder's process ends it; else it lasts until it expires
     "rate": Excuse(RECORDS, during=True),
     "once: twice": Excuse((*EXCLUSION, A.NO_EVICTION), during=True),
+    "once: not queued": Excuse((A.ONE_PRIMARY,), during=True),  # the new primary has not heard of the mark's removal
     "left": Excuse((A.NO_STEP_BACK,)),  # a record that the step made longer is cut when it is next touched
     "rounds: short": Excuse((A.ONE_PRIMARY,)),  # the old primary still lists a party that has left on the new one
     "counts: missed": Excuse(EXCLUSION, during=True),

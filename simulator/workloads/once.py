@@ -221,7 +221,7 @@ class QueuedOnce(Marking):
     def check(self, plan: Plan, events: list[Event], verdict: Verdict) -> None:
         calls: dict[str, Event] = {}
         waiting: dict[str, Event] = {}
-        unmarked: dict[str, float] = {}
+        unmarked: dict[str, Event] = {}
         for event in events:
             what, id = event["what"], event.get("id", "")
             if what == "call":
@@ -235,6 +235,7 @@ class QueuedOnce(Marking):
             elif what == "started":
                 waiting.pop(id, None)
             elif what == "unmarked":
-                unmarked[id] = event["at"]
-            elif "result" in event and unmarked.get(event["result"], math.inf) < calls[id]["at"]:
-                verdict.add("dropped", f"{id} was not queued, because of a message that had been handled", event)
+                unmarked[id] = event
+            elif (handled := unmarked.get(event.get("result", ""))) and handled["at"] < calls[id]["at"]:
+                text = f"{id} was not queued, because of a message that had been handled"
+                verdict.add("not queued", text, handled, event)

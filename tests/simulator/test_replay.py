@@ -187,6 +187,16 @@ def test_a_key_runs_again_if_an_operator_evicts_its_record() -> None:
     assert {one.assumption.name for one in outcome.excused if "run again" in one.check} == {"NO_EVICTION"}
 
 
+def test_a_failover_may_bring_back_the_mark_of_a_handled_message() -> None:
+    outcome = run(saved_plan("queued-once@redis-1", 104))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if one.check == "once: not queued"} == {"ONE_PRIMARY"}
+
+
+def test_an_expired_claim_that_a_step_back_revives_goes_once_it_is_looked_at() -> None:
+    assert run(saved_plan("worker-ids@redis-1", 157)).violations == []
+
+
 def test_two_primaries_may_give_a_worker_id_to_two_whose_tokens_differ() -> None:
     outcome = run(saved_plan("worker-ids@redis", 140))
     assert outcome.violations == []
