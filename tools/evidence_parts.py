@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
+from bench.soak.__main__ import HELD
 from holdfast.lab import history
 from holdfast.lab.clusters.events import EVENTS
 from holdfast.lab.rivals import RIVALS
@@ -64,7 +65,8 @@ def parts(seeds: str = "1-200", minutes: float = 10) -> Iterator[Part]:
     yield Part("rivals", "", [*storm, "--rival", ",".join(RIVALS)], beside)
     for event in EVENTS:  # `make clusters` saves its results itself
         yield Part("clusters", event, ["make", "clusters", f"CLUSTERS_ARGS=--event {event}"])
-    yield Part("soak", "", ["make", "soak", f"SOAK_ARGS=--json {OUT}/soak.json"], soaked)
+    for engine in HELD:
+        yield Part("soak", engine, ["make", "soak", f"ENGINE={engine}", f"SOAK_ARGS=--json {OUT}/soak.json"], soaked)
     yield Part("mutants", "", ["make", "mutants", f"MUTANTS_ARGS=--json {OUT}/mutants.json"], planted)
 
 

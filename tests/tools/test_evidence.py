@@ -67,7 +67,7 @@ def test_a_part_without_results_has_failed_and_keeps_no_earlier_ones(tmp_path: P
 
 
 def test_a_name_chooses_whole_parts() -> None:
-    names = ["simulator/redis/lock", "soak"]
+    names = ["simulator/redis/lock", "rivals"]
     assert [one.name for one in chosen(list(parts()), names)] == names
     assert {one.name.split("/")[1] for one in chosen(list(parts()), ["simulator/redis"])} == {"redis"}
     assert len({one.name for one in parts()}) == len(list(parts()))
