@@ -35,7 +35,7 @@ class Clock:
     Faults may set the wall clock back.
     """
 
-    __slots__ = ("_alarms", "_offset", "_own_rate", "_scheduler", "_wall", "rate")
+    __slots__ = ("_alarms", "_earlier", "_offset", "_own_rate", "_scheduler", "_wall", "rate")
 
     def __init__(self, scheduler: Scheduler, rate: float, began: float, wall: float) -> None:
         self._scheduler = scheduler
@@ -43,6 +43,7 @@ class Clock:
         self._offset = began - rate * scheduler.now
         self._wall = wall - began
         self._alarms: dict[_Alarm, None] = {}  # alarms that are still to come
+        self._earlier: list[tuple[float, float, float]] = []  # the time of each change, and the offset and rate before
 
     def now(self) -> float:
         """Return the time of the monotonic clock."""
@@ -57,7 +58,12 @@ class Clock:
 
         A nanosecond is added, so that a task which waits until then does not wake too early and wait again.
         """
-        return (local - self._offset) / self.rate + 1e-9
+        when = (local - self._offset) / self.rate
+        for changed_at, offset, rate in reversed(self._earlier):  # a change does not move what came before it
+            if when >= changed_at:
+                break
+            when = min(changed_at, (local - offset) / rate)
+        return when + 1e-9
 
     def at(self, local: float, process: Process, act: Act, arg: Any = None) -> None:
         """Run an action when this clock shows ``local``, even if the clock becomes faster or slower meanwhile."""
@@ -96,6 +102,7 @@ class Clock:
 
         A negative jump simulates a clock that stood still while its machine was suspended.
         """
+        self._earlier.append((self._scheduler.now, self._offset, self.rate))
         self._offset += by_s
         self._reschedule()
 
@@ -105,6 +112,7 @@ class Clock:
         Leases are only safe while the rate is between ``1 - DRIFT`` and ``1 + DRIFT``.
         """
         now = self.now()
+        self._earlier.append((self._scheduler.now, self._offset, self.rate))
         self.rate = rate
         self._offset = now - rate * self._scheduler.now
         self._reschedule()

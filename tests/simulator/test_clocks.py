@@ -93,3 +93,13 @@ def test_what_is_due_after_a_run_is_done_in_the_next() -> None:
     assert (scheduler.now, done) == (2.0, ["first"])
     scheduler.run(4.0)
     assert (scheduler.now, done) == (3.0, ["first", "second"])
+
+
+def test_a_change_of_the_clock_does_not_move_a_deadline_that_has_passed() -> None:
+    """A paused host records the end of its lease only when it runs again."""
+    scheduler = Scheduler()
+    clock = Clock(scheduler, 1.0, 0.0, 0.0)
+    for at, change, size in ((4.0, clock.drift, 0.5), (6.0, clock.drift, 1.0), (8.0, clock.leap, 10.0)):
+        scheduler.at(at, None, change, size)
+    scheduler.run(9.0)
+    assert [clock.true(local) for local in (3.0, 4.5, 6.0, 12.0, 20.0)] == pytest.approx([3.0, 5.0, 7.0, 8.0, 11.0])
