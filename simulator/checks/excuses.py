@@ -140,7 +140,7 @@ EXCUSES: dict[str, Excuse] = {
     "patience": Excuse((A.HOST_CLOCK, *DELAYS), own_host=True),
     "promises: an extended lease lasts as long as was asked": Excuse((*RENEWED, A.QUICK), own_host=True),
     "promises: a holder finds itself among the holders": Excuse(RENEWED, own_host=True),
-    "promises: held and waiting time are apart": Excuse(CALM, during=True),
+    "promises: held and waiting time are apart": Excuse((*CALM, A.PLACES_KEPT), during=True),
     "promises: a key whose result could not be stored does not run again": Excuse(RECORDS, during=True),
     "promises: a member that clashes with a live one is refused": Excuse(RECORDS),
 }

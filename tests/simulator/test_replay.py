@@ -197,6 +197,12 @@ def test_an_expired_claim_that_a_step_back_revives_goes_once_it_is_looked_at() -
     assert run(saved_plan("worker-ids@redis-1", 157)).violations == []
 
 
+def test_the_wait_of_an_evicted_waiter_counts_from_its_new_claim() -> None:
+    outcome = run(saved_plan("claimants@redis-1", 138))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if "waiting time" in one.check} == {"PLACES_KEPT"}
+
+
 def test_two_primaries_may_give_a_worker_id_to_two_whose_tokens_differ() -> None:
     outcome = run(saved_plan("worker-ids@redis", 140))
     assert outcome.violations == []
