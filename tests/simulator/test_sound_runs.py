@@ -1,0 +1,57 @@
+"""Runs that look like a violation, in which the clients did all that they can. Each passes, for its own reason."""
+
+from __future__ import annotations
+
+from simulator.simulation import run
+from tests.support.saved_plans import saved_plan
+
+
+def test_a_member_of_any_group_has_time_to_join_again_after_a_fault() -> None:
+    outcome = run(saved_plan("group", 53))
+    assert any(event.get("why") == "deadline" and event["key"] == "group:y" for event in outcome.events)
+    assert outcome.violations == []
+
+
+def test_only_a_pause_of_its_holder_lets_a_lease_outlast_its_limit() -> None:
+    outcome = run(saved_plan("detach", 174))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if one.check == "max hold"} == {"RUNNING"}
+
+
+def test_a_record_that_nobody_touches_outlasts_a_step_back_of_the_clock() -> None:
+    outcome = run(saved_plan("once@redis", 54))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if one.check == "left"} == {"NO_STEP_BACK"}
+
+
+def test_a_key_runs_again_if_an_operator_evicts_its_record() -> None:
+    outcome = run(saved_plan("mistakes@redis", 53))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if "run again" in one.check} == {"NO_EVICTION"}
+
+
+def test_a_failover_may_bring_back_the_mark_of_a_handled_message() -> None:
+    outcome = run(saved_plan("queued-once@redis-1", 104))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if one.check == "once: not queued"} == {"ONE_PRIMARY"}
+
+
+def test_an_expired_claim_that_a_step_back_revives_goes_once_it_is_looked_at() -> None:
+    assert run(saved_plan("worker-ids@redis-1", 157)).violations == []
+
+
+def test_the_wait_of_an_evicted_waiter_counts_from_its_new_claim() -> None:
+    outcome = run(saved_plan("claimants@redis-1", 138))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if "waiting time" in one.check} == {"PLACES_KEPT"}
+
+
+def test_two_primaries_may_give_a_worker_id_to_two_whose_tokens_differ() -> None:
+    outcome = run(saved_plan("worker-ids@redis", 140))
+    assert outcome.violations == []
+    assert "token order" in {one.check for one in outcome.excused}
+
+
+def test_requests_that_have_waited_for_a_halted_redis_get_tokens_from_its_clock() -> None:
+    """Tokens that are ahead of the clock only count up, and both primaries of a failover would count alike."""
+    assert run(saved_plan("evictions@redis", 67)).violations == []
