@@ -157,6 +157,8 @@ REMAINING = {
     "engines/sqlite/database.py": "_is_owned",
     "engines/sqlite/forking.py": "_is_owned",
     "engines/zookeeper/connection.py": "_is_owned",
+    # Only this tells of an import that is under way without waiting for it. `test_half_imported` checks that it does.
+    "_util/modules.py": "_initializing",
     # The documented ways to the stacks of this thread and of others.
     "_runtime/call_stack.py": "_current_frames _getframe",
 }
