@@ -163,6 +163,12 @@ def test_a_leader_that_stops_when_unsure_may_be_lost_to_one_slow_renewal() -> No
     assert next(filter(is_told, map(run, slow))).violations == []
 
 
+def test_a_host_that_was_paused_past_its_lease_does_not_begin_the_work() -> None:
+    outcome = run(saved_plan("once-per@postgres", 197))
+    assert [event["who"] for event in outcome.events if event["what"] == "ran" and event["tick"] == 1] == ["h1"]
+    assert outcome.violations == []
+
+
 def test_a_client_notices_a_restart_between_its_subscription_and_the_reply() -> None:
     assert not run(saved_plan("extend", 100033)).violations
 

@@ -122,6 +122,10 @@ class Run:
         """Record that the work has succeeded. Raises `OutcomeUnknown` if that fails."""
         raise NotImplementedError
 
+    def _check_lease(self, outcome: str = "has run, but is not recorded") -> None:
+        if self._lease.ended or self._lease.is_over(self._session.runtime.now()):
+            raise LeaseLost(f"{self._name!r} {outcome}: {lost_message(self._lease, 'it expired')}")
+
     async def _record(self, write: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Repeat ``write`` while the lease keeps duplicates out, for up to one TTL. An interruption waits for it."""
         runtime, lease = self._session.runtime, self._lease
@@ -278,6 +282,8 @@ class PeriodRun(Run):
         is_due = await self._wait_until_due(self._opening.value)
         if is_due and self._rules.at_most_once:
             await self._write()
+        elif is_due:  # a reply that has outlasted the lease does not show what the next holder has done
+            self._check_lease("has not run here")
         return is_due
 
     async def finish(self, result: Any) -> None:
@@ -389,6 +395,7 @@ class KeyRun(Run):
         self._lease, session, rules = lease, self._session, self._rules
         if await self.is_done():
             return False
+        self._check_lease("has not run here")  # as in `PeriodRun.begin`
         if rules.at_most_once and not isinstance(await set_mark(session, BEGUN + self._name, rules.keep_s), str):
             raise NoResult(f"{self._name!r} was begun before and has not succeeded; forget() lets it run again")
         return True
@@ -411,10 +418,6 @@ class KeyRun(Run):
                 f"({wrong}): return something plain, such as an id"
             )
         self._read(self._payload)  # the first caller gets what duplicates get
-
-    def _check_lease(self) -> None:
-        if self._lease.ended or self._lease.is_over(self._session.runtime.now()):
-            raise LeaseLost(f"{self._name!r} has run, but is not recorded: {lost_message(self._lease, 'it expired')}")
 
     async def _write(self) -> None:
         """Set the record. One that is there stands, since duplicates may have got its result, and so does this call."""
