@@ -26,7 +26,6 @@ DATABASES = 32
 Published = list[tuple[bytes, bytes]]
 """The messages that commands published, each as its channel and its text."""
 
-_REQUEST_S = 2e-6
 _LAST_CHANNEL = b"end"
 instruments: list[Callable[[bytes], bytes]] = []
 """The functions that add probes to the scripts of clients, while the reach is measured."""
@@ -134,16 +133,18 @@ real_redis = one_per_process(RealRedis)
 class Database:
     """The data and the script cache of one simulated Redis server, whose wall clock is ``wall``. Both begin empty.
 
-    ``constants`` are the values that the run drew for constants of the scripts.
+    ``constants`` are the values that the run drew for constants of the scripts. A request takes ``request_s``.
     """
 
     is_measured = True
     """Whether the scripts that run here count towards the reach. Those that only checks run do not."""
 
-    def __init__(self, number: int, wall: Callable[[], float], constants: Mapping[str, float]) -> None:
+    def __init__(
+        self, number: int, wall: Callable[[], float], constants: Mapping[str, float], request_s: float = 2e-6
+    ) -> None:
         self._real = real_redis()
         self._number = number
-        self._wall = wall
+        self._wall, self._request_s = wall, request_s
         self._read_s = self._shown_s = 0.0
         self._constants = constants
         self._scripts: dict[bytes, bytes] = {}  # the hash by which clients call a script, and that of its edited text
@@ -151,9 +152,9 @@ class Database:
 
     def execute(self, payload: bytes, count: int) -> tuple[list[Any], Published]:
         """Execute the ``count`` commands that a client sent. Return their replies and messages."""
-        # A request takes time. Those that have piled up during a halt would otherwise see a clock that stands still.
+        # Requests that have piled up during a halt must not see a clock that stands still.
         before_s, self._read_s = self._read_s, self._wall()
-        self._shown_s = self._read_s if self._read_s < before_s else max(self._read_s, self._shown_s + _REQUEST_S)
+        self._shown_s = self._read_s if self._read_s < before_s else max(self._read_s, self._shown_s + self._request_s)
         return self._real.execute(self._number, self._shown_s, self._with_edited_scripts(payload), count)
 
     def _with_edited_scripts(self, payload: bytes) -> bytes:

@@ -36,7 +36,7 @@ class Node:
 
     def __init__(self, number: int, whole: bool = True) -> None:
         self.run = 0
-        self._database = Database(number, lambda: EPOCH_S, {})
+        self._database = Database(number, lambda: EPOCH_S, {}, request_s=0)
         self._admit(whole)
 
     def _admit(self, whole: bool) -> None:

@@ -26,7 +26,7 @@ class ScriptServer:
 
     def __init__(self, **constants: float) -> None:
         self.now_s = EPOCH_S
-        self._database = Database(0, lambda: self.now_s, constants)
+        self._database = Database(0, lambda: self.now_s, constants, request_s=0)
         self._published: Published = []
 
     def command(self, *words: str | bytes) -> Any:

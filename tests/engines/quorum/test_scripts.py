@@ -34,7 +34,7 @@ class Quorum:
 
     def __init__(self) -> None:
         self.now, self.wall = 0.0, EPOCH_S
-        self.databases = [Database(number, lambda: self.wall + self.now, {}) for number in range(3)]
+        self.databases = [Database(number, lambda: self.wall + self.now, {}, request_s=0) for number in range(3)]
         self.engine = QuorumEngine("redis+quorum://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3")
         self.nodes = QuorumNodes(self.engine.targets, lambda: self.now, lambda: 0.5)
         self.delays_s = [0.0, 0.0, 0.0]
