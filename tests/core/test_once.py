@@ -21,7 +21,7 @@ import pytest
 
 from holdfast import KeyReused, LeaseLost, Misuse, NoResult, OutcomeUnknown, current_run, testing
 from holdfast._runtime.threads import drive
-from holdfast.core.once import periods, set_mark
+from holdfast.core.once import KeyRun, periods, set_mark
 from holdfast.engines.memory import CAPABILITIES
 from tests.support.apis import Api, go
 
@@ -473,6 +473,18 @@ def test_a_runner_that_has_lost_its_lease_records_nothing(hf: Any) -> None:
     with pytest.raises(LeaseLost, match="has run, but is not recorded"):
         hf.once("a").call(lambda: hf.lose(current_run().lease) or "stale")
     assert hf.once("a").call(lambda: "rightful") == "rightful"
+
+
+def test_no_work_begins_if_the_lease_is_lost_while_the_record_is_read(hf: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    begin = KeyRun.begin
+
+    async def begin_too_late(run: KeyRun, lease: Any) -> bool:
+        hf.session.renewer.lose(lease, "the host was paused")
+        return await begin(run, lease)
+
+    monkeypatch.setattr(KeyRun, "begin", begin_too_late)
+    with pytest.raises(LeaseLost, match="has not run here"):
+        hf.once("a").call(pytest.fail)
 
 
 def test_a_record_that_arrives_during_a_run_is_what_every_caller_gets(hf: Any) -> None:
