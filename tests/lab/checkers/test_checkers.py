@@ -43,6 +43,11 @@ GOOD: dict[str, tuple[Check, str, dict[str, object]]] = {
         "2 a killed until=3\n2.5 a own k 1\n4 b own k 2",
         {},
     ),
+    "what was asked while it died needs no answer": (
+        progress.check,
+        "2 a killed until=3\n2.5 a ask k 1\n4 n calm\n50 n end",
+        {},
+    ),
     "a lease that was over when the acquire returned was never held": (
         admission.check,
         "1 a lost k 1 why=deadline\n2 a own k 1\n3 b own k 2",
@@ -266,6 +271,20 @@ BAD: dict[str, tuple[Check, str, dict[str, object], str, list[tuple[str, object]
         {},
         "orphan",
         [("own", 1), ("final", "k")],
+    ),
+    "what one asked for while it died stands": (
+        orphans.check,
+        '1 a killed until=2\n1.5 a ask k 1\n3 n final k of=claims value=[{"token":5}]',
+        {},
+        "orphan",
+        [("final", "k")],
+    ),
+    "asked after its process was started again": (
+        progress.check,
+        "1 a killed until=2\n3 a ask k 1\n4 n calm\n50 n end",
+        {},
+        "no answer in time",
+        [("ask", 1)],
     ),
     "what a killed one asked for stands": (
         orphans.check,

@@ -83,6 +83,10 @@ class Holders:
             return None, [self._end(one) for one in list(self._by_who.get(event["who"], {}).values())]
         return None, []
 
+    def is_dying(self, event: Event) -> bool:
+        """Return whether a process wrote ``event`` while it was being killed, so that nothing will follow from it."""
+        return bool(event["at"] <= self._dying_until.get(event["who"], -1.0))
+
     def _begin(self, own: Event) -> Holding | None:
         id, who, weight = own["id"], own["who"], own.get("weight")
         asked = self._weights.pop(id, 1)
@@ -91,7 +95,7 @@ class Holders:
             # does not count as a holder.
             self._over.discard(id)
             return None
-        if own["at"] <= self._dying_until.get(who, -1.0) or id in self._by_id:
+        if self.is_dying(own) or id in self._by_id:
             return None
         holding = Holding(own, id, own["key"], who, asked if weight is None else weight, own.get("token"))
         self._by_id[id] = holding

@@ -31,7 +31,7 @@ def check(events: Iterable[Event]) -> Verdict:
         began, _ = holders.follow(event)
         if began is not None and began.token is not None:
             lives[began.key, began.token] = event
-        if what == "ask":
+        if what == "ask" and not holders.is_dying(event):
             asks[event["id"]] = event
         elif what in ("own", "gave_up", "lost"):
             asks.pop(event["id"], None)

@@ -103,7 +103,7 @@ def check(events: Iterable[Event], bound_s: float = BOUND_S) -> Verdict:
             watch.changes(one.key, at)
         if what == "start":
             watch.bound_s = max(bound_s, event.get("progress_s") or 0.0)
-        elif what in ("ask", "call"):
+        elif what in ("ask", "call") and not holders.is_dying(event):
             watch.open[what, event["id"]] = event
         elif what in ENDS:
             begin = watch.open.pop((ENDS[what], event["id"]), None)

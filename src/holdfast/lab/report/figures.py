@@ -165,7 +165,7 @@ def _follow(events: Sequence[Event], origin: float, found: ReportFigures) -> Non
             if not holders.by_key[one.key] and capacity(fits, one.key) == 1:
                 free[one.key] = at, cause
         if what == "ask":
-            if event["id"] not in given:
+            if event["id"] not in given and not holders.is_dying(event):
                 asks[event["id"]] = event
         elif what == "gave_up":
             asks.pop(event["id"], None)
