@@ -54,6 +54,10 @@ def run(part: Part, of: str, out: Path = Path(OUT), folder: Path = FOLDER) -> bo
     except FileNotFoundError:  # it has ended before it had a result
         passed = False
         save(part.kind, part.name, [], folder)
+    if not passed:  # a storm cannot be replayed, and the next part would delete its history
+        kept = out.parent / "failed" / f"{part.name.replace('/', '-')}-{time.strftime('%Y%m%d-%H%M%S')}"
+        shutil.copytree(out, kept, dirs_exist_ok=True)
+        print(f"holdfast: {part.name} has failed; what it wrote is in {kept}", flush=True)
     about = {"commit": of, "date": time.strftime("%Y-%m-%d", time.gmtime()), "machine": machine().partition(", 20")[0]}
     save("parts", part.name, [{"passed": passed, "seconds": round(time.monotonic() - started), **about}], folder)
     return passed

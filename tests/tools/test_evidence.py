@@ -66,6 +66,14 @@ def test_a_part_without_results_has_failed_and_keeps_no_earlier_ones(tmp_path: P
     assert evidence_page.load("tests", tmp_path) == []
 
 
+def test_what_a_failed_part_wrote_outlasts_the_next_part(tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    writes = f"open({str(out / 'history')!r}, 'w').write('two holders'); raise SystemExit(1)"
+    assert not run(Part("storms", "redis", [sys.executable, "-c", writes]), "abc", out, tmp_path)
+    assert run(part("good", 0), "abc", out, tmp_path)
+    assert [path.read_text() for path in tmp_path.glob("failed/*/*")] == ["two holders"]
+
+
 def test_a_name_chooses_whole_parts() -> None:
     names = ["simulator/redis/lock", "rivals"]
     assert [one.name for one in chosen(list(parts()), names)] == names
