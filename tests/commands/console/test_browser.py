@@ -53,6 +53,10 @@ class Scene:
         self.kept.append(self.webs[1].election("scheduler").campaign())
         founded = self.on.run("store", "create", "sessions", "--partitions", "64", *self.nodes)
         assert founded.code == 0, founded.err
+        # The slower the engine, the more rarely the console looks for new names. So these exist before it starts.
+        self.backup = self.webs[0].election("backup").campaign()
+        self.stuck = self.webs[1].lock("stuck").acquire()
+        self.kept.append(self.webs[0].lock(TURNED).acquire())
         self._fill()
         console = self.on.start("console", "--listen", ":0", "--changes", "--probe", "--store", "sessions")
         assert console.stdout is not None
@@ -176,14 +180,12 @@ def test_names_are_shown_as_text_and_never_become_html(scene: Scene) -> None:
 
 
 def test_what_cannot_be_seen_in_a_name_turns_no_words_round(scene: Scene) -> None:
-    with scene.webs[0].lock(TURNED):
-        scene.filter("gnp")
-        scene.sees("\N{REPLACEMENT CHARACTER}gnp.exe", "web-1:4711")
+    scene.filter("gnp")
+    scene.sees("\N{REPLACEMENT CHARACTER}gnp.exe", "web-1:4711")
 
 
 def test_a_claim_is_evicted_by_keyboard_behind_a_confirmation_and_the_token(scene: Scene) -> None:
-    lease = scene.webs[1].lock("stuck").acquire()
-    browser = scene.browser
+    browser, lease = scene.browser, scene.stuck
     scene.filter("stuck")
     scene.sees("stuck", "web-2:4712")
     browser.tab_to("#list tbody button")
@@ -207,7 +209,7 @@ def test_a_claim_is_evicted_by_keyboard_behind_a_confirmation_and_the_token(scen
 
 
 def test_an_election_is_handed_over_to_who_stands_by(scene: Scene) -> None:
-    browser, leaves = scene.browser, scene.webs[0].election("backup").campaign()
+    browser, leaves = scene.browser, scene.backup
     leaves.on_hand_over(lambda request: leaves.resign())
     follows = threading.Thread(target=lambda: scene.kept.append(scene.webs[2].election("backup").campaign()))
     follows.start()
