@@ -12,6 +12,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from importlib.metadata import version
 from typing import Any
 
 import pytest
@@ -36,9 +37,11 @@ PARTITIONS = 32
 """So many that the code before the first release, which assigns each by a hash, never leaves all to one member."""
 
 DOCUMENTS = ("mysql", "kubernetes", *DOCUMENT_STORES)
+BROKEN_IN_FIRST = ("postgres", "pgbouncer") if version("psycopg").startswith("3.2.") else ()
+"""The first release passes a tuple where psycopg 3.2 takes only a list. Nobody can have run the two together."""
 ENGINES_OF = {
     "unreleased": ("sqlite", "redis", "postgres"),
-    "first": tuple(engine for engine in SHARED if engine not in DOCUMENTS),
+    "first": tuple(engine for engine in SHARED if engine not in (*DOCUMENTS, *BROKEN_IN_FIRST)),
     **dict.fromkeys(since("second"), (*SHARED, *DOCUMENT_STORES)),
 }
 
