@@ -128,6 +128,7 @@ EXCUSES: dict[str, Excuse] = {
     "rounds: short": Excuse((A.ONE_PRIMARY,)),  # the old primary still lists a party that has left on the new one
     "counts: missed": Excuse(EXCLUSION, during=True),
     "hand-over: the same": Excuse(EXCLUSION, during=True),
+    "hand-over: detour": Excuse((*RENEWED, A.ALIVE), during=True),  # the named one, or the request, must keep its claim
     "hand-over: stale": Excuse(EXCLUSION),
     "records: outdated": Excuse(EXCLUSION),
     "suspicions": Excuse((*RENEWED, A.NO_STEP_BACK, A.QUICK), during=True),

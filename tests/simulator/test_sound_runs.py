@@ -55,3 +55,9 @@ def test_two_primaries_may_give_a_worker_id_to_two_whose_tokens_differ() -> None
 def test_requests_that_have_waited_for_a_halted_redis_get_tokens_from_its_clock() -> None:
     """Tokens that are ahead of the clock only count up, and both primaries of a failover would count alike."""
     assert run(saved_plan("evictions@redis", 67)).violations == []
+
+
+def test_another_leads_meanwhile_if_the_named_successor_is_killed() -> None:
+    outcome = run(saved_plan("hand-over@postgres", 147))
+    assert outcome.violations == []
+    assert [one.check for one in outcome.excused if "detour" in one.check] == ["hand-over: detour"]
