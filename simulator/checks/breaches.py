@@ -132,6 +132,8 @@ class Breaches:
         self._under_way: dict[str, Event] = {}
         self._events_read = 0
         self._contended: dict[str, Breach] = {}
+        # For each server, the last step back of its clock, and when that clock has caught up.
+        self._set_back_by: dict[int, tuple[Breach, float]] = {}
         self._used_at: dict[tuple[str, str], float] = {}  # by host and name
 
     def threatened(self, fault: Fault, backend: Target) -> list[Breach]:
@@ -150,11 +152,21 @@ class Breaches:
                 wrong_until += backend.clock_reading_s
             # A server that is down or has forgotten harms no claim that is made later.
             spreads_until = now if fault.kind in ("forget", "wipe", "reboot", "power cut") else wrong_until
-            if not host and fault.size < 0:  # the clock shows times again that it has shown before
-                wrong_until -= fault.size
-                names |= self._used_lately(host)  # which brings back a claim that has expired, but is still stored
             found.append(Breach(assumption, names, now, over, wrong_until + 1.01 * self.claim_s, spreads_until, host))
+            if not host and fault.size < 0:
+                self._set_back(fault, found[-1])
         return found
+
+    def _set_back(self, fault: Fault, breach: Breach) -> None:
+        """Let ``breach`` last until a clock has caught up that shows times again which it has shown before."""
+        breach.names |= self._used_lately("")  # this brings back a claim that has expired, but is still stored
+        before, behind_until = self._set_back_by.get(fault.on, (None, LONG_AGO))
+        behind_s = -fault.size
+        if before in self.all and behind_until > breach.since:  # the steps of one clock add up
+            behind_s += behind_until - breach.since
+            breach.names |= before.names
+        breach.until += behind_s
+        self._set_back_by[fault.on] = breach, breach.since + behind_s
 
     def delayed(self, assumption: Assumption, over: float, host: str = "") -> None:
         """Record a delay that is not among the faults of the plan, from now until ``over``."""

@@ -61,3 +61,7 @@ def test_another_leads_meanwhile_if_the_named_successor_is_killed() -> None:
     outcome = run(saved_plan("hand-over@postgres", 147))
     assert outcome.violations == []
     assert [one.check for one in outcome.excused if "detour" in one.check] == ["hand-over: detour"]
+
+
+def test_an_untouched_claim_is_back_for_as_long_as_two_steps_back_take_together() -> None:
+    assert run(saved_plan("both@postgres", 8)).violations == []
