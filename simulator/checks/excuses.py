@@ -140,6 +140,7 @@ EXCUSES: dict[str, Excuse] = {
     "newcomer": Excuse((A.HOST_CLOCK, A.ENGINE_CLOCK, A.NO_STEP_BACK)),
     "patience": Excuse((A.HOST_CLOCK, *DELAYS), own_host=True),
     "promises: an extended lease lasts as long as was asked": Excuse((*RENEWED, A.QUICK), own_host=True),
+    "promises: a lease without progress ends": Excuse((A.RUNNING,), own_host=True),  # as for "max hold"
     "promises: a holder finds itself among the holders": Excuse(RENEWED, own_host=True),
     "promises: held and waiting time are apart": Excuse((*CALM, A.PLACES_KEPT), during=True),
     "promises: a key whose result could not be stored does not run again": Excuse(RECORDS, during=True),

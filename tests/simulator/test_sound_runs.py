@@ -65,3 +65,9 @@ def test_another_leads_meanwhile_if_the_named_successor_is_killed() -> None:
 
 def test_an_untouched_claim_is_back_for_as_long_as_two_steps_back_take_together() -> None:
     assert run(saved_plan("both@postgres", 8)).violations == []
+
+
+def test_a_holder_that_resumes_before_its_renewer_still_has_a_lease_that_is_past_its_limit() -> None:
+    outcome = run(saved_plan("extend@postgres", 101))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if "without progress" in one.check} == {"RUNNING"}
