@@ -78,8 +78,12 @@ class _Session(Session):
 
     async def enter(self, claim_state: ClaimState, nowait: bool, give_up_at: float = NEVER_S) -> ClaimStatus:
         self.on_claim(claim_state.turnstile.address)  # a waiter whose claim has expired enters anew with the same state
-        self.addresses[claim_state.claim.id] = claim_state.turnstile.address
         return await super().enter(claim_state, nowait, give_up_at)
+
+    def _sending(self, claim_state: ClaimState) -> float:
+        sent = super()._sending(claim_state)  # which may give the claim a new id
+        self.addresses[claim_state.claim.id] = claim_state.turnstile.address
+        return sent
 
     def detach(self, claim_state: ClaimState) -> None:
         self.let_go.add(claim_state.claim.id)

@@ -71,3 +71,7 @@ def test_a_holder_that_resumes_before_its_renewer_still_has_a_lease_that_is_past
     outcome = run(saved_plan("extend@postgres", 101))
     assert outcome.violations == []
     assert {one.assumption.name for one in outcome.excused if "without progress" in one.check} == {"RUNNING"}
+
+
+def test_a_claim_that_is_entered_under_a_new_id_is_still_checked_for_grants() -> None:
+    assert run(saved_plan("lock@quorum", 82)).violations == []
