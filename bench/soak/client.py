@@ -191,7 +191,7 @@ def _shrink(url: str) -> None:
     """Lower the bounds in `SHRUNK`, for the engine at ``url``."""
     engine_for(url)  # imports its modules
     for name, bounds in SHRUNK.items():
-        if module := sys.modules.get(f"holdfast.engines.{name}"):
+        if module := sys.modules.get(f"holdfast.{name}"):
             vars(module).update(bounds)
 
 

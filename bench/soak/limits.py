@@ -88,20 +88,21 @@ A request that outlasts its caller's timeout gets only a quarter of a second, wh
 """
 
 SHRUNK: Mapping[str, Mapping[str, object]] = {
-    "zookeeper.state": {"MAX_NODES": 8},
-    "etcd.state": {"MAX_KEYS": 8},
-    "document.queue_cache": {"QUEUES_KEPT": 8},
+    "core.held_leases": {"REMEMBERED": 8},
+    "engines.zookeeper.state": {"MAX_NODES": 8},
+    "engines.etcd.state": {"MAX_KEYS": 8},
+    "engines.document.queue_cache": {"QUEUES_KEPT": 8},
     # With the usual rest, so few would overflow before their client could delete one.
-    "document.unused_queues": {"UNUSED_KEPT": 32, "REST_S": 0.02},
+    "engines.document.unused_queues": {"UNUSED_KEPT": 32, "REST_S": 0.02},
     # In the first sweep, a library loads what it needs for listings.
-    "document.sweeper": {"SWEEP_S": 0.5},
+    "engines.document.sweeper": {"SWEEP_S": 0.5},
     # A client's copy of a queue has its tombstones. Each of the waits that are cancelled together may need one.
-    "document.stamps": {"MOST_TOMBSTONES": 32},
-    "document.stores.s3": {"EMPTY_KEPT": 8},
+    "engines.document.stamps": {"MOST_TOMBSTONES": 32},
+    "engines.document.stores.s3": {"EMPTY_KEPT": 8},
     # The first call with each of these timeouts makes a boto3 client, which has thousands of blocks, and connections.
-    "document.stores.aws": {"TIMEOUTS_S": (8,)},
+    "engines.document.stores.aws": {"TIMEOUTS_S": (8,)},
 }
-"""The bounds of what clients keep by design, by their modules in `holdfast.engines`, as the soak test lowers them.
+"""The bounds of what clients keep by design, by their modules in `holdfast`, as the soak test lowers them.
 
 With the real bounds, a cache would still be filling after thousands of operations, which looks like a leak. With these,
 it is full before the first measurement, and one that ignores its bound is found.

@@ -117,7 +117,7 @@ def test_the_default_counts_show_one_thing_left_by_each_operation(engine: str) -
 
 @pytest.mark.parametrize("name", SHRUNK)
 def test_each_lowered_bound_exists(name: str) -> None:
-    assert SHRUNK[name].keys() <= vars(pytest.importorskip(f"holdfast.engines.{name}")).keys()
+    assert SHRUNK[name].keys() <= vars(pytest.importorskip(f"holdfast.{name}")).keys()
 
 
 def test_a_few_short_waits_may_get_no_answer_but_not_all() -> None:
