@@ -119,7 +119,7 @@ class _Socket:
     def __init__(self, tasks: SimulatedTasks, wire: NodeWire, serving: Process, where: str) -> None:
         self.where, self.closed, self.received_at = where, False, tasks.now()
         self._tasks, self._wire, self._serving = tasks, wire, serving
-        self._owed: dict[_Reply, None] = {}
+        self._owed: dict[_Reply, float] = {}  # with the time of its request
         self._sent: list[tuple[float, bytes]] = []
 
     def send(self, payload: bytes) -> _Reply:
@@ -127,7 +127,7 @@ class _Socket:
         if self.closed:
             self._tasks.later(0.0, partial(reply.set_result, Unavailable(f"the connection to {self.where} is closed")))
         else:
-            self._owed[reply] = None
+            self._owed[reply] = self._tasks.scheduler.now
             self._sent.append((self._tasks.scheduler.now, payload))
             self._wire.requests.carry(self._serving, self._serve, (payload, reply))
         return reply
@@ -146,8 +146,9 @@ class _Socket:
         recent = takewhile(lambda sent: sent[0] >= since, reversed(self._sent))
         return any(claim_id.encode() in payload for _, payload in recent)
 
-    def is_idle(self) -> bool:
-        return not self._owed
+    def is_idle(self, since: float) -> bool:
+        """Return whether all requests ``since`` then have their replies. An earlier one may have been lost for good."""
+        return all(sent < since for sent in self._owed.values())
 
     def lost(self, noticed_in_s: float) -> None:
         self._tasks.later(noticed_in_s, partial(self.fail, Unavailable("the server closed it")))
@@ -250,7 +251,7 @@ class QuorumLink(AsyncQuorumCalls):
                 # A node that this attempt has not reached may keep the grant of an earlier one, whose undo was lost.
                 connection = self._connections.get(node)
                 if connection and (socket := cast(_Socket, connection.connection)).has_carried(claim_id, began):
-                    self._attempts.failed(claim_id, began, node, wire, socket.is_idle)
+                    self._attempts.failed(claim_id, began, node, wire, partial(socket.is_idle, began))
         return outcome
 
     async def _exchange(self, round: QuorumRound, until: float) -> list[Any]:

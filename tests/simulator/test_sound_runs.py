@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from simulator.simulation import run
 from tests.support.saved_plans import saved_plan
 
@@ -75,3 +77,8 @@ def test_a_holder_that_resumes_before_its_renewer_still_has_a_lease_that_is_past
 
 def test_a_claim_that_is_entered_under_a_new_id_is_still_checked_for_grants() -> None:
     assert run(saved_plan("lock@quorum", 82)).violations == []
+
+
+@pytest.mark.slow
+def test_the_check_of_grants_does_not_wait_for_a_reply_that_was_lost_before() -> None:
+    assert run(saved_plan("long-holds@quorum", 71)).violations == []
