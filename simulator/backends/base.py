@@ -72,6 +72,10 @@ class Backend:
         """Return the plan without the faults that cannot happen to this engine."""
         return plan
 
+    def waits_for(self, host: int) -> bool:
+        """Return whether the engine can serve nobody until ``host`` goes on."""
+        return False
+
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         """Return the engine and the link of a new client process on the machine with the index ``host``."""
         raise NotImplementedError

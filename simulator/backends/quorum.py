@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 from typing import Any, ClassVar, TypeVar
 
@@ -98,11 +99,14 @@ class Quorum(Backend):
         routes = zip(self._servers, environment.request_routes[host], environment.reply_routes[host], strict=True)
         tasks = SimulatedTasks(environment.scheduler, process, clock, in_turn=host % 2 == 0)
         wires = [NodeWire(*one) for one in routes]
-        return engine, QuorumLink(engine, tasks, random, wires, inbox, environment.host_steps[host], self._attempts)
+        steps, timed_out = environment.host_steps[host], partial(environment.breaches.timed_out, f"h{host}")
+        return engine, QuorumLink(engine, tasks, random, wires, inbox, steps, self._attempts, timed_out)
 
     def broken(self, number: int, fault: Fault) -> Heal | None:
         server, self._empty_after = self._servers[number], -1
         match fault.kind:
+            case "wipe" if not self._can_spare(server):
+                return None
             case "bounce" | "wipe" if server.process is not None:
                 server.stop()
                 if fault.kind == "wipe":
@@ -110,6 +114,12 @@ class Quorum(Backend):
                 return server.start
             case _:
                 return broken(self._environment, server, fault)
+
+    def _can_spare(self, server: QuorumServer) -> bool:
+        """Return whether a majority vouches for the cells without ``server``. One that missed the founding cannot."""
+        ask = pack("HGET", f"{CHANNELS}quorum:node", "whole")
+        whole = [one for one in self._servers if one.database.execute(ask, 1)[0][0] == b"1"]
+        return server not in whole or 2 * (len(whole) - 1) > len(self._servers)
 
     def verdicts(self) -> list[Verdict]:
         return [self._attempts.verdict]

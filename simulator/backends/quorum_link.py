@@ -226,8 +226,9 @@ class QuorumLink(AsyncQuorumCalls):
         inbox: str,
         steps: HostSteps,
         attempts: FailedAttempts,
+        timed_out: Callable[[], None],
     ) -> None:
-        self._steps, self._attempts = steps, attempts
+        self._steps, self._attempts, self._timed_out = steps, attempts, timed_out
         nodes = QuorumNodes(engine.targets, tasks.now, random.random)
         super().__init__(nodes, _Connections(tasks, nodes, wires), tasks)
         self.inbox = inbox
@@ -255,7 +256,10 @@ class QuorumLink(AsyncQuorumCalls):
         return outcome
 
     async def _exchange(self, round: QuorumRound, until: float) -> list[Any]:
-        return await self._steps.take(kind_of(round), super()._exchange, round, until)
+        replies = await self._steps.take(kind_of(round), super()._exchange, round, until)
+        if None in replies and self._simulated.now() >= until:
+            self._timed_out()
+        return replies
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
         subscription, tasks = self._subscription, self._simulated

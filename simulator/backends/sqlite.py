@@ -120,6 +120,10 @@ class Sqlite(Backend):
             while self._parked:
                 self._parked.pop()()
 
+    def waits_for(self, host: int) -> bool:
+        writer = self._machine.writer
+        return isinstance(writer, Thread) and writer.process is self._environment.hosts[host].process
+
     def _anyone_dead(self) -> bool:
         machine = self._machine
         return any(process.dead and machine.held_by(inbox) for inbox, process in machine.lock_files.items())

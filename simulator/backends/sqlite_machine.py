@@ -43,6 +43,7 @@ class Machine:
         self.db = sqlite3.connect(":memory:", isolation_level=None)
         self.db.execute(f"PRAGMA page_size = {PAGE_BYTES}")
         self.inode = 1
+        self.noticed_loss = environment.breaches.noticed_loss
         self.boots = 0
         self.booted_at = 0.0
         self.opened_in: int | None = None
@@ -178,6 +179,8 @@ class Connection:
         if machine.writer is not None:
             raise FileBusy("another process is in a transaction")
         if self.file[1] != machine.inode:
+            if self.is_open:
+                machine.noticed_loss()
             prepare_tables(db, PATH, machine.boot_id, machine.uptime, machine.has_living_client)
             self.file, machine.opened_in = (1, machine.inode), machine.boots
         fails = machine.disk_errors and machine.random.random() < machine.disk_errors

@@ -82,6 +82,8 @@ class Target(Protocol):
 
     def status(self) -> Iterator[tuple[str, str, int]]: ...
 
+    def waits_for(self, host: int) -> bool: ...
+
 
 def broken_by(fault: Fault, backend: Target) -> tuple[Assumption, ...]:
     """Return the assumptions that a fault breaks. An eviction breaks one only when it removes a claim."""
@@ -140,6 +142,8 @@ class Breaches:
         """Return what a fault will break if it applies. Call this first, while the engine still has its claims."""
         now, found = self._scheduler.now, list[Breach]()
         host, over = f"h{fault.on}" if fault.on >= 0 else "", now + fault.for_s
+        if fault.kind == "pause" and backend.waits_for(fault.on):
+            host = ""
         for assumption in broken_by(fault, backend):
             if assumption in DELAYS:
                 found.append(self._delay(assumption, over, host))
@@ -178,6 +182,11 @@ class Breaches:
         if not self._has_room:
             self.delayed(Assumption.ROOM, arrives_at)
 
+    def noticed_loss(self) -> None:
+        """Record that a client learns only now of lost claims. It doubts each admission for a TTL, and nothing else."""
+        now = self._scheduler.now
+        self.all.append(Breach(Assumption.CLAIMS_KEPT, self._in_use(""), now, now, now, now + self.claim_s))
+
     def contended(self, address: str) -> None:
         """Record that a write to a queue has lost a race. Its retries can use up a lease that has no room."""
         if self._has_room:
@@ -188,6 +197,12 @@ class Breaches:
             last = self._contended[name] = Breach(Assumption.ROOM, {name}, now, LONG_AGO, now)  # no bound counts anew
             self.all.append(last)
         last.until = now + self.claim_s
+
+    def timed_out(self, host: str) -> None:
+        """Record that a host has given up on a node's reply. The repetition can use up a lease that has no room."""
+        if not self._has_room:
+            now = self._scheduler.now
+            self.all.append(Breach(Assumption.ROOM, self._in_use(host), now, LONG_AGO, now + self.claim_s, host=host))
 
     def evicted(self, assumption: Assumption, address: str, since: float, over: float) -> Breach:
         """Record that a claim is removed by force at some time of this stretch."""

@@ -13,13 +13,14 @@ An excuse that no seed needs is deleted. A fault records a *breach* of these ass
 - Nobody is killed or paused; the network delivers; the engine answers; no message is slow. Broken by: these faults; a
   message that takes 25 times the least delay, or an eighth of a TTL. Until: one TTL, ``patience_s`` and 3 s after the
   fault.
-- A lease outlasts a few slow messages or lost races. Broken by: a slow message or a lost compare-and-swap, if the TTL
-  is below 300 times the least delay (1,000 on several servers). Until: as in the previous item; one TTL after a lost
-  race.
+- A lease outlasts a few slow messages or lost races. Broken by: a slow message, a lost compare-and-swap, or a
+  quorum's round that times out, if the TTL is below 300 times the least delay (1,000 on several servers). Until: as in
+  the previous item; one TTL after a lost race or a timeout.
 
 No breach excuses a token that comes twice, a write past a fence, an orphan or a lack of progress. The bounds of
 ``agreement``, ``grants``, barriers and worker ids count from the last breach. A delay and a step back of the engine's
-clock also cover the names of the last two TTLs, since a step back revives a claim that Redis still stores.
+clock also cover the names of the last two TTLs, since a step back revives a claim that Redis still stores. On SQLite, a
+pause within a transaction counts for all hosts, and a deleted file counts again when a client notices it.
 
 The following belong to the promises themselves, so the checks accept them without a fault. The reason is in brackets.
 
@@ -42,6 +43,7 @@ The following belong to the promises themselves, so the checks accept them witho
 - ``lost-leaders``: that the step of work during which a leadership is lost ends; that an expired claim is not removed
   (a paused host may resume its work before its renewer; the engine drops such a claim).
 - ``mistakes``: a second member once the first is lost; a second run after ``keep_s`` (what they clash with is gone).
+- worker ids: a skipped number, while a disturbed call was under way (that may have had it, and lost it in its rest).
 - even shares: uneven ones while a partition is declined (that overrides the balance).
 - the API's promises: ``Misuse`` after a close, and after a failed second acquire in a block (the API says so).
 - ``agreement``: a claim that its client gave up, for a fifth of the longest TTL; a detached one until it expires (a
@@ -68,9 +70,9 @@ The following belong to the promises themselves, so the checks accept them witho
 
 Some faults are never drawn, because no guarantee covers them: a clock that is set back on a server or an SQLite machine
 that also loses data, whose tokens then fall; on PostgreSQL, more than one step back of an hour in an idle run, for the
-same reason; and with ``ends_with_connection``, a broken connection in a tame run. In a run of ``store-days`` with wrong
-clocks, no value has a lifetime, since clocks decide when that ends. The cells of a server that loses its locks are
-kept: they stand for data in another database.
+same reason; on a quorum, a wipe that leaves no majority of intact founding nodes; and with ``ends_with_connection``, a
+broken connection in a tame run. In a run of ``store-days`` with wrong clocks, no value has a lifetime, since clocks
+decide when that ends. The cells of a server that loses its locks are kept: they stand for data in another database.
 """
 
 from __future__ import annotations

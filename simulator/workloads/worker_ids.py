@@ -12,7 +12,7 @@ from holdfast.model import NEVER_S
 
 from ..checks import fault_free
 from ..checks.agreement import check_acquired, settle_s
-from ..checks.calls import calls_of
+from ..checks.calls import Call, calls_of
 from ..checks.token_order import check_tokens
 from ..host import Exposed, Host, Interrupted
 from ..plan import Plan
@@ -76,7 +76,7 @@ def check_smallest(plan: Plan, events: list[Event]) -> Verdict:
             continue
         verdict.checked += 1
         others = [one for one in calls if one.began <= call.ended and one is not call]
-        if any(one.outcome in ("killed", "unknown") and one.ended >= call.began for one in others):
+        if any(_may_have_lost_one(one) and one.ended >= call.began for one in others):
             continue
         taken = {
             one.end["number"]
@@ -86,3 +86,8 @@ def check_smallest(plan: Plan, events: list[Event]) -> Verdict:
         if free := sorted(set(range(call.end["number"])) - taken):
             verdict.add("skipped", f"{call.begin['who']} skipped the free numbers {free}", *call)
     return verdict
+
+
+def _may_have_lost_one(call: Call) -> bool:
+    """Return whether a call may have had a number that it did not return, since it lost that before its first use."""
+    return call.outcome in ("killed", "unknown") or call.end.get("disturbed_until", -NEVER_S) >= call.began

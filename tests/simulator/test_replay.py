@@ -176,3 +176,9 @@ def test_a_client_notices_a_restart_between_its_subscription_and_the_reply() -> 
 @pytest.mark.xfail(raises=AssertionError, reason="after a failover, the engine keeps a mark that its client has ended")
 def test_no_mark_of_a_begun_run_outlasts_a_failover() -> None:
     assert run(saved_plan("once", 5350)).violations == []
+
+
+def test_a_slow_node_does_not_refute_a_quorum_lease_whose_token_is_not_remembered() -> None:
+    outcome = run(saved_plan("sticky@quorum", 6))
+    assert "told" not in {event["why"] for event in outcome.events if event["what"] == "lost"}
+    assert outcome.violations == []

@@ -82,3 +82,25 @@ def test_a_claim_that_is_entered_under_a_new_id_is_still_checked_for_grants() ->
 @pytest.mark.slow
 def test_the_check_of_grants_does_not_wait_for_a_reply_that_was_lost_before() -> None:
     assert run(saved_plan("long-holds@quorum", 71)).violations == []
+
+
+def test_no_node_is_wiped_beside_one_that_missed_the_founding_of_its_quorum() -> None:
+    outcome = run(saved_plan("election@quorum", 75))
+    assert [event["kind"] for event in outcome.events if event["what"] == "fault"] == ["bounce"]
+    assert outcome.violations == []
+
+
+@pytest.mark.parametrize(("protocol", "seed"), [("detach@sqlite", 116), ("semaphore@sqlite", 135)])
+def test_a_client_that_learns_late_of_a_deleted_file_doubts_its_next_admission(protocol: str, seed: int) -> None:
+    assert run(saved_plan(protocol, seed)).violations == []
+
+
+@pytest.mark.parametrize(("protocol", "seed"), [("evictions@sqlite", 119), ("group@sqlite", 163)])
+def test_a_process_that_is_paused_in_a_transaction_costs_others_their_leases(protocol: str, seed: int) -> None:
+    outcome = run(saved_plan(protocol, seed))
+    assert outcome.violations == []
+    assert {one.assumption.name for one in outcome.excused if one.check == "fault_free"} == {"RUNNING"}
+
+
+def test_a_worker_id_is_taken_while_it_rests_with_a_holder_that_is_evicted_later() -> None:
+    assert run(saved_plan("worker-ids@sqlite", 85)).violations == []

@@ -281,4 +281,6 @@ def _renewed(votes: Replies, claim: RestoredClaim, token: int) -> Operation[Clai
                 return ClaimStatus(State.ADMITTED, token, wanted)
             unknown += sum(not is_answer(acks[node]) for node in spare)
             same += [node for node in spare if acks[node] == 1]
-    return ClaimStatus(State.GONE) if len(same) + unknown < majority(size) else None
+    # Without a token, as for an attached lease, any of theirs may be the one that the silent nodes have too.
+    most = len(same) if token else max(Counter(numbers.values()).values(), default=0)
+    return ClaimStatus(State.GONE) if most + unknown < majority(size) else None
