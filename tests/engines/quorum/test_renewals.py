@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from holdfast.engines.quorum.engine import QuorumEngine
+from holdfast.errors import Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers, url_of
 from holdfast.model import Claim, State, Turnstile
@@ -65,3 +66,12 @@ def test_an_admitted_claim_that_lost_its_majority_is_gone_and_does_not_wait_agai
 def test_a_renewal_takes_the_lock_on_a_node_where_its_holder_still_waits(bare: BareMajority) -> None:
     """With a bare majority, the failure of one node would end the lease."""
     eventually(lambda: bare.renew() is State.ADMITTED and bare.is_held_on(0))
+
+
+def test_a_claim_with_an_unknown_token_is_not_gone_while_a_silent_node_may_have_it(bare: BareMajority) -> None:
+    bare.engine = QuorumEngine(url_of(bare.servers))  # as in a client that attaches the lease
+    bare.servers[2].kill()
+    with pytest.raises(Unavailable, match="too few nodes answered"):
+        bare.renew()
+    bare.forget_on(1)
+    assert bare.renew() is State.GONE
