@@ -228,7 +228,7 @@ def _even_out() -> int:
         if kind is functools._lru_cache_wrapper and one.cache_parameters()["maxsize"] is not None:
             one.cache_clear()
         elif kind is Sweeper:
-            listed += len(one._keys or ())
+            listed += sum(map(len, gc.get_referents(one._keys)))  # an iterator keeps its whole list
         elif zookeeper is not None and kind is zookeeper.SessionState:
             one._tombstones.clear()  # the paths that it deletes when they are old; they count as stored entries
         elif boto is not None and issubclass(kind, boto.BaseClient):

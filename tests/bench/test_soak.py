@@ -33,6 +33,12 @@ def test_nothing_grows_with_the_work_done(engine: str) -> None:
     assert not found.problems
 
 
+def test_the_client_of_a_document_store_is_measured_too() -> None:
+    with serving("consul") as site:
+        found = soak(site, PARTS["names"], 300, patience_s=60)
+    assert not found.problems
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["memory", "sqlite", "redis"])
 def test_held_locks_outlast_their_leases(engine: str) -> None:

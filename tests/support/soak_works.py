@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 
 from bench.soak.work import AsyncNames, Cancellations, Clients, Held, Names, Timeouts, Work
-from holdfast.core import held_leases
 
 
 class Several(Work):
@@ -16,7 +15,6 @@ class Several(Work):
 
     def __init__(self, url: str) -> None:
         super().__init__(url)
-        held_leases.REMEMBERED = 32  # a test's short warm-up must fill this bounded memory, or it looks like a leak
         self.works = {Names(url): 1, AsyncNames(url): 1, Cancellations(url): 2, Timeouts(url): 3, Clients(url): 15}
 
     def do(self, numbers: range) -> None:
