@@ -133,15 +133,6 @@ def faults() -> str:
     return table(["engine", *kinds], rows, len(kinds))
 
 
-def turns() -> str:
-    kinds = list(dict.fromkeys(kind for one in load("storms") for kind in one["acquired"]))
-    rows = [
-        [one["engine"], *(f"{one['acquired'][kind]:,}" if kind in one["acquired"] else "–" for kind in kinds)]
-        for one in load("storms")
-    ]
-    return table(["engine", *kinds], rows, len(kinds))
-
-
 def rivals() -> str:
     rows = [
         [one["place"], one["name"], f"{one['turns']:,}", f"{one['two_at_once']:,}",
@@ -181,7 +172,7 @@ def runs() -> str:
 
 
 TABLES: dict[str, Callable[[], str]] = {
-    one.__name__: one for one in (tests, mutants, simulator, storms, faults, turns, rivals, soak, runs)
+    one.__name__: one for one in (tests, mutants, simulator, storms, faults, rivals, soak, runs)
 }
 
 
