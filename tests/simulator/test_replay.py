@@ -182,3 +182,8 @@ def test_a_slow_node_does_not_refute_a_quorum_lease_whose_token_is_not_remembere
     outcome = run(saved_plan("sticky@quorum", 6))
     assert "told" not in {event["why"] for event in outcome.events if event["what"] == "lost"}
     assert outcome.violations == []
+
+
+def test_a_late_retry_goes_on_while_a_slow_store_answers() -> None:
+    """It waits for six seconds behind its client's first write, which checks a new store."""
+    assert run(saved_plan("semaphore@documents", 83)).violations == []

@@ -10,8 +10,8 @@ from ...model import NEVER_S
 from .steps import LEAST_CALL_S, Call, Pause, Steps
 from .store import Throttled
 
-LONGEST = 24
-"""How many times its timeout an operation lasts at most."""
+LONGEST, LEAST_TIMEOUT_S = 24, 1.0
+"""How many timeouts an operation lasts at most, each counted as at least so long: a late retry gets a tiny one."""
 
 LEAST_PAUSE_S, LONGEST_PAUSE_S = 0.02, 300.0
 """The bounds of a pause that a backend asks for."""
@@ -35,7 +35,7 @@ class Deadline:
         self.began_at = now
         self._clock = clock
         self._at = now + timeout_s
-        self._limit = max(self._at, min(limit, now + LONGEST * timeout_s))
+        self._limit = max(self._at, min(limit, now + LONGEST * max(timeout_s, LEAST_TIMEOUT_S)))
 
     @property
     def left_s(self) -> float:
