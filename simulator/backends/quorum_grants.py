@@ -7,7 +7,7 @@ unavailable as soon as one more node fails.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from typing import Protocol
 
 from holdfast._transport.redis.protocol import pack
 from holdfast.lab.checkers import Verdict
@@ -26,6 +26,14 @@ return ids
 """
 
 
+class Socket(Protocol):
+    """A client's connection to a node."""
+
+    def is_idle(self, since: float) -> bool: ...
+
+    def has_granted(self, claim_id: str, since: float) -> bool: ...
+
+
 class FailedAttempts:
     """The checks of one run."""
 
@@ -38,8 +46,8 @@ class FailedAttempts:
         """Note that a request of a claim begins. From then on, a grant may be that request's."""
         self._begun[claim_id] += 1
 
-    def failed(self, claim_id: str, began: float, node: int, wire: NodeWire, is_idle: Callable[[], bool]) -> None:
-        """Look at a node as soon as the client's connection to it ``is_idle``, since nobody need wait for an undo."""
+    def failed(self, claim_id: str, began: float, node: int, wire: NodeWire, socket: Socket) -> None:
+        """Look at a node as soon as the client's connection to it is idle, since nobody need wait for an undo."""
         environment, begun = self._environment, self._begun[claim_id]
         address = environment.addresses[claim_id]
 
@@ -48,12 +56,13 @@ class FailedAttempts:
                 return
             if environment.breaches.disturbed_until(address) >= began:  # the undo may be lost or held up
                 return
-            if not is_idle():
+            if not socket.is_idle(began):
                 environment.scheduler.at(environment.scheduler.now + environment.plan.base_s, None, check)
                 return
             self.verdict.checked += 1
             granted = wire.server.database.execute(pack("EVAL", _GRANTS, "0"), 1)[0][0]
-            if claim_id.encode() in granted:
+            # A node that this attempt missed, or that has no vote, may keep an earlier grant whose undo was lost.
+            if claim_id.encode() in granted and socket.has_granted(claim_id, began):
                 environment.note("granted", key=address, claim=claim_id, of=f"s{node}", since=began)
                 text = f"node {node} keeps the lock for {claim_id}, whose attempt has failed"
                 self.verdict.add("not undone", text, environment.events[-1])

@@ -120,7 +120,7 @@ class _Socket:
         self.where, self.closed, self.received_at = where, False, tasks.now()
         self._tasks, self._wire, self._serving = tasks, wire, serving
         self._owed: dict[_Reply, float] = {}  # with the time of its request
-        self._sent: list[tuple[float, bytes]] = []
+        self._granted: list[tuple[float, bytes]] = []  # the requests that got the lock, with their times
 
     def send(self, payload: bytes) -> _Reply:
         reply = _Reply()
@@ -128,13 +128,15 @@ class _Socket:
             self._tasks.later(0.0, partial(reply.set_result, Unavailable(f"the connection to {self.where} is closed")))
         else:
             self._owed[reply] = self._tasks.scheduler.now
-            self._sent.append((self._tasks.scheduler.now, payload))
-            self._wire.requests.carry(self._serving, self._serve, (payload, reply))
+            self._wire.requests.carry(self._serving, self._serve, (payload, reply, self._owed[reply]))
         return reply
 
-    def _serve(self, call: tuple[bytes, _Reply]) -> None:
-        payload, reply = call
-        self._wire.replies.carry(self._tasks.process, partial(self._receive, reply), self._wire.server.execute(payload))
+    def _serve(self, call: tuple[bytes, _Reply, float]) -> None:
+        payload, reply, sent_at = call
+        result = self._wire.server.execute(payload)
+        if isinstance(result, bytes) and result[:2] in (b"G ", b"H "):
+            self._granted.append((sent_at, payload))
+        self._wire.replies.carry(self._tasks.process, partial(self._receive, reply), result)
 
     def _receive(self, reply: _Reply, result: Any) -> None:
         if reply in self._owed:
@@ -142,8 +144,8 @@ class _Socket:
             self.received_at = self._tasks.now()
             reply.set_result(result)
 
-    def has_carried(self, claim_id: str, since: float) -> bool:
-        recent = takewhile(lambda sent: sent[0] >= since, reversed(self._sent))
+    def has_granted(self, claim_id: str, since: float) -> bool:
+        recent = takewhile(lambda sent: sent[0] >= since, reversed(self._granted))
         return any(claim_id.encode() in payload for _, payload in recent)
 
     def is_idle(self, since: float) -> bool:
@@ -249,10 +251,8 @@ class QuorumLink(AsyncQuorumCalls):
         status = outcome.get(claim_id) if isinstance(outcome, dict) else outcome  # a waiter's renewal is an attempt too
         if claim_id and isinstance(status, ClaimStatus) and status.state in (State.WAITING, State.BUSY):
             for node, wire in enumerate(self._wires):
-                # A node that this attempt has not reached may keep the grant of an earlier one, whose undo was lost.
-                connection = self._connections.get(node)
-                if connection and (socket := cast(_Socket, connection.connection)).has_carried(claim_id, began):
-                    self._attempts.failed(claim_id, began, node, wire, partial(socket.is_idle, began))
+                if connection := self._connections.get(node):
+                    self._attempts.failed(claim_id, began, node, wire, cast(_Socket, connection.connection))
         return outcome
 
     async def _exchange(self, round: QuorumRound, until: float) -> list[Any]:

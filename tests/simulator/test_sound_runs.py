@@ -104,3 +104,7 @@ def test_a_process_that_is_paused_in_a_transaction_costs_others_their_leases(pro
 
 def test_a_worker_id_is_taken_while_it_rests_with_a_holder_that_is_evicted_later() -> None:
     assert run(saved_plan("worker-ids@sqlite", 85)).violations == []
+
+
+def test_a_node_without_a_vote_keeps_the_grant_whose_undo_its_restart_has_cost() -> None:
+    assert run(saved_plan("lock-uses@quorum", 26)).violations == []
