@@ -187,3 +187,7 @@ def test_a_slow_node_does_not_refute_a_quorum_lease_whose_token_is_not_remembere
 def test_a_late_retry_goes_on_while_a_slow_store_answers() -> None:
     """It waits for six seconds behind its client's first write, which checks a new store."""
     assert run(saved_plan("semaphore@documents", 83)).violations == []
+
+
+def test_a_split_vote_does_not_shorten_the_wait_that_a_quorum_reports() -> None:
+    assert run(saved_plan("claimants@quorum", 53)).violations == []

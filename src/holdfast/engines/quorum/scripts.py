@@ -129,10 +129,10 @@ local function append(w, id)
   call('ZADD', w, string.format('%.3f', math.max(now, last + 0.001)), id)
 end
 
--- Add a waiter to the queue, or renew its lease without changing its position.
-local function await(w, c, id, ttl, channel, owner, payload)
+-- Add a waiter to the queue, or renew its lease without changing its position. It may have waited `since` earlier.
+local function await(w, c, id, ttl, channel, owner, payload, since)
   local found = call('HGET', c, id)
-  local since = found and math.min(unpack(found)[2], now) or now
+  since = math.min(found and unpack(found)[2] or since or now, now)
   if not found then append(w, id) end
   call('HSET', c, id, pack({ttl, since, now + ttl, channel, owner, payload}))
   for _, key in ipairs({w, c}) do
@@ -237,7 +237,8 @@ UNDO = _claim_script(r"""
 if not ours or held[2] ~= attempt or (held[12] or 0) > now then return 0 end
 call('DEL', h)
 nudge(w, c, false)
-if waits == '1' and call('EXISTS', KEYS[6]) == 0 then await(w, c, id, ttl, channel, owner, payload) end
+local since = held[5] - (held[11] or 0)  -- a grant that is taken back does not end the wait
+if waits == '1' and call('EXISTS', KEYS[6]) == 0 then await(w, c, id, ttl, channel, owner, payload, since) end
 return publish(1)
 """)
 
