@@ -19,6 +19,7 @@ from ..clocks import Clock
 from ..constants import Choices
 from ..environment import Environment
 from ..faults import Fault
+from ..network import SLOW
 from ..plan import Plan
 from ..scheduler import Process
 from . import documents_leftovers, documents_newcomer
@@ -74,6 +75,9 @@ CONSTANTS: Choices = {
 
 SLOW_WRITE_S, SLOW_PATIENCE_S = 0.35, 0.6
 """How long a write takes in a slow store, and its clients' patience. A first attempt has half of that."""
+
+SLOW_BASE_S = SLOW_PATIENCE_S / 8 / SLOW
+"""A slow store's highest ``base_s``. The read after a timeout has a quarter of the patience for its two messages."""
 
 LONGEST_POLL = 1.25
 """The longest pause between two polls, as a multiple of the planned one."""
@@ -137,7 +141,9 @@ class Documents(Backend):
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:
-        return plan.but(patience_s=SLOW_PATIENCE_S) if slowness_of(plan).write_s else plan
+        if not slowness_of(plan).write_s:
+            return plan
+        return plan.but(patience_s=SLOW_PATIENCE_S, base_s=min(plan.base_s, SLOW_BASE_S))
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         world = self._environment
