@@ -198,7 +198,7 @@ class ClaimState(Listeners):
         # What the engine has, or may have.
         self.token = self.openings = 0
         self.first_sent: float | None = None  # None whenever the engine does not have the claim
-        self.unknown = False  # a request got no reply, and may still arrive
+        self.unknown = False  # a request got no reply in time, and may arrive twice
         self.renewing = False  # a renewal may be in flight
         self.waited = self.wanted = False
 
@@ -328,7 +328,7 @@ class ClaimState(Listeners):
         return self._step(ClaimEvent.SENT)
 
     def unanswered(self) -> None:
-        """A request got no reply, or was interrupted."""
+        """A request got no reply while its lease lasted, or was interrupted."""
         self.unknown = True
 
     def refused(self, *, is_gone: bool = False) -> Effects:

@@ -176,7 +176,11 @@ class Session(EngineClient):
     ) -> ClaimStatus:
         if status.state is State.ADMITTED or status.state is State.WAITING:
             status = self._record(claim_state, sent, status)
-            if renews or claim_state.deadline - self.runtime.now() < claim_state.claim.ttl_s / 3:
+            if (left_s := claim_state.deadline - self.runtime.now()) <= 0:
+                # The engine or its driver may have repeated the request after a first place had expired. A signal may
+                # then be for that place.
+                claim_state.unanswered()
+            if renews or left_s < claim_state.claim.ttl_s / 3:
                 return await self.renew_one(claim_state, give_up_at)
             return status
         self.renewer.carry_out(claim_state, claim_state.refused(is_gone=status.state is State.TOMBSTONED))

@@ -14,7 +14,7 @@ from holdfast.core.claim_state import ClaimState, trusted_s
 from holdfast.core.locks import lease
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.core.locks.waiting import Adaptive, Backoff, Poll, Spin
-from holdfast.errors import AcquireTimeout, Misuse, OutcomeUnknown, Unavailable
+from holdfast.errors import AcquireTimeout, Misuse, Unavailable
 from holdfast.model import Claim, ClaimStatus, Signal, State
 from tests.support.scripted import LOCK, START_S, Runtime, done, request_lost, says
 
@@ -197,7 +197,8 @@ def test_a_doubled_signal_before_an_expiry_admits_nobody_after_it(runtime: Runti
     assert runtime.time == START_S + 6
 
 
-def test_a_signal_to_the_place_of_a_try_whose_answer_was_lost_admits_nobody_to_a_later_place(runtime: Runtime) -> None:
+@pytest.mark.parametrize("repeat", [request_lost, done], ids=["by the client", "unseen, by the engine"])
+def test_a_signal_to_the_place_of_a_repeated_try_admits_nobody_to_a_later_place(runtime: Runtime, repeat: Any) -> None:
     """The first try queued, was admitted and expired unseen; its signal is read in the place that the next one took."""
     runtime.session.listening = True
     drive(runtime.session.listen())
@@ -208,7 +209,7 @@ def test_a_signal_to_the_place_of_a_try_whose_answer_was_lost_admits_nobody_to_a
         goes(runtime)()  # it is admitted, and told so
         runtime.pass_time(4.0)
         assert runtime.ask(runtime.engine.enter(LOCK, Claim("newcomer", 1, 60.0), True)).state is State.ADMITTED
-        raise OutcomeUnknown("scripted")
+        return repeat(do)
 
     runtime.answers["enter"] = [unheard]
     runtime.renewer_at(5.0, 6.0, 7.0, 8.0)
