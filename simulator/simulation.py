@@ -33,6 +33,9 @@ from .workloads.base import Workload
 KEEP_ALL = ("lab.checkers.verdict.SHOWN", 1 << 30)
 """Makes verdicts keep every violation, since each has to be excused by itself."""
 
+AT_REST = 2
+"""How many times the least delay a message takes at most while the final state is recorded."""
+
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
@@ -128,15 +131,19 @@ class Simulation:
         ended = scheduler.now
         self.nemesis.calm()
         # The final state is that of a system at rest. A slow message could end a lease just before it is judged.
-        for routes in (*environment.request_routes, *environment.reply_routes):
-            for route in routes:
-                route.slowest = min(route.slowest, slow_of(plan))
+        self._limit_delays(slow_of(plan))
         scheduler.stopped = False
         scheduler.run(ended + self.workload.rest_s(plan))
+        self._limit_delays(AT_REST)  # so could a few lost races
         self._record_final_state()
         verdicts = self.workload.check_final_state(self.hosts)
         environment.note("end")
         return self._outcome(verdicts, ended)
+
+    def _limit_delays(self, slowest: float) -> None:
+        for routes in (*self.environment.request_routes, *self.environment.reply_routes):
+            for route in routes:
+                route.slowest = min(route.slowest, slowest)
 
     def _outcome(self, verdicts: list[Verdict], ended: float) -> Outcome:
         plan, events = self.plan, by_time(self.environment.events)

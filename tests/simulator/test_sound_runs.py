@@ -108,3 +108,7 @@ def test_a_worker_id_is_taken_while_it_rests_with_a_holder_that_is_evicted_later
 
 def test_a_node_without_a_vote_keeps_the_grant_whose_undo_its_restart_has_cost() -> None:
     assert run(saved_plan("lock-uses@quorum", 26)).violations == []
+
+
+def test_no_lost_race_costs_a_member_its_lease_at_the_very_end() -> None:
+    assert run(saved_plan("group@documents", 9)).violations == []
