@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, ClassVar
 
-from holdfast.engines.document import observed_queues, timing
+from holdfast.engines.document import anchors, observed_queues, timing
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.names import key_of
 from holdfast.engines.document.stores.memory import MemoryStore
@@ -185,8 +185,10 @@ class Documents(Backend):
         return None if value is None else base64.b64decode(value)
 
     def _note_conflict(self, key: str) -> None:
-        for address in self._environment.turnstiles:
-            if key == key_of("queue", "", address):
+        for address, turnstile in self._environment.turnstiles.items():
+            # The renewal of a partition waits for that of its member.
+            ahead = anchors.group_of(turnstile) if turnstile.kind == anchors.PARTITION else turnstile
+            if key in (key_of("queue", "", address), key_of("queue", "", ahead.address)):
                 self._environment.breaches.contended(address)
 
     def _fields(self, kind: str, name: str) -> Any:

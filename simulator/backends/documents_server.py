@@ -69,6 +69,7 @@ class DocumentServer:
         self._scheduler = scheduler
         self._ids = itertools.count()
         self._renewed_at: dict[tuple[str, int, int], float] = {}
+        self._members: dict[str, set[int]] = {}  # their tokens, by the key of their queue
         self._members_renewed_at: dict[int, float] = {}
         self._entered_at: dict[str, float] = {}
         self._blocked: dict[Reply, Call] = {}
@@ -109,11 +110,19 @@ class DocumentServer:
                     self.written.append(Written(call.args[0], call.args[1], self.clock.wall(), self._scheduler.now))
                 for claim in claims:
                     self._renewed_at.setdefault(_renewal(claim), self._scheduler.now)
-                    if ".partitions-" in call.args[0]:
-                        self._members_renewed_at[claim["token"]] = self._renewed_at[_renewal(claim)]
                     self._entered_at.setdefault(claim["id"], self._scheduler.now)
+                if ".partitions-" in call.args[0]:
+                    self._note_members(call.args[0], call.args[1], claims)
             if call.method in ("write", "delete") and result:
                 self._answer_changed()
+
+    def _note_members(self, key: str, text: str, claims: Sequence[Mapping[str, Any]]) -> None:
+        """Note when the anchors were renewed. One that goes without expiring gives its partitions one more TTL."""
+        renewed_at = {claim["token"]: self._renewed_at[_renewal(claim)] for claim in claims}
+        gone = self._members.get(key, set()) - set(renewed_at)
+        self._members[key] = set(renewed_at)
+        self._members_renewed_at |= renewed_at
+        self._members_renewed_at |= {token: self._scheduler.now for token in gone if f"expired {token}" not in text}
 
     def remaining_s(self, claims: Sequence[Mapping[str, Any]]) -> list[float]:
         """Return how long each claim of a queue has left in true time, counted from the write of its last renewal.
