@@ -134,7 +134,7 @@ class Simulation:
         self._limit_delays(slow_of(plan))
         scheduler.stopped = False
         scheduler.run(ended + self.workload.rest_s(plan))
-        self._limit_delays(AT_REST)  # so could a few lost races
+        self._limit_delays(AT_REST)  # even a few lost races could end one
         self._record_final_state()
         verdicts = self.workload.check_final_state(self.hosts)
         environment.note("end")

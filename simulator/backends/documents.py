@@ -186,7 +186,7 @@ class Documents(Backend):
 
     def _note_conflict(self, key: str) -> None:
         for address, turnstile in self._environment.turnstiles.items():
-            # The renewal of a partition waits for that of its member.
+            # The renewal of a partition waits for that of its member. Whose write has lost is not known here.
             ahead = anchors.group_of(turnstile) if turnstile.kind == anchors.PARTITION else turnstile
             if key in (key_of("queue", "", address), key_of("queue", "", ahead.address)):
                 self._environment.breaches.contended(address)

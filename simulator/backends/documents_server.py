@@ -69,7 +69,7 @@ class DocumentServer:
         self._scheduler = scheduler
         self._ids = itertools.count()
         self._renewed_at: dict[tuple[str, int, int], float] = {}
-        self._members: dict[str, set[int]] = {}  # their tokens, by the key of their queue
+        self._members: dict[str, Sequence[Mapping[str, Any]]] = {}  # by the key of their queue
         self._members_renewed_at: dict[int, float] = {}
         self._entered_at: dict[str, float] = {}
         self._blocked: dict[Reply, Call] = {}
@@ -112,17 +112,17 @@ class DocumentServer:
                     self._renewed_at.setdefault(_renewal(claim), self._scheduler.now)
                     self._entered_at.setdefault(claim["id"], self._scheduler.now)
                 if ".partitions-" in call.args[0]:
-                    self._note_members(call.args[0], call.args[1], claims)
+                    self._note_members(call.args[0], claims)
             if call.method in ("write", "delete") and result:
                 self._answer_changed()
 
-    def _note_members(self, key: str, text: str, claims: Sequence[Mapping[str, Any]]) -> None:
+    def _note_members(self, key: str, claims: Sequence[Mapping[str, Any]]) -> None:
         """Note when the anchors were renewed. One that goes without expiring gives its partitions one more TTL."""
-        renewed_at = {claim["token"]: self._renewed_at[_renewal(claim)] for claim in claims}
-        gone = self._members.get(key, set()) - set(renewed_at)
-        self._members[key] = set(renewed_at)
-        self._members_renewed_at |= renewed_at
-        self._members_renewed_at |= {token: self._scheduler.now for token in gone if f"expired {token}" not in text}
+        now = self._scheduler.now
+        unexpired = [one for one in self._members.get(key, ()) if self._ends_at(one) > now]
+        self._members_renewed_at |= {one["token"]: now for one in unexpired}
+        self._members_renewed_at |= {one["token"]: self._renewed_at[_renewal(one)] for one in claims}  # those that stay
+        self._members[key] = claims
 
     def remaining_s(self, claims: Sequence[Mapping[str, Any]]) -> list[float]:
         """Return how long each claim of a queue has left in true time, counted from the write of its last renewal.

@@ -198,7 +198,7 @@ class ClaimState(Listeners):
         # What the engine has, or may have.
         self.token = self.openings = 0
         self.first_sent: float | None = None  # None whenever the engine does not have the claim
-        self.unknown = False  # a request got no reply in time, and may arrive twice
+        self.unknown = False  # a request got no reply in time: it may still arrive, or have been executed twice
         self.renewing = False  # a renewal may be in flight
         self.waited = self.wanted = False
 

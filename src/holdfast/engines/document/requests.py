@@ -10,8 +10,11 @@ from ...model import NEVER_S
 from .steps import LEAST_CALL_S, Call, Pause, Steps
 from .store import Throttled
 
-LONGEST, LEAST_TIMEOUT_S = 24, 1.0
-"""How many timeouts an operation lasts at most, each counted as at least so long: a late retry gets a tiny one."""
+LONGEST = 24
+"""How many times its timeout an operation lasts at most."""
+
+LEAST_TIMEOUT_S = 1.0
+"""The least that a timeout counts for in that limit, since a retry near the end of the patience has almost none."""
 
 LEAST_PAUSE_S, LONGEST_PAUSE_S = 0.02, 300.0
 """The bounds of a pause that a backend asks for."""

@@ -129,7 +129,7 @@ local function append(w, id)
   call('ZADD', w, string.format('%.3f', math.max(now, last + 0.001)), id)
 end
 
--- Add a waiter to the queue, or renew its lease without changing its position. It may have waited `since` earlier.
+-- Add a waiter to the queue, or renew its lease without changing its position. `since` dates an earlier wait.
 local function await(w, c, id, ttl, channel, owner, payload, since)
   local found = call('HGET', c, id)
   since = math.min(found and unpack(found)[2] or since or now, now)
