@@ -206,7 +206,8 @@ class RedisShards(_OnRedis[ClusterNode]):
     def is_whole(self) -> bool:
         def agrees(node: ClusterNode) -> bool:
             flags = sorted(fields[2].removeprefix("myself,") for fields in node.lines)
-            return flags == [*["master"] * 3, "slave"] and info(node.port, "CLUSTER INFO")["cluster_state"] == "ok"
+            knows_all = flags == [*["master"] * 3, "slave"] and node.known_replicas() == 1
+            return knows_all and info(node.port, "CLUSTER INFO")["cluster_state"] == "ok"
 
         return all(map(agrees, self.members)) and any(map(self._follows, self.members))
 

@@ -191,6 +191,11 @@ class ClusterNode(RedisServer):
         """The reply of this Redis cluster node to CLUSTER NODES, as lines that are split into fields."""
         return [line.split(" ") for line in self.ask("CLUSTER", "NODES").decode().splitlines()]
 
+    def known_replicas(self) -> int:
+        """Count the replicas whose primary this node knows. It refuses its vote in a failover to any other."""
+        # After a handshake it has the flag "slave", but learns whom the replica follows only with the next ping.
+        return sum("slave" in fields[2] and fields[3] != "-" for fields in self.lines)
+
 
 class RedisCluster(ServerGroup[ClusterNode]):
     """A Redis cluster for tests, with three primaries and their replicas."""
@@ -228,7 +233,7 @@ class RedisCluster(ServerGroup[ClusterNode]):
             fine = info(node.port, "CLUSTER INFO")["cluster_state"] == "ok" and not any(
                 "fail" in flag for flag in flags
             )
-            return fine and sum("slave" in flag for flag in flags) == len(self.servers) - 3
+            return fine and node.known_replicas() == len(self.servers) - 3
 
         def follows(node: ClusterNode) -> bool:
             role = node.ask("ROLE")
