@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import pytest
@@ -27,12 +28,19 @@ class BareMajority:
         self.claim = Claim("mine", 1, 60.0, self.link.inbox)
 
     def enter(self) -> None:
-        self.link.call(self.engine.enter(LOCK, self.claim._replace(id="former"), True), 30.0)
-        eventually(lambda: all(map(self.is_held_on, range(3))))
+        # A request returns with a majority, and may pass a slow node by. A new node that is passed by sits out for the
+        # longest TTL, so a short one comes first.
+        for ttl_s in (1.0, 60.0):
+            eventually(partial(self._is_granted_by_all, self.claim._replace(id="former", ttl_s=ttl_s)))
         self.forget_on(1, 2)
         assert self.link.call(self.engine.enter(LOCK, self.claim, False), 30.0).state is State.ADMITTED
         eventually(lambda: self.servers[0].command("EXISTS", HOLDER[:-1] + "w").startswith(b":1"))
         self.forget_on(0)
+
+    def _is_granted_by_all(self, claim: Claim) -> bool:
+        self.forget_on(0, 1, 2)
+        self.link.call(self.engine.enter(LOCK, claim, True), 30.0)
+        return all(map(self.is_held_on, range(3)))
 
     def forget_on(self, *nodes: int) -> None:
         for node in nodes:

@@ -68,8 +68,15 @@ def test_after_a_planned_failover_the_old_primary_grants_nothing_and_no_confirme
     old, new = service.primary, service.replica
     service.ask(old, "ACL", "SETUSER", "default", "-slaveof", "-replicaof")  # so it never learns that it was replaced
     eventually(lambda: service.sentinels[0].command("SENTINEL", "FAILOVER", SERVICE).startswith(b"+OK"))
+
+    def is_promoted() -> bool:
+        try:
+            return service.ask(new, "ROLE")[0] == b"master"
+        except redis.ConnectionError:  # Sentinel closes the connections of a server that it promotes
+            return False
+
     count = 0
-    while service.ask(new, "ROLE")[0] != b"master":
+    while not is_promoted():
         opened.put(b"%d" % (count := count + 1))
     opened.put(b"%d" % (count + 1))
     look = observer(new.url)
