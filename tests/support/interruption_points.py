@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import signal
 import sys
 from collections.abc import Callable
@@ -24,11 +25,16 @@ class SignalAt:
 
     def __enter__(self) -> Self:
         self._before = signal.signal(signal.SIGUSR1, lambda *_: self._handler())
+        # The finalizers of earlier garbage are no places of this block, and Python ignores their exceptions.
+        self._collects = gc.isenabled()
+        gc.disable()
         sys.setprofile(self._on_event)
         return self
 
     def __exit__(self, *exc: object) -> None:
         sys.setprofile(None)
+        if self._collects:
+            gc.enable()
         signal.signal(signal.SIGUSR1, self._before)
 
     def _on_event(self, frame: FrameType, event: str, arg: Any) -> None:
