@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
+
 from tests.support import ROOT
 
-RELEASES = ("first", "second", "third")
+RELEASES = ("first", "second", "third", "fourth")
 """Oldest first. The tests of upgrades run beside each."""
 
 
@@ -21,3 +23,8 @@ def launcher(release: str) -> tuple[str, ...]:
     """Return the start of a command whose Python imports this release."""
     # Before the first release, holdfast fails on the binary of psycopg 3.2.6.
     return ("env", f"PYTHONPATH={archive(release)}", *(["PSYCOPG_IMPL=python"] if release == "unreleased" else []))
+
+
+def running_release() -> str | None:
+    """Return the release that the programs of tests/programs are running on, or None if that is today's code."""
+    return os.environ.get("HOLDFAST_PROGRAMS_RELEASE")

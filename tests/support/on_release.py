@@ -1,0 +1,91 @@
+"""Runs the programs of tests/programs on an earlier release.
+
+    python -m tests.support.on_release third tests/programs/test_wrappers.py -k semaphore
+
+The programs run in a pytest process that imports the release, with this module as a plugin. An archive lacks the code
+that starts servers, so today's code starts them in the outer process.
+"""
+
+import contextlib
+import os
+import subprocess
+import sys
+import tempfile
+import uuid
+import zipfile
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from tests.support import ROOT
+from tests.support.releases import RELEASES, archive
+
+PROGRAMS = ROOT / "tests" / "programs"
+
+
+def unpack(release):
+    """Return a folder with the code of a release. Python would compile the files of an archive at every start."""
+    source = Path(archive(release))
+    folder = ROOT / "build" / "releases" / f"{release}-{source.stat().st_size}"
+    if not folder.exists():
+        folder.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=folder.parent) as draft, zipfile.ZipFile(source) as zipped:
+            zipped.extractall(Path(draft, "code"))
+            with contextlib.suppress(OSError):  # another worker was faster
+                Path(draft, "code").rename(folder)
+    return folder
+
+
+def run(release, arguments, **options):
+    """Run pytest with these arguments on a release, and return the ended process. ``options`` are subprocess's."""
+    from holdfast.lab.servers.postgres import PostgresServer
+    from holdfast.lab.servers.redis import RedisServer
+
+    with contextlib.ExitStack() as stack:
+        redis = stack.enter_context(RedisServer(Path(stack.enter_context(tempfile.TemporaryDirectory()))))
+        postgres = stack.enter_context(PostgresServer(Path(stack.enter_context(tempfile.TemporaryDirectory()))))
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+        environment["PYTHONPATH"] = os.pathsep.join([str(unpack(release)), str(ROOT)])
+        environment["HOLDFAST_PROGRAMS_RELEASE"] = release
+        environment["HOLDFAST_PROGRAMS_REDIS"] = redis.url
+        environment["HOLDFAST_PROGRAMS_POSTGRES"] = postgres.url
+        command = [sys.executable, "-m", "pytest", "-p", "tests.support.on_release", f"--confcutdir={PROGRAMS}"]
+        # A release's own fault may leave a socket or a thread behind. That must not fail the next program.
+        command += ["-p", "no:unraisableexception", "-p", "no:cacheprovider", "--timeout=60", "-q", "-rfE"]
+        return subprocess.run([*command, *arguments], cwd=ROOT, env=environment, check=False, **options)
+
+
+def pytest_sessionstart():
+    import holdfast
+
+    assert Path(holdfast.__file__).is_relative_to(ROOT / "build" / "releases"), "this is not the release's code"
+
+
+@pytest.fixture
+def redis_url():
+    """An empty Redis."""
+    import redis
+
+    url = os.environ["HOLDFAST_PROGRAMS_REDIS"]
+    with redis.Redis.from_url(url) as connection:
+        connection.flushall()
+    return url
+
+
+@pytest.fixture
+def postgres_url():
+    """An empty database on PostgreSQL."""
+    import psycopg
+
+    url = os.environ["HOLDFAST_PROGRAMS_POSTGRES"]
+    database = f"d{uuid.uuid4().hex}"
+    with psycopg.connect(url, autocommit=True) as connection:
+        connection.execute(f"CREATE DATABASE {database}")
+    return urlsplit(url)._replace(path=f"/{database}").geturl()
+
+
+if __name__ == "__main__":
+    if len(sys.argv) < 2 or sys.argv[1] not in RELEASES:
+        sys.exit(f"name one of the releases {', '.join(RELEASES)}, and then any arguments for pytest")
+    sys.exit(run(sys.argv[1], sys.argv[2:] or [str(PROGRAMS)]).returncode)
