@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Literal, TypeVar, cast, get_args
 
@@ -12,6 +12,7 @@ from ..core.locks.lease import LeaseBase
 from ..core.session import Session
 from ..engines.memory import AsyncMemoryLink, MemoryEngine, MemoryLink
 from ..errors import Misuse, OutcomeUnknown, Unavailable
+from ..model import Turnstile
 
 T = TypeVar("T")
 
@@ -50,6 +51,15 @@ class ScriptedEngine(MemoryEngine):
 
     def async_link(self) -> AsyncMemoryLink:
         return AsyncScriptedLink(self)
+
+    def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
+        """Build a request for the turnstiles in use whose address starts with ``prefix``, sorted by address."""
+
+        def find() -> Sequence[Turnstile]:
+            self._sweep()
+            return [self.queues[address].turnstile for address in sorted(self.queues) if address.startswith(prefix)]
+
+        return Request("list", find)
 
     def unavailable(self, times: int | None = None, op: Op | None = None, done: bool = False) -> Fault:
         """Make calls to this test engine fail, and return a `Fault` object for the simulated failure.
