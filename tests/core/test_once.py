@@ -342,6 +342,28 @@ def test_a_tick_that_is_early_waits_for_its_period(hf: Any) -> None:
     assert job() == (NOON + 3600, NOON + 3600)
 
 
+def test_an_early_first_call_that_may_not_wait_is_skipped_with_a_warning(hf: Any, caplog: Any) -> None:
+    clock = on_a_clock(hf)
+    hf.once_per("job", 3600, tz="UTC").call(int)
+    restarted = hf.other()
+    restarted.session.runtime.wall = lambda: clock[0] + 3595
+    for _ in range(2):
+        restarted.once_per("job", 3600, tz="UTC", timeout_s=0).call(pytest.fail)
+    assert caplog.text.count("5.0 s before its period") == 1
+
+
+def test_a_client_remembers_the_calls_of_a_bounded_number_of_names(hf: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("holdfast.core.once.REMEMBERED_CALLS", 2)
+    clock = on_a_clock(hf)
+    job = hf.once_per("job:{name}", 3600, tz="UTC", timeout_s=0)(lambda name: name)
+    assert [job(name) for name in "abc"] == ["a", "b", "c"]
+    results = []
+    for name in "cba":
+        clock[0] = NOON + 3595
+        results.append(job(name))
+    assert results == ["c", "b", None]
+
+
 def test_with_at_most_once_a_duplicate_of_the_same_tick_does_not_wait_for_the_run() -> None:
     async def scenario(hf: Any) -> None:
         hf.session.runtime.wall = lambda: NOON
@@ -377,6 +399,18 @@ def test_a_missing_part_of_a_key_is_refused_unless_it_is_meant(hf: Any, recipe: 
             pay("ada", missing, SimpleNamespace(key=missing))
         assert pay(name, 0, SimpleNamespace(key=0)) == "paid"
     assert getattr(hf, recipe)("{key!s}.", DAY_S)(lambda key: "paid")(missing) == "paid"
+
+
+def test_a_missing_part_is_refused_where_two_calls_may_mean_different_work(hf: Any) -> None:
+    calls = [
+        lambda: hf.once("pay:{key}")(lambda key: "paid")(None),
+        lambda: hf.once_per("a:{order.key}", DAY_S)(lambda order: 1)(SimpleNamespace(key=None)),
+        lambda: hf.once_per("b:{key}", DAY_S)(lambda key, *rest: 1)(None, 2),
+        lambda: hf.once_per("c:{key}", DAY_S)(lambda key, **rest: 1)(None, user="ada"),
+    ]
+    for call in calls:
+        with pytest.raises(Misuse, match="would count as one"):
+            call()
 
 
 def test_a_key_with_the_address_of_an_object_is_refused(hf: Any) -> None:

@@ -77,7 +77,8 @@ class _OnceBase:
         if is_method_object(function):
             return decorate_inside(self._decorate, function)
         function = check_function(function)
-        namer = call_namer(self._spec.turnstile.name, function, drops_calls=True)
+        is_periodic = isinstance(self._rules, Periods)
+        namer = call_namer(self._spec.turnstile.name, function, drops_calls=True, merges_equal_calls=is_periodic)
         recipes.note_user(self._client, type(self), self._spec.turnstile.name, function)
 
         @functools.wraps(function)

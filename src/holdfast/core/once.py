@@ -10,6 +10,7 @@ import contextlib
 import json
 import math
 import re
+from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
+from .._util import forks
 from .._util.messages import get_logger
 from ..contract import Capabilities
 from ..errors import (
@@ -50,6 +52,8 @@ SLACK_S = 30.0
 LAYOUT = 1
 DEADLOCK_S = 60.0
 """How long a call in a transaction waits for its key by default. The key's holder may wait for its rows or keys."""
+REMEMBERED_CALLS = 10_000
+"""For how many names a client remembers its last call of `once_per`."""
 
 
 log = get_logger("holdfast.once")
@@ -210,7 +214,8 @@ def periods(
     if type(slack_s) not in (int, float) or not 0 <= slack_s <= period_s / 2:
         raise Misuse(f"the slack must be from 0 seconds to half of the period, not {shown(slack_s)}")
     if not (tz is None or isinstance(tz, tzinfo)):
-        from zoneinfo import ZoneInfo
+        with forks.importing():
+            from zoneinfo import ZoneInfo
 
         try:
             tz = ZoneInfo(tz)
@@ -219,6 +224,19 @@ def periods(
                 f"unknown time zone {shown(tz)}: give a name such as Europe/Berlin, or install the package tzdata"
             ) from None
     return Periods(period_s, slack_s, tz, at_most_once)
+
+
+_last_calls = WeakKeyDictionary[Session, OrderedDict[str, float]]()
+
+
+def _note_call(session: Session, name: str, at: float) -> float | None:
+    """Note a call at the wall time ``at``, and return when this client made the previous one, if that is known."""
+    calls = _last_calls.setdefault(session, OrderedDict())
+    previous_at = calls.pop(name, None)
+    calls[name] = at
+    if len(calls) > REMEMBERED_CALLS:
+        calls.popitem(last=False)
+    return previous_at
 
 
 class PeriodRun(Run):
@@ -233,6 +251,7 @@ class PeriodRun(Run):
         self._until, self._pause_s = deadline(session.runtime, timeout_s), PAUSE_S / 10
         self._cell, self._rules, self._at = check_name(CELL + name), rules, session.runtime.wall()
         self._number: int | None = None
+        self._previous_at = _note_call(session, name, self._at)
         self.last_run = ""
 
     async def _wait_until_due(self, stored: bytes | None) -> bool:
@@ -257,14 +276,32 @@ class PeriodRun(Run):
             return False
         start = self._rules.start_of(self._number, self._at)
         self.period = datetime.fromtimestamp(start, UTC).astimezone(self._rules.zone)
-        # A timer that is early cannot be told from a loop that polls. So neither runs before its period.
+        # Neither an early timer nor a loop that polls runs before its period.
         early_s = start - max(self._at, runtime.wall())
         if early_s > 0.001 and not self._has_waited:
-            if runtime.now() + early_s > self._until:
+            # A loop that polls comes again, and must not wait. A timer comes only after the period that it has missed.
+            if runtime.now() + early_s > self._until and not self._is_tick_of_timer():
+                self._warn_of_skip(early_s)
                 return False
             await runtime.sleep(early_s)
             self._has_waited = True
         return True
+
+    def _is_tick_of_timer(self) -> bool:
+        """Return whether this client's previous call was one period ago."""
+        if self._previous_at is None:
+            return False
+        return abs(self._at - self._previous_at - self._rules.period_s) <= self._rules.slack_s
+
+    def _warn_of_skip(self, early_s: float) -> None:
+        if self._previous_at is None:  # otherwise the client is known to poll
+            log.warning(
+                "%r was called %.1f s before its period, and is skipped because its timeout is shorter: if a timer "
+                "calls it, give it a timeout of at least %g s",
+                self._name,
+                early_s,
+                self._rules.slack_s,
+            )
 
     async def waits_on(self) -> bool:
         runtime = self._session.runtime

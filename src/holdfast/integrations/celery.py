@@ -206,7 +206,7 @@ def queued_once(client: Client, name: str, *, keep_s: float = 3600.0, base: Any 
 
     def apply_async(self: Any, args: Any = None, kwargs: Any = None, task_id: Any = None, **options: Any) -> Any:
         session, task_id = client.session, str(task_id or uuid.uuid4())
-        namer = call_namer(name, self.run, drops_calls=True)
+        namer = call_namer(name, self.run, drops_calls=True, merges_equal_calls=True)
         key = name if namer is None else namer(*args or (), **kwargs or {})
         send = functools.partial(base.apply_async, self, args, kwargs, task_id)
         is_awaited = any(map(options.get, _AWAITED))

@@ -28,6 +28,8 @@ _LAZY: tuple[type, ...] = (CoroutineType, GeneratorType, AsyncGeneratorType, Con
 
 _FORMATTER = string.Formatter()
 
+_UNBOUND = object()
+
 _NAMED = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
 
@@ -61,6 +63,14 @@ class CalledFunction(NamedTuple):
             bound = self.signature.bind_partial(*args, **keywords)
         bound.apply_defaults()
         return {**bound.arguments.get(self.extra, {}), **bound.arguments}
+
+    def passed(self, args: tuple[Any, ...], keywords: dict[str, Any]) -> set[str]:
+        """Return the names of the arguments that a call passes itself, without defaults and those that are bound."""
+        already_bound = self.signature.bind_partial(*self.args).arguments
+        positional = self.signature.bind_partial(*self.args, *args).arguments
+        # The values are compared, because the call may have added to the `*args` of a partial object.
+        changed = {name for name, value in positional.items() if already_bound.get(name, _UNBOUND) is not value}
+        return changed | keywords.keys()
 
 
 def is_method_object(function: object) -> bool:
@@ -98,7 +108,9 @@ def check_result(function: Callable[..., Any], result: R, *, is_recorded: bool =
     return result
 
 
-def call_namer(name: str, function: Callable[..., Any], *, drops_calls: bool = False) -> Callable[..., str] | None:
+def call_namer(
+    name: str, function: Callable[..., Any], *, drops_calls: bool = False, merges_equal_calls: bool = False
+) -> Callable[..., str] | None:
     """Return a function that fills in the lock name template ``name`` from the arguments of a call to ``function``.
 
     For example, ``invoice:{id}`` becomes ``invoice:7`` for a call with ``id=7``. Return None if the template has no
@@ -106,6 +118,9 @@ def call_namer(name: str, function: Callable[..., Any], *, drops_calls: bool = F
 
     ``drops_calls`` says that calls with the same name count as one. A value of None or "" is refused then, unless its
     placeholder has a conversion, such as ``{coupon!r}``.
+
+    ``merges_equal_calls`` says that calls with equal arguments ask for the same work, as two ticks of a timer do, but
+    not two payments. Such a value is accepted then if the name has every argument that the call passes.
     """
     try:
         parsed = [(field, conversion) for _, field, _, conversion in _FORMATTER.parse(name) if field is not None]
@@ -115,6 +130,7 @@ def call_namer(name: str, function: Callable[..., Any], *, drops_calls: bool = F
         return None
     roots = {re.split(r"[.[]", field, maxsplit=1)[0]: field for field, _ in parsed}
     needed = [field for field, conversion in parsed if drops_calls and not conversion]
+    fields = {field for field, _ in parsed}
     called = function_with(set(roots), function)
     for root, field in roots.items():
         if root not in called.signature.parameters and not (called.extra and root.isidentifier()):
@@ -141,7 +157,9 @@ def call_namer(name: str, function: Callable[..., Any], *, drops_calls: bool = F
                 f"{_title(called)}: {error!r}"
             ) from error
         for field in needed:
-            if (value := _FORMATTER.get_field(field, (), arguments)[0]) is None or format(value) in ("", "b''"):
+            value = _FORMATTER.get_field(field, (), arguments)[0]
+            is_missing = value is None or format(value) in ("", "b''")
+            if is_missing and not (merges_equal_calls and called.passed(args, kwargs) <= fields):
                 raise Misuse(
                     f"{_title(called)} was called with {value!r} for {{{field}}} in {name!r}, so all such calls would "
                     f"count as one: give each a key, or write {{{field}!s}} if that is meant"
