@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import gc
 from pathlib import Path
 from typing import Any
@@ -16,9 +17,7 @@ from holdfast.model import Page
 from tests.support.apis import Api, go
 
 
-def test_a_process_gets_the_smallest_number_that_is_free(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(worker_ids, "REST_S", 0.0)
-
+def test_a_process_gets_the_smallest_number_that_is_free(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         leases = [await go(hf.worker_id("a/7", 20)) for _ in range(20)]
         assert [lease.number for lease in leases] == list(range(20))
@@ -65,9 +64,10 @@ def test_a_worker_id_hardly_moves_the_clock_of_a_test(hf: Any) -> None:
 
 @pytest.mark.parametrize("how", ["lost", "cancelled"])
 def test_a_number_that_ends_before_its_first_use_is_neither_returned_nor_kept(how: str, monkeypatch: Any) -> None:
-    monkeypatch.setattr(worker_ids, "REST_S", 50_000.0)
+    monkeypatch.setattr(worker_ids, "REST_S", 100.0)
 
     async def scenario(hf: Any) -> None:
+        hf.engine.capabilities = dataclasses.replace(hf.engine.capabilities, engine="a server")
         taking = asyncio.create_task(hf.worker_id("w", 1, timeout_s=0))
         await hf.clock.advance(0)
         if how == "lost":

@@ -23,8 +23,12 @@ RETRY_S = 1.0
 REST_S = 1.0
 """How long a new holder leaves its number unused, so that its clock passes the last time that the former one used.
 
-The new holder waits, and not the former one, because that may have been killed or evicted.
+The new holder waits, and not the former one, because that may have been killed or evicted. The first holder
+waits too, because a released lock leaves no trace that would tell it from a later one.
 """
+
+MEMORY_REST_S = 0.002
+"""The clients of an engine in memory share a clock, so only its millisecond has to pass."""
 
 
 async def acquire(
@@ -67,9 +71,11 @@ async def acquire(
 
 async def _rest(session: Session, claim_state: ClaimState) -> None:
     try:
-        # The clients of an engine in memory share a clock, so only its millisecond has to pass.
-        is_local = session.engine.capabilities.engine == "memory"
-        await leases.wait_lost(session, claim_state, REST_S / 500 if is_local else REST_S)
+        if session.engine.capabilities.engine == "memory":
+            # A sleep moves the simulated clock of a test at once. A wait would first take a real second.
+            await session.runtime.sleep(MEMORY_REST_S)
+        else:
+            await leases.wait_lost(session, claim_state, REST_S)
         session.refuse_closed()
     except BaseException as error:
         await session.undo_after(claim_state, error)
