@@ -15,6 +15,7 @@ from typing import Any, cast
 import holdfast
 
 from .event_loop import Task
+from .holders import Wrapper, async_stream, stream
 from .interruptions import INTERRUPTIONS, Interrupter
 from .ledger import SURE_S, Hold, Ledger
 from .plan import SHORT_S, TIMEOUT_S, TTL_S, Check, LockUse, Plan, Step
@@ -30,6 +31,11 @@ def drive(coroutine: Coroutine[Any, Any, None]) -> None:
 async def result_of(value: Any) -> Any:
     """Return the result of a call of either API."""
     return await value if inspect.isawaitable(value) else value
+
+
+def close(generator: Any) -> Any:
+    """Close a generator of either kind. Pass the result to `result_of`."""
+    return generator.aclose() if inspect.isasyncgen(generator) else generator.close()
 
 
 def new_lock(client: Any, use: LockUse) -> Any:
@@ -109,6 +115,8 @@ class Actor:
                 await getattr(self, f"_{step.verb}")(step)
             except holdfast.HoldfastError as error:
                 self._scheduler.note(self._name, f"gets {type(error).__name__} from {step.how or step.verb}")
+                if isinstance(error, holdfast.Misuse) and not self._may_be_refused(step):
+                    self._ledger.fail(Check.NO_REFUSAL, f"{self._name} gets {describe(error)}")
             except INTERRUPTIONS:
                 came = self._interrupter.last
                 if not (is_outermost or (came is not None and came is step.disturbance and came.is_caught)):
@@ -119,6 +127,20 @@ class Actor:
                 self._ledger.fail(Check.ERRORS, f"{self._name} gets {describe(error)}")
             self._ledger.check()
 
+    def _may_be_refused(self, step: Step) -> bool:
+        """Return whether the `Misuse` that ``step`` has just raised may be right."""
+        # A handler may have interrupted an acquisition or a release, which the ledger does not show.
+        if self._in_handler or self._ledger.closed:
+            return True
+        if step.verb not in ("block", "acquire"):
+            carries_its_lease = step.verb == "finish" or step.how in ("lease.release", "stack.close")
+            return not carries_its_lease
+        if self._ledger.find(step.lease) is not None:
+            return False  # the lock was acquired, so the end of the block has raised
+        stops_all_tasks = self._plan.has_tasks and not self._plan.is_async
+        stopped = self._stage.running if stops_all_tasks else [self._name]
+        return self._ledger.waits_for_itself(self._plan.locks[step.target], stopped)
+
     async def _call(self, step: Step, function: Callable[..., Any], *args: Any) -> Any:
         self._interrupter.arm(step)
         try:
@@ -128,7 +150,8 @@ class Actor:
 
     def _lock(self, step: Step) -> Any:
         use = self._plan.locks[step.target]
-        return self._stage.locks[step.target] if use.is_shared else new_lock(self._stage.clients[use.client], use)
+        lock = self._stage.locks[step.target] if use.is_shared else new_lock(self._stage.clients[use.client], use)
+        return Wrapper(lock) if step.is_wrapped else lock
 
     def _hold(self, step: Step, lease: Any, asked_at: float, **more: Any) -> Hold:
         use = self._plan.locks[step.target]
@@ -154,15 +177,7 @@ class Actor:
         async def inside(lease: Any) -> None:
             self._interrupter.disarm()
             holds.append(self._hold(step, lease, asked_at))
-            try:
-                await self._steps(step.bodies[0])
-            finally:
-                self._ledger.let_go(holds[0], self._name, f"leaves the block of v{step.lease}")
-                self._interrupter.arm(step, at_exit=True)
-
-        def in_plain_function() -> None:
-            with lock as lease:
-                drive(inside(lease))
+            await self._body(step, holds[0])
 
         if step.how == "with lease":
             lock = await self._call(step, lock.acquire)
@@ -172,16 +187,36 @@ class Actor:
             with self._expecting_no_loss(lambda: holds[0] if holds else None):
                 if step.how == "decorator":
                     await self._decorated(lock, inside)
-                elif self._plan.is_async:
-                    async with lock as lease:
-                        await inside(lease)
-                elif self._plan.has_tasks:
-                    with lock as lease:
-                        await inside(lease)
                 else:
-                    in_plain_function()
+                    await self._with(lock, inside)
         finally:
             self._interrupter.disarm()
+
+    async def _body(self, step: Step, hold: Hold) -> None:
+        """Execute the steps in the block of ``hold``, and prepare for the end of that block."""
+        hold.in_block_of = self._name
+        hold.users.add(self._name)
+        hold.needs_clean_up = False
+        try:
+            await self._steps(step.bodies[0])
+        finally:
+            hold.in_block_of = ""
+            self._ledger.let_go(hold, self._name, f"leaves the block of v{step.lease}")
+            self._interrupter.arm(step, at_exit=True)
+
+    async def _with(self, manager: Any, inside: Callable[[Any], Coroutine[Any, Any, None]]) -> None:
+        def in_plain_function() -> None:
+            with manager as lease:
+                drive(inside(lease))
+
+        if self._plan.is_async:
+            async with manager as lease:
+                await inside(lease)
+        elif self._plan.has_tasks:
+            with manager as lease:
+                await inside(lease)
+        else:
+            in_plain_function()
 
     async def _decorated(self, lock: Any, inside: Callable[[Any], Coroutine[Any, Any, None]]) -> None:
         async def coroutine() -> None:
@@ -191,14 +226,44 @@ class Actor:
 
     async def _acquire(self, step: Step) -> None:
         lock, asked_at, stack = self._lock(step), self._scheduler.now, None
-        if step.how == "stack":
+        generator: Any = None
+        if step.how == "generator":
+            generator = async_stream(lock) if self._plan.is_async else stream(lock)
+            lease = await self._call(step, anext if self._plan.is_async else next, generator)
+        elif step.how == "stack":
             stack = contextlib.AsyncExitStack() if self._plan.is_async else contextlib.ExitStack()
             enter = stack.enter_async_context if isinstance(stack, contextlib.AsyncExitStack) else stack.enter_context
             lease = await self._call(step, enter, lock)
         else:
             lease = await self._call(step, getattr(lock, step.how))
         if lease is not None:
-            self._hold(step, lease, asked_at, lock=lock, stack=stack)
+            self._hold(step, lease, asked_at, lock=lock, stack=stack, generator=generator, needs_clean_up=True)
+
+    async def _finish(self, step: Step) -> None:
+        """End an acquisition that another actor has handed over: by a block on its lease, or through its generator."""
+        if (hold := await self._find(step.lease)) is None:
+            return
+
+        async def inside(_: object = None) -> None:
+            self._interrupter.disarm()
+            await self._body(step, hold)
+
+        self._scheduler.note(self._name, f"takes v{step.lease} over")
+        generator, hold.generator = hold.generator, None
+        self._interrupter.arm(step)
+        try:
+            with self._expecting_no_loss(lambda: hold), contextlib.suppress(StopIteration, StopAsyncIteration):
+                if step.how == "with":
+                    await self._with(hold.lease, inside)
+                elif step.how == "generator.close":
+                    await inside()
+                    await result_of(close(generator))
+                elif self._plan.is_async:
+                    await generator.asend(inside)
+                else:
+                    generator.send(lambda: drive(inside()))
+        finally:
+            self._interrupter.disarm()
 
     async def _find(self, variable: float) -> Hold | None:
         """Return the acquisition in a variable. Wait a little if it is empty, since another actor may set it."""
@@ -210,10 +275,12 @@ class Actor:
     def _is_meant_by_lock(self, hold: Hold) -> bool:
         """Return whether ``lock.release()`` here can only be meant for ``hold``, by the rule of the manual."""
         same = [one for one in self._ledger.holds if (one.use.name, one.client) == (hold.use.name, hold.client)]
-        own = [one for one in same if one.who == self._name and not one.releases]
+        own = [one for one in same if self._name in one.users and not one.releases]
         if self._in_handler or hold.releases or any(one.in_handler for one in own):
             return False
-        return own[-1] is hold if own else self._stage.has_ended(hold.who)
+        if own:
+            return own[-1] is hold and hold.who == self._name
+        return self._stage.has_ended(hold.who)
 
     async def _release(self, step: Step) -> None:
         hold = await self._find(step.lease)
@@ -264,6 +331,7 @@ class Actor:
                 self._ledger.fail(Check.DETACHED, f"the first attach of {sent} raises LeaseLost")
             raise
         hold = Hold(step.lease, self._name, sent.use, step.target, "attach", lease, asked_at, ends_at=sent.ends_at)
+        hold.needs_clean_up = True
         self._ledger.enter(hold)
         self._ledger.watch(hold)
 

@@ -45,6 +45,14 @@ WORDS = {
 }
 """Each program has a few of these, besides ``with`` blocks and sleeps. Few words meet each other more often."""
 
+PASSING_WORDS = {
+    "hand-over": "a worker ends a lease by release() or `with lease:`, while its acquirer asks again",
+    "wrapper": "a class passes __enter__ and __exit__ on to the lock",
+    "generator": "a worker finishes a generator that holds the lock, while its first user asks again",
+    "stall": "a thread stands still in the middle of a call",
+}
+"""More words, about acquisitions that are passed on. A seed that draws none keeps the program that `WORDS` give it."""
+
 NOTHING_ELSE = "nothing-else"
 """If a program needs this word, it has only the words that it needs, and a host."""
 
@@ -52,6 +60,7 @@ _ONLY_WITH = {
     "ctrl-c": ("threads",),
     "time-limit": ("threads",),
     "handler": ("threads",),
+    "stall": ("threads",),
     "cancel": ("tasks",),
     "cancel-all": ("tasks",),
     "decorator": ("threads", "tasks"),
@@ -70,6 +79,8 @@ def draw(seed: int, *, needs: Collection[str] = ()) -> Plan:
         raise ValueError(f"no program can have all of these words: {' '.join(needs)}")
     host = random.choices(hosts, [{"threads": 6, "tasks": 3}.get(one, 1) for one in hosts])[0]
     words = {word for word in WORDS if random.random() < (0.45 if word in _ONLY_WITH else 0.3)}
+    passing = Random(f"passing {seed}")
+    words |= {word for word in PASSING_WORDS if passing.random() < 0.25}
     words = {word for word in words if host in _ONLY_WITH.get(word, HOSTS) and NOTHING_ELSE not in needs}
     return _Author(random, frozenset({*words, host, *needs})).plan(seed)
 
@@ -136,6 +147,7 @@ class _Author:
             "close": 0.6 * has("close"),
             "children": (1 + depth) * (depth < 2) * has("children"),
             "cancel_all": 0.8 * has("cancel-all"),
+            "hand_over": 4 / (1 + depth) * (depth < 2) * (has("hand-over") or has("generator")),
         }
         verb = random.choices(list(weights), list(weights.values()))[0]
         if verb == "block":
@@ -144,7 +156,10 @@ class _Author:
             body = self._steps(random.randint(0, 2), depth + 1, own, is_main=is_main)
             if step.how != "decorator" and has("detach", 0.4):
                 body += tuple(self._using("detach", step, own))
-            return [replace(step, bodies=(body,))]
+            return [replace(step, bodies=(body,), is_wrapped=step.how == "with" and has("wrapper", 0.7))]
+        if verb == "hand_over":
+            handed = [step for _ in range(random.randint(1, 3)) for step in self._hand_over(depth)]
+            return [*handed, replace(self._taking("block", "with", own), bodies=((),))]
         if verb == "acquire":
             forms = ["acquire", "try_acquire"] * (has("lock-release") or has("lease-release"))
             step = self._taking("acquire", random.choice(forms + ["stack"] * 2 * has("exit-stack")), own)
@@ -161,6 +176,25 @@ class _Author:
         if verb == "sleep":
             return [self._sleep()]
         return [Step(verb, target=self._client(), amount=random.randrange(CELLS) if verb == "read" else 0)]
+
+    def _hand_over(self, depth: int) -> list[Step]:
+        """Draw an acquisition, and the start of the worker that ends it. No other step gets its lease."""
+        random = self._random
+        how = random.choice(["acquire"] * self._has("hand-over") + ["generator"] * self._has("generator"))
+        is_wrapped = how == "generator" and self._has("wrapper", 0.5)
+        taken = Step("acquire", how, random.randrange(len(self._locks)), next(self._variables), is_wrapped=is_wrapped)
+        way = random.choice(("lease.release", "with") if how == "acquire" else ("generator.send", "generator.close"))
+        if way == "lease.release":
+            ending = Step("release", way, lease=taken.lease)
+        else:
+            # A plain generator cannot await, as the steps of a task do.
+            has_body = way == "with" or (way == "generator.send" and "blocking-in-tasks" not in self._words)
+            body = self._steps(random.randint(0, 1), depth + 2, [], is_main=False) if has_body else ()
+            ending = Step("finish", way, lease=taken.lease, bodies=(body,), is_wrapped=is_wrapped)
+        # Most delays end during the next acquisition, or during a stall in it.
+        delay = Step("sleep", amount=random.choice((0, 0.001, 0.01, 0.01, 0.05, 0.05, 1.3 * SHORT_S)))
+        worker = (delay, self._disturbed(ending, [], is_main=False))
+        return [taken, Step("children", "leave", bodies=(worker,))]
 
     def _sleep(self) -> Step:
         durations_s = (0.001, 0.01, 0.2, 1.3 * SHORT_S, 1.2 * TTL_S)
@@ -193,14 +227,17 @@ class _Author:
 
     def _disturbed(self, step: Step, own: list[Step], is_main: bool) -> Step:
         random = self._random
-        kinds = [kind for kind in ("time-limit", "cancel", *("ctrl-c", "handler") * is_main) if kind in self._words]
+        possible = ("time-limit", "cancel", "stall", *("ctrl-c", "handler") * is_main)
+        kinds = [kind for kind in possible if kind in self._words]
         if step.how == "lock.release" and "handler" in kinds:
             kinds.remove("handler")  # whose acquisition is the thread's last would be a matter of chance
         if not kinds or step.verb in ("children", "cancel_all") or random.random() < 0.4:
             return step
         kind = random.choice(kinds)
         # Calls have from a few places to some hundred, and the short ones need their share.
-        at_exit = step.verb == "block" and random.random() < 0.5
+        at_exit = step.verb in ("block", "finish") and random.random() < 0.5
+        if step.is_wrapped and at_exit and kind in ("ctrl-c", "time-limit"):
+            return step  # the exception may come before the wrapper's call has told holdfast of the exit
         is_detached = at_exit and any((one.verb, one.lease) == ("detach", step.lease) for one in step.bodies[0])
         lengths = (3, 6, 16) if kind == "cancel" else (25,) if is_detached else (12, 25, 60, 150, 300)
         most = 1 if step.verb == "sleep" else random.choice(lengths)

@@ -2,7 +2,8 @@
 
 CPython runs a signal handler, or raises another thread's exception, when a function begins, when a call of C code
 returns, and during a wait. It never does so between, say, the end of a ``with`` block and the release of its mutex. An
-exception there would show faults that no program can have, so only the real places count.
+exception there would show faults that no program can have, so only the real places count. They are also
+where CPython switches threads, so a stall comes there too, even in the middle of a line.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from types import FrameType
 from typing import Any, NoReturn, cast
 
 from .event_loop import Task
-from .plan import Disturbance, Step
+from .plan import STALL_S, Disturbance, Step
 from .scheduler import LIBRARY, Scheduler, place_of
 
 
@@ -117,6 +118,9 @@ class Interrupter:
 
     def _disturb(self, due: Disturbance, frame: FrameType) -> None:
         self._scheduler.note(self._who, f"gets a {due.kind.upper()} at {place_of(frame)}")
+        if due.kind == "stall":
+            self._scheduler.stall(STALL_S)
+            return
         if due.kind == "ctrl-c":
             raise KeyboardInterrupt
         if due.kind == "time-limit":

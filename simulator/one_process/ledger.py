@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass
+from collections.abc import Collection
+from dataclasses import dataclass, field
 from typing import Any, NoReturn
 
 from .plan import SHORT_S, TTL_S, Check, LockUse
@@ -27,6 +28,14 @@ class Hold:
     asked_at: float
     lock: Any = None
     stack: Any = None
+    generator: Any = None
+    """The suspended generator whose block has the lease, until an actor finishes it."""
+    users: set[str] = field(default_factory=set)
+    """The actors that may enter a reentrant lock beside this: who acquired it, and who has taken its block over."""
+    in_block_of: str = ""
+    """The actor that is running the lease's block. Nobody else can end that block."""
+    needs_clean_up: bool = False
+    """Whether the program's end has to release the lease, because no block will."""
     in_handler: bool = False
     ends_at: float = math.inf
     """From when the lease may end by its own options."""
@@ -77,8 +86,14 @@ class Ledger:
             new.ends_at = min(new.ends_at, new.asked_at + SHORT_S * 0.9)
         others = [one for one in self.holds if one.use.name == new.use.name]
         self.holds.append(new)
+        new.users.add(new.who)
         if new.use.has("reentrant"):
-            own = [one for one in others if (one.who, one.client) == (new.who, new.client)]
+            same_client = [hold for hold in others if hold.client == new.client]
+            # An actor that has taken a block over continues the work of the actor that began it.
+            for hold in same_client:
+                if new.who in hold.users and not hold.releases:
+                    new.users |= hold.users
+            own = [hold for hold in same_client if hold.users & new.users]
             others = [one for one in others if one not in own]
             # The work may have got its earlier lease again, which ends when that one does.
             for one in own:
@@ -134,6 +149,13 @@ class Ledger:
         if not self.may_be_lost(hold):
             check = Check.DETACHED if hold.how == "attach" else Check.KEPT
             self.fail(check, f"{hold} {what}, although its client is open and Redis has always answered")
+
+    def waits_for_itself(self, use: LockUse, stopped: Collection[str]) -> bool:
+        """Return whether a wait for ``use`` cannot end, if the actors in ``stopped`` stand still during it."""
+        blocking = [hold for hold in self.holds if hold.use.name == use.name and hold.in_block_of in stopped]
+        if use.kind == "read":
+            return bool(blocking)  # a writer may wait between the two reads
+        return use.share + sum(hold.use.share for hold in blocking) > 1
 
     def check_told(self) -> None:
         """Check, long after the program's end, that each loss has been reported."""

@@ -16,6 +16,9 @@ SHORT_S = 1.0
 TIMEOUT_S = 2.0
 """The timeout of every acquisition, so that a program cannot deadlock by its own fault."""
 
+STALL_S = 0.1
+"""How long a stalled thread stands still. Another thread can begin and end a release meanwhile."""
+
 CELLS = 3
 
 
@@ -31,6 +34,7 @@ class Check(StrEnum):
     DETACHED = "a detached lease outlives its former holder"
     NO_HANG = "no run hangs"
     ERRORS = "holdfast raises only its own errors"
+    NO_REFUSAL = "Misuse is raised only for a wait that cannot end"
 
 
 @dataclass(frozen=True)
@@ -59,7 +63,7 @@ class LockUse:
 
 @dataclass(frozen=True)
 class Disturbance:
-    """What comes from outside during a step. ``kind`` is ctrl-c, time-limit, handler or cancel."""
+    """What comes from outside during a step. ``kind`` is ctrl-c, time-limit, handler, stall or cancel."""
 
     kind: str
     places: tuple[int, ...]
@@ -85,6 +89,8 @@ class Step:
     """The seconds of a sleep, the number of a cell, or the variable whose detached lease is attached."""
     bodies: tuple[tuple[Step, ...], ...] = ()
     disturbance: Disturbance | None = None
+    is_wrapped: bool = False
+    """Whether the step's block is that of a `holders.Wrapper` around the lock."""
 
 
 class Switch(NamedTuple):

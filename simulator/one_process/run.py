@@ -16,7 +16,7 @@ from holdfast import aio
 
 from ..backends.real_redis import Database
 from . import interruptions, primitives
-from .actors import Actor, Stage, describe, drive, new_lock, result_of
+from .actors import Actor, Stage, close, describe, drive, new_lock, result_of
 from .event_loop import EventLoop
 from .ledger import Ledger
 from .plan import CELLS, TTL_S, Check, LockUse, Outcome, Plan
@@ -99,9 +99,9 @@ async def _clean_up(stage: Stage) -> None:
     for hold in stage.ledger.holds:
         hold.releases += 1
     for hold in reversed(stage.ledger.holds):
-        if hold.how in ("acquire", "try_acquire", "stack", "attach"):
+        if hold.needs_clean_up:
             try:
-                await result_of(hold.lease.release())
+                await result_of(hold.lease.release() if hold.generator is None else close(hold.generator))
             except holdfast.HoldfastError as error:
                 if isinstance(error, holdfast.LeaseLost) and hold in relied_on:
                     stage.ledger.check_loss(hold, "was lost before its release")

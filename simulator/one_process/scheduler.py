@@ -110,6 +110,10 @@ class Scheduler:
             self._block(is_ready, max(until, self.now + 1e-6))
         return bool(is_ready())
 
+    def stall(self, delay_s: float) -> None:
+        """Let the others run for ``delay_s``, as when the system takes the processor from the calling thread."""
+        self._block(bool, self.now + delay_s)
+
     def _block(self, is_ready: Callable[[], object], until: float) -> None:
         strand = self.current
         strand.is_ready, strand.wake_at = is_ready, until
@@ -195,7 +199,7 @@ class Scheduler:
             if self.may_switch and self._waiting:
                 pause_s = self.pause_at(self.current.name, frame, self._chance)
                 if pause_s is not None:
-                    self._block(bool, self.now + pause_s)
+                    self.stall(pause_s)
         return self._on_line
 
     def pause_at(self, who: str, frame: FrameType, chance: float) -> float | None:

@@ -65,11 +65,11 @@ def _lines(plan: Plan, step: Step) -> Iterator[str]:
     if disturbance is not None and disturbance.handler:
         yield from (f"    # {one[4:]}" for one in _indented(plan, disturbance.handler))
     for number, body in enumerate(step.bodies, 1):
-        if step.verb == "block":
-            yield from _indented(plan, body)
-        else:
+        if step.verb == "children":
             yield f"    child {number}:"
             yield from (f"    {one}" for one in _indented(plan, body))
+        elif step.how != "generator.close":
+            yield from _indented(plan, body)
 
 
 def _statement(plan: Plan, step: Step) -> str:
@@ -77,7 +77,9 @@ def _statement(plan: Plan, step: Step) -> str:
     if step.verb in ("block", "acquire"):
         use = plan.locks[step.target]
         lock = f"lock{step.target}" if use.is_shared else _making(use)
+        lock = f"Wrapper({lock})" if step.is_wrapped else lock
         return {
+            "generator": f"{lease} = {wait}{'a' * plan.is_async}next(generator{step.lease})  # yields in `with {lock}`",
             "with": f"{'async ' * plan.is_async}with {lock} as {lease}:",
             "with lease": f"{'async ' * plan.is_async}with {wait}{lock}.acquire() as {lease}:",
             "decorator": f"in a call ({lease}) of a function under @{lock}:",
@@ -87,6 +89,9 @@ def _statement(plan: Plan, step: Step) -> str:
         "lease.release": f"{wait}{lease}.release()",
         "lock.release": f"{wait}(the lock of {lease}).release()",
         "stack.close": f"{wait}stack{step.lease}.{'a' * plan.is_async}close()",
+        "with": f"{'async ' * plan.is_async}with {lease}:",
+        "generator.send": f"resume generator{step.lease}, whose block ends after:",
+        "generator.close": f"{wait}generator{step.lease}.{'a' * plan.is_async}close()",
         "extend": f"{wait}{lease}.extend(3)",
         "detach": f"text{step.lease} = {wait}{lease}.detach()",
         "attach": f"{lease} = {wait}{client}.attach(text{step.amount})",
