@@ -159,6 +159,8 @@ REMAINING = {
     "engines/zookeeper/connection.py": "_is_owned",
     # Only this tells of an import that is under way without waiting for it. `test_half_imported` checks that it does.
     "_util/modules.py": "_initializing",
+    # trio cannot cancel a task without a scope, and scopes must nest. `test_trio_blocks` of the programs checks these.
+    "_runtime/trio_blocks.py": "_activate_cancel_status _cancel_status",
     # The documented ways to the stacks of this thread and of others.
     "_runtime/call_stack.py": "_current_frames _getframe",
 }

@@ -20,6 +20,7 @@ from ..contract import BlockingLink, Deliver, Request
 from ..model import Signal, Turnstile
 from .interface import SystemRuntime
 from .threads import refuse_subinterpreter
+from .trio_blocks import BlockCanceller
 
 T = TypeVar("T")
 
@@ -57,27 +58,6 @@ class TrioMailbox:
                 self._waiter = trio.Event()
                 await self._waiter.wait()
         return self._signals.popleft() if self._signals else None
-
-
-class BlockCanceller:
-    """Cancels a block of code if the lease that protects the block is lost."""
-
-    def __init__(self) -> None:
-        self._scope = trio.CancelScope()
-        self._scope.__enter__()
-
-    def fire(self) -> None:
-        self._scope.cancel()
-
-    def disarm(self, error: BaseException | None) -> bool:
-        """End the block, which raised ``error`` or None. Return whether the lost lease cancelled it."""
-        try:
-            caught = self._scope.__exit__(type(error) if error else None, error, error.__traceback__ if error else None)
-        except BaseException:
-            # From an exception group, trio takes out this scope's cancellation and raises the rest. The caller still
-            # has the whole group in `error`.
-            return True
-        return error is not None and bool(caught)
 
 
 class TrioRuntime(SystemRuntime):
@@ -182,6 +162,16 @@ class TrioRuntime(SystemRuntime):
         except trio.RunFinishedError:
             return True
         return False
+
+    def is_running(self) -> bool:
+        return not self.is_over()
+
+    def has_work(self) -> bool:
+        """Return whether the application may go on here, as it does while its main task runs."""
+        return not self.is_over()
+
+    def after_work(self, close: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Do nothing, since the end of ``trio.run`` ends the leases and closes the link."""
 
     async def _keep_open(self) -> None:
         """Keep the connections open until the client is closed, or until ``trio.run`` ends."""
