@@ -16,12 +16,15 @@ from .._util.modules import imported
 from ..contract import AsyncLink, Deliver, Request
 from ..errors import Misuse
 from ..model import NEVER_S, Signal, Turnstile
+from . import strands
 from .interface import SystemRuntime
 
 T = TypeVar("T")
 
 # asyncio exports this in its `__all__`. Unlike `get_running_loop`, it returns None if no loop runs.
 _running_loop = asyncio._get_running_loop  # pyright: ignore[reportPrivateUsage]
+
+IDLE_POLL_S = 0.25
 
 OTHER_LOOP = (
     "this object belongs to another event loop, which may have ended: use it on the loop that created it, or use the "
@@ -116,6 +119,7 @@ class AsyncioRuntime(SystemRuntime):
         self.now = now
         self._loop = asyncio.get_running_loop()
         self._thread_id = threading.get_ident()
+        self._thread = strands.running().thread
         self.on_cancelled: Callable[[object], object] = id
         """Is given the coroutine of a background task that other code has cancelled, as `asyncio.run` does."""
         self.new_link: Callable[[], AsyncLink] | None = None
@@ -231,6 +235,34 @@ class AsyncioRuntime(SystemRuntime):
     def is_over(self) -> bool:
         """Return whether the event loop was closed."""
         return self._loop.is_closed()
+
+    def is_running(self) -> bool:
+        return self._loop.is_running()
+
+    def has_work(self) -> bool:
+        """Return whether the application may go on here: it has tasks, or another thread may run the loop again."""
+        if self._loop.is_running():
+            return self._has_application_tasks()
+        is_of_another_thread = self._thread is not strands.running().thread and not self._thread.has_ended()
+        return is_of_another_thread and not self._loop.is_closed()
+
+    def after_work(self, close: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run ``close`` when the loop runs without tasks of the application. Any thread may call this.
+
+        This polls by a timer, which a loop that ends drops silently. A waiting task would be reported as destroyed.
+        """
+
+        def poll() -> None:
+            if self._has_application_tasks():
+                self._loop.call_later(IDLE_POLL_S, poll)
+            else:
+                self.spawn(close(), "holdfast-close")
+
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._loop.call_later, IDLE_POLL_S, poll)
+
+    def _has_application_tasks(self) -> bool:
+        return any(not task.get_name().startswith("holdfast-") for task in asyncio.all_tasks(self._loop))
 
     async def close(self) -> None:
         """Close the link, and cancel all background tasks."""

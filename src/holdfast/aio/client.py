@@ -293,6 +293,7 @@ class Client(AsyncClientBase):
         return self
 
     async def __aexit__(self, *exc: object) -> None:
+        self._end_block()  # asyncio only
         await self.aclose()
 
 

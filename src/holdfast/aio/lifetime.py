@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import contextlib
+import contextvars
+import threading
+import weakref
+from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
+from .._runtime import strands
 from .._runtime.asyncio_tasks import AsyncioRuntime, anyio_shield
 from .._util import forks
 from .._util.clock import monotonic
+from .._util.messages import get_logger
 from .._util.modules import imported
+from ..core.renewal.log_lines import some_of
 from ..core.renewal.renewer import Renewer
 from ..core.session import Session
 from ..errors import Misuse
@@ -19,14 +27,26 @@ from ..sync.common_client import CommonClient
 from . import stranded
 from .tasks import TaskRuntime, runtime_of
 
+log = get_logger("holdfast.process")
+
+BEGIN_S = 1.0
+"""How long `aclose` waits for another running loop to react. That loop may be blocked, even by waiting for the call."""
+
+FINISH_S = 5.0
+"""How long `aclose` waits for another loop's session to close, or for its leases to be released from outside."""
+
 
 class AsyncClientBase(CommonClient):
     """The base of the asyncio `Client`."""
 
     _blocks = False
+    _spares_work = False
+    """Whether a loop that used the client has closed it. The other loops may then finish, and close it too."""
 
     def _forget_sessions(self) -> None:
         self._live: dict[Any, Session] = {}
+        self._stranded: weakref.WeakSet[Session] = weakref.WeakSet()
+        """The sessions of closed loops. Those that still have leases stay alive."""
 
     @property
     def session(self) -> Session:
@@ -44,6 +64,7 @@ class AsyncClientBase(CommonClient):
         # Threads with other event loops may add sessions meanwhile.
         for other, session in list(self._live.items()):
             if runtime_of(session).is_over() and self._live.pop(other, None) is not None:
+                self._stranded.add(session)
                 stranded.watch(session)
                 if session.renewer.helper is not None:
                     session.renewer.helper.dismiss()
@@ -52,7 +73,7 @@ class AsyncClientBase(CommonClient):
         return session
 
     def _new_session(self) -> Session:
-        if not isinstance(_running_loop(), asyncio.AbstractEventLoop):
+        if not _is_on_asyncio():
             with forks.importing():
                 from .._runtime.trio_tasks import TrioRuntime
 
@@ -62,10 +83,71 @@ class AsyncClientBase(CommonClient):
             runtime.new_link = self._engine.async_link
         return self._session_on(runtime)
 
+    def _end_block(self) -> None:
+        """Note that an ``async with`` block closes the client. Its loop counts as a user, even without a session."""
+        self._spares_work = True
+
     async def _close(self) -> None:
-        """Close this client's connections on the running event loop. Later use of the client raises `Misuse`."""
+        """End this client's leases and connections on all event loops. Later use of the client raises `Misuse`.
+
+        Threads may share a client, and each close it when its own loop is done. So a call from a loop that has used
+        the client lets the other loops finish their work.
+        """
         forks.check()
+        if _running_loop() in self._live:
+            self._spares_work = True
+        was_closed = self._closed
         self._closed = True
+        try:
+            await self._close_here()
+        finally:
+            with _shield():
+                for other, session in list(self._live.items()):
+                    if not (self._spares_work and runtime_of(session).has_work()):
+                        await self._close_on(other, session)
+                    elif not was_closed:
+                        self._close_after_work(session)
+                for session in list(self._stranded):
+                    await _release_from_outside(session)
+
+    async def _close_on(self, loop: Any, session: Session) -> None:
+        """Have another event loop close its session. If it does not, release the leases without it."""
+        runtime = runtime_of(session)
+        has_begun = threading.Event()
+        has_ended = threading.Event()
+        is_withdrawn = threading.Event()
+
+        async def close() -> None:
+            if is_withdrawn.is_set():  # the loop may be running only to shut down, and would leave this task pending
+                return
+            has_begun.set()
+            try:
+                await self._close_here()
+            finally:
+                has_ended.set()
+
+        if runtime.is_running():
+            with contextlib.suppress(RuntimeError):  # `trio.run` has just ended
+                _without_context(runtime.notify, close)
+        try:
+            await _wait_until(lambda: has_begun.is_set() or not runtime.is_running(), BEGIN_S)
+            if has_begun.is_set():
+                await _wait_until(lambda: has_ended.is_set() or not runtime.is_running(), FINISH_S)
+        finally:
+            is_withdrawn.set()
+            if runtime.is_over():
+                self._live.pop(loop, None)
+            elif not has_begun.is_set():
+                _without_context(runtime.after_work, self._close_here)  # only the loop can close its connections
+            await _release_from_outside(session)
+
+    def _close_after_work(self, session: Session) -> None:
+        if held := [state.turnstile.address for state in list(session.claim_states.values()) if state.admitted]:
+            log.info("a closed client holds %s until another event loop has finished its tasks", some_of(held))
+        _without_context(runtime_of(session).after_work, self._close_here)
+
+    async def _close_here(self) -> None:
+        """Release the leases of the running event loop, and close its connections."""
         session = self._live.pop(_running_loop(), None)
         if session is None:
             return
@@ -89,6 +171,51 @@ class AsyncClientBase(CommonClient):
 
         if not renewer.closing and not runtime.is_over():
             runtime.notify(close)
+
+
+def _without_context(schedule: Callable[[Any], None], close: Callable[[], object]) -> None:
+    """Schedule ``close`` on another loop without the caller's context variables, which may tell anyio to use trio."""
+    contextvars.Context().run(schedule, close)
+
+
+async def _release_from_outside(session: Session) -> None:
+    """Release what another loop's session still has, in a thread, since the link for that blocks."""
+    if not session.claim_states and not session.renewer.unreleased:
+        return
+    closer = strands.running()
+    has_ended = threading.Event()
+
+    def release() -> None:
+        try:
+            stranded.release(session, closer)
+        except Exception:
+            log.exception("the leases of another event loop could not be released, and will expire")
+        finally:
+            has_ended.set()
+
+    try:
+        # Not an executor, which refuses work in an `atexit` function.
+        _thread.start_new_thread(release, ())
+    except RuntimeError:  # no thread can be started while the interpreter shuts down
+        release()
+    await _wait_until(has_ended.is_set, FINISH_S)
+
+
+async def _wait_until(condition: Callable[[], bool], timeout_s: float) -> None:
+    """Wait for something that another thread does. The running loop may have no session, and so no runtime."""
+    sleep = asyncio.sleep if _is_on_asyncio() else imported("trio").sleep
+    until = monotonic() + timeout_s
+    while not condition() and monotonic() < until:
+        await sleep(0.001)
+
+
+def _shield() -> contextlib.AbstractContextManager[object]:
+    """Return a context manager that keeps cancel scopes from cancelling the running task."""
+    return anyio_shield() if _is_on_asyncio() else imported("trio").CancelScope(shield=True)
+
+
+def _is_on_asyncio() -> bool:
+    return isinstance(_running_loop(), asyncio.AbstractEventLoop)
 
 
 def _running_loop() -> Any:

@@ -11,7 +11,8 @@ import threading
 import time
 import weakref
 
-from ..core.renewal.renewer import Renewer
+from .._runtime.strands import Strand
+from ..core.renewal.renewer import CLOSED, Renewer
 from ..core.session import Session
 from ..errors import HoldfastError
 from ..sync import last_release
@@ -49,6 +50,26 @@ def recover(renewer: Renewer, cancelled: object) -> None:
     for claim_state in list(renewer.claim_states.values()):
         (renewer.revoke if claim_state.admitted else renewer.drop)(claim_state, why=WHY)
     renewer.warnings.write_all()
+
+
+def release(session: Session, closer: Strand) -> None:
+    """Release, over a new link, what a closed client has on a loop that does not run. This blocks."""
+    renewer = session.renewer
+    session.drop_finalizer()
+    renewer.closing = True
+    told = last_release.tell_of_close(session, closer)
+    if runtime_of(session).is_over():  # otherwise the callbacks wait for the loop
+        last_release.wait_for(told, last_release.TELL_S)
+    for claim_state in list(session.claim_states.values()):
+        renewer.drop(claim_state, why=CLOSED)
+    if renewer.helper is not None:
+        renewer.helper.dismiss()
+    # The newest claims leave first, so that a release does not admit another claim of this client.
+    if unreleased := list(renewer.unreleased.values())[::-1]:
+        with contextlib.suppress(HoldfastError):  # then they expire
+            last_release.leave(session.engine, unreleased)
+            for claim_state in unreleased:
+                renewer.confirm_release(claim_state)
 
 
 def _watch(session: Session) -> None:

@@ -46,6 +46,18 @@ class TaskRuntime(Runtime, Protocol):
         """Return whether the asyncio event loop is closed. Under trio, return whether ``trio.run()`` has ended."""
         ...
 
+    def is_running(self) -> bool:
+        """Return whether the event loop is neither stopped nor closed."""
+        ...
+
+    def has_work(self) -> bool:
+        """Return whether the application may go on using this event loop. Call this from another loop."""
+        ...
+
+    def after_work(self, close: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Have ``close`` run on this event loop if the loop outlives the application's tasks."""
+        ...
+
     async def close(self) -> None:
         """Close the link, and cancel all background tasks."""
         ...
