@@ -10,8 +10,11 @@
 
 from __future__ import annotations
 
+import _thread
 import contextlib
 import importlib
+import os
+import time
 
 from ._migration import old_paths as _old_paths
 
@@ -65,6 +68,8 @@ _NAMES = {
 
 TYPE_CHECKING = False  # Type checkers take it for True. Importing `typing` would double the time of this import.
 if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
+
     from . import aio as aio
     from . import testing as testing
     from .compat import ConsistentHash as ConsistentHash
@@ -178,12 +183,14 @@ else:
 
         def load(name):
             if name in module_of:
-                module = importlib.import_module(f".{module_of[name]}", package["__name__"])
+                with _imports.importing():
+                    module = importlib.import_module(f".{module_of[name]}", package["__name__"])
                 return package.setdefault(name, getattr(module, name))
             path = f"{package['__name__']}.{name}"
             if name.isidentifier() and not name.startswith("__"):
                 try:
-                    return importlib.import_module(path)  # which also finds old paths
+                    with _imports.importing():
+                        return importlib.import_module(path)  # which also finds old paths
                 except ModuleNotFoundError as missing:
                     if missing.name != path:
                         raise
@@ -196,5 +203,83 @@ else:
     _load_on_demand(globals(), _NAMES)
     globals()["__all__"] += ["aio", "testing"]
 
+
+class _ImportGate:
+    """Keeps `os.fork` apart from the imports that holdfast puts off. It stands here, since any other module is one.
+
+    A child that is forked during another thread's import inherits that module's lock, and would wait for it for ever.
+
+    This is no mutex, which would deadlock with Python's module locks: imports never wait for each other here, and a
+    fork holds them back only after all have ended. Each side first adds itself, and then looks for the other side, so
+    at least one of them sees the other.
+    """
+
+    WAIT_S = 10.0
+    """How long one side waits for the other, which may need a lock of the waiting thread."""
+
+    def __init__(self) -> None:
+        self._importers: dict[object, int] = {}
+        self._forkers: set[int] = set()
+        self.before_fork: list[Callable[[], object]] = []
+        """Python's own list would leave out a hook that an import registers while the fork waits for it."""
+
+    @contextlib.contextmanager
+    def importing(self) -> Generator[None, None, None]:
+        """Make forks of other threads wait for the block, which imports something."""
+        thread_id = _thread.get_ident()
+        key = object()
+        until = time.monotonic() + self.WAIT_S
+        try:
+            self._importers[key] = thread_id
+            while self._forkers - {thread_id} and time.monotonic() < until:
+                self._importers.pop(key, None)
+                time.sleep(0.001)
+                self._importers[key] = thread_id
+            yield
+        finally:
+            self._importers.pop(key, None)
+
+    def prepare_fork(self) -> None:
+        """Wait for the imports of other threads, call the hooks, and hold back new imports."""
+        until = time.monotonic() + self.WAIT_S
+        # The hooks take mutexes, and wait for threads that may have to import. So the gate is open while they run.
+        self._close(until)
+        self.open()
+        hooks = list(self.before_fork)
+        try:
+            self._call(hooks)
+        finally:
+            self._close(until)
+            self._call(self.before_fork[len(hooks) :])
+
+    @staticmethod
+    def _call(hooks: list[Callable[[], object]]) -> None:
+        """Call all hooks, even if one raises an error. The newest comes first, as in `os.register_at_fork`."""
+        with contextlib.ExitStack() as stack:
+            for hook in hooks:
+                stack.callback(hook)
+
+    def _close(self, until: float) -> None:
+        thread_id = _thread.get_ident()
+        self._forkers.add(thread_id)
+        while set(self._importers.copy().values()) - {thread_id} and time.monotonic() < until:
+            self._forkers.discard(thread_id)
+            time.sleep(0.001)
+            self._forkers.add(thread_id)
+
+    def open(self) -> None:
+        self._forkers.discard(_thread.get_ident())
+
+    def forget_threads(self) -> None:
+        """Forget the parent's threads in a forked child."""
+        self._importers.clear()
+        self._forkers.clear()
+
+
+_imports = _ImportGate()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(
+        before=_imports.prepare_fork, after_in_parent=_imports.open, after_in_child=_imports.forget_threads
+    )
 
 _old_paths.OldPaths.install()

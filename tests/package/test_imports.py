@@ -87,9 +87,9 @@ def test_each_folder_of_the_store_imports_only_from_those_below_it() -> None:
 def test_placement_knows_only_errors_the_model_and_input_text() -> None:
     for file, room, name in imports():
         if room == "placement" and name.startswith("holdfast."):
-            assert room_of(name.split(".")[1:]) in ("placement", "errors", "model", "_util/text_input"), (
-                f"{file} imports {name}"
-            )
+            # `_imports` is part of the package's `__init__.py`, which every program has loaded.
+            allowed = ("placement", "errors", "model", "_util/text_input", "_imports")
+            assert room_of(name.split(".")[1:]) in allowed, f"{file} imports {name}"
 
 
 def test_protocols_know_no_clock_socket_thread_or_loop() -> None:

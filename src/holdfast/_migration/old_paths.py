@@ -93,7 +93,10 @@ class _OldModule(ModuleType):
     def __place(self, name: str) -> tuple[ModuleType, str]:
         if new := MOVED.get(f"{self.__name__.removeprefix('holdfast.')}:{name}"):
             path, _, name = new.partition(":")
-            return import_module(f"holdfast.{path}"), name
+            from .. import _imports  # pyright: ignore[reportPrivateUsage]  # defined after this module is loaded
+
+            with _imports.importing():
+                return import_module(f"holdfast.{path}"), name
         return import_module(_new_path(self.__name__) or ""), name
 
 

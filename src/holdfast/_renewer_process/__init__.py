@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, Literal, get_args
 
+from .._util import forks
 from ..contract import Engine
 from ..core.renewal.helper import RenewalHelper
 from ..engines import target_or_default
@@ -62,6 +63,7 @@ def helper_for(
     if os.name != "posix" or not sys.executable or getattr(sys, "frozen", False):
         raise Unsupported("renewer='process' has to start a second Python interpreter, which is not possible here")
 
-    from .process import RenewerProcess
+    with forks.importing():
+        from .process import RenewerProcess
 
     return lambda: RenewerProcess(url, namespace, engine.identity, hang_s)

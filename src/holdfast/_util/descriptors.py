@@ -91,7 +91,8 @@ def nameless_file(label: str) -> int:
     """Return the descriptor of a new file that has no path, in memory where possible. ``label`` shows in /proc."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create(label)
-    import tempfile
+    with forks.importing():
+        import tempfile
 
     with tempfile.TemporaryFile() as file:
         return os.dup(file.fileno())
@@ -99,7 +100,8 @@ def nameless_file(label: str) -> int:
 
 def leak(owner: object) -> None:
     """Keep ``owner`` from ever being finalized, even at exit, when it would use descriptors that are not its own."""
-    import ctypes
+    with forks.importing():
+        import ctypes
 
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(owner))
 

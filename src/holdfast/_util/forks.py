@@ -13,6 +13,7 @@ import sys
 import threading
 from collections.abc import Callable
 
+from .. import _imports  # pyright: ignore[reportPrivateUsage]
 from .messages import get_logger
 
 log = get_logger("holdfast.process")
@@ -100,34 +101,15 @@ def around(before: Callable[[], object], in_parent: Callable[[], object], at_onc
         before()
 
     if hasattr(os, "register_at_fork"):
-        os.register_at_fork(before=prepare, after_in_parent=in_parent, after_in_child=at_once)
+        os.register_at_fork(after_in_parent=in_parent, after_in_child=at_once)
+        _imports.before_fork.append(prepare)
 
 
-_imports = [threading.RLock()]
-
-
-def importing() -> threading.RLock:
-    """Return the mutex to hold around an import that a connected client puts off. `os.fork` waits for it.
-
-    A child that is forked during another thread's import inherits that module's lock, and would wait for it for ever.
-    """
+def importing() -> contextlib.AbstractContextManager[None]:
+    """Return the context manager for an import within a function. `os.fork` in another thread waits for its block."""
     check()
-    return _imports[0]
+    return _imports.importing()
 
 
-def _await_imports() -> None:
-    # A finalizer in the importing thread may need what the other hooks of this fork have taken.
-    _imports[0].acquire(timeout=10)
-
-
-def _allow_imports() -> None:
-    with contextlib.suppress(RuntimeError):  # the wait has timed out, or was interrupted
-        _imports[0].release()
-
-
-def _forget_imports() -> None:
-    _imports[0] = threading.RLock()
-
-
-in_child(_forget_imports)
-around(_await_imports, _allow_imports, check)
+in_child(_imports.forget_threads, first=True)  # for a fork by C code
+around(int, int, check)

@@ -11,6 +11,7 @@ import re
 from typing import Any, cast
 
 from .._transport.urls import resolve_aliases, split_options
+from .._util import forks
 from .._util.messages import get_logger
 from .._util.secret_url import SecretUrl, hide_variables
 from ..contract import Engine, Scope
@@ -80,7 +81,8 @@ def read_url(text: str) -> SecretUrl:
             )
         return SecretUrl(found)
     if source == "file":
-        from .._util.text_input import decode_text
+        with forks.importing():
+            from .._util.text_input import decode_text
 
         try:
             with open(name, "rb") as file:
@@ -104,7 +106,8 @@ def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
     Raises `Unsupported` if the engine cannot share them that widely.
     """
     if target is None and "HOLDFAST_URL" not in os.environ and scope in (None, "machine", "process"):
-        from .sqlite.engine import default_url
+        with forks.importing():
+            from .sqlite.engine import default_url
 
         log.warning(
             "no engine was named in connect(url) or HOLDFAST_URL, so locks are stored in the local SQLite "
@@ -155,7 +158,8 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
             raise Unsupported(f"the {engine.capabilities.engine} engine cannot tell its age: leave out recovery_s=")
         continuity.recovery_s = recovery_s
     if "tokens_above" in options:
-        from .raised_tokens import RaisedTokens
+        with forks.importing():
+            from .raised_tokens import RaisedTokens
 
         above = int(_number(options, "tokens_above", r"\d{1,30}"))
         if above >= 2**53 - 1:
@@ -176,7 +180,8 @@ def _engine_at(target: str, namespace: str) -> Engine:
     if not mark:
         raise Misuse(f"{SecretUrl(target)!r} is not a URL; known kinds of URL: {KNOWN_URLS}")
     if scheme == "memory":
-        from .memory import shared
+        with forks.importing():
+            from .memory import shared
 
         return shared(rest, namespace)
     if scheme == "sqlite":
@@ -200,5 +205,5 @@ def _engine_at(target: str, namespace: str) -> Engine:
 
 def _load(engine: str, module: str = "") -> Any:
     """Import an engine's module. Raises `Unsupported` if its client library is not installed."""
-    with needing(engine, f"the {engine} engine"):
+    with needing(engine, f"the {engine} engine"), forks.importing():
         return importlib.import_module(f".{module or f'{engine}.engine'}", __name__)

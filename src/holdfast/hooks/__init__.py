@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from .._util import forks
 from ..errors import Misuse, needing
 from .event import ENDS, KINDS, NOT_HELD, Event, Hook
 from .logs import log_events
@@ -52,7 +53,7 @@ def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None
 
     Raises `Misuse` if prometheus_client is not installed, or if other code has registered metrics with these names.
     """
-    with needing("prometheus", "hooks.prometheus()", Misuse):
+    with needing("prometheus", "hooks.prometheus()", Misuse), forks.importing():
         from .metrics import hook_for
     return hook_for(registry, label)
 
@@ -73,6 +74,6 @@ def opentelemetry(
 
     Raises `Misuse` if opentelemetry is not installed.
     """
-    with needing("opentelemetry", "hooks.opentelemetry()", Misuse):
+    with needing("opentelemetry", "hooks.opentelemetry()", Misuse), forks.importing():
         from .telemetry import OpenTelemetry
     return OpenTelemetry(tracer_provider, meter_provider, label)

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import TypeGuard
 from uuid import UUID
 
+from .. import _imports  # pyright: ignore[reportPrivateUsage]
 from ..errors import Misuse, Unsupported, shown
 
 DEFAULT_HASH = "xxh64"
@@ -76,7 +77,8 @@ def xxh64_python(data: bytes, seed: int = 0) -> int:
 
 def _fastest() -> Callable[..., int]:
     try:
-        from xxhash import xxh64_intdigest
+        with _imports.importing():
+            from xxhash import xxh64_intdigest
     except ImportError:
         return xxh64_python
     return xxh64_intdigest
@@ -116,7 +118,8 @@ def hasher_of(name: str) -> Hasher | None:
         return _fnv1a_64
     if name == "xxh3_64":
         try:
-            from xxhash import xxh3_64_intdigest
+            with _imports.importing():
+                from xxhash import xxh3_64_intdigest
         except ImportError:
             raise Unsupported("the hash xxh3_64 needs the package xxhash: pip install xxhash") from None
         return xxh3_64_intdigest

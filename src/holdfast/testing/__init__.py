@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from importlib import import_module
 
+from .._util import forks
+
 TYPE_CHECKING = False  # type checkers treat this as True; it avoids the slow import of typing
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -23,7 +25,8 @@ else:
     def __getattr__(name):
         if name not in _MODULE_OF:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return getattr(import_module(f".{_MODULE_OF[name]}", __name__), name)
+        with forks.importing():
+            return getattr(import_module(f".{_MODULE_OF[name]}", __name__), name)
 
 
 __all__ = ["AsyncClock", "AsyncFakeClient", "Clock", "FakeClient", "Fault", "ScriptedEngine", "aio_client", "client"]
@@ -44,7 +47,8 @@ def client(*, patience_s: float | None = None, hooks: Sequence[Hook] = ()) -> Fa
     Call ``clock.advance`` on the client to move that clock. The keyword arguments ``patience_s`` and ``hooks`` mean the
     same as in `holdfast.connect`.
     """
-    from .threads import new_client
+    with forks.importing():
+        from .threads import new_client
 
     return new_client(patience_s, hooks)
 
@@ -55,7 +59,8 @@ def aio_client(*, patience_s: float | None = None, hooks: Sequence[Hook] = ()) -
     Await ``clock.advance`` on the client to move that clock. The keyword arguments ``patience_s`` and ``hooks`` mean
     the same as in `holdfast.connect`. This function does not need a running event loop.
     """
-    from .tasks import new_client
+    with forks.importing():
+        from .tasks import new_client
 
     return new_client(patience_s, hooks)
 

@@ -14,6 +14,7 @@ from functools import cache
 from typing import Any
 
 from ... import model
+from ..._util import forks
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from ...model import Signal
 from ..tls import reason
@@ -157,7 +158,8 @@ def to_resend(bodies: list[Any], replies: Sequence[Any]) -> dict[int, bytes]:
 @cache
 def _hiredis() -> Any:
     try:
-        return importlib.import_module("hiredis").Reader
+        with forks.importing():
+            return importlib.import_module("hiredis").Reader
     except ImportError:
         return None
 

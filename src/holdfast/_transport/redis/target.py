@@ -13,6 +13,7 @@ from urllib.parse import unquote, urlsplit
 
 import redis
 
+from ..._util import forks
 from ...errors import Misuse, Unsupported, shown
 from ..urls import is_host, parse_options, resolve_aliases
 
@@ -89,9 +90,11 @@ def target_at(url: str, asynchronous: bool) -> RedisTarget:
     scheme = url.partition("://")[0]
     _refuse_misread(url)
     try:
-        module: Any = importlib.import_module("redis.asyncio") if asynchronous else redis
+        with forks.importing():
+            module: Any = importlib.import_module("redis.asyncio") if asynchronous else redis
         target = _target(module.ConnectionPool.from_url(url), None)
-        target.connection(1.0)  # raises an error if an option is unknown
+        with forks.importing():  # redis-py imports more for its first connection
+            target.connection(1.0)  # raises an error if an option is unknown
     except (TypeError, ValueError, redis.RedisError) as error:
         raise Misuse(f"redis-py rejects this {scheme}:// URL: {_describe(error, url)}") from None
     return target

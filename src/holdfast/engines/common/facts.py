@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from ..._util import forks
 from ..._util.clock import monotonic, wall
 from ...contract import Engine
 from ...errors import HoldfastError, Unavailable
@@ -87,7 +88,8 @@ def read_facts(engine: Engine, *, timeout_s: float, measure_s: float) -> EngineF
     if name == "memory":
         return EngineFacts(name, [NodeFacts("this process")], least_ttl_s=engine.capabilities.min_ttl_s)
     module = "document" if hasattr(engine, "store") else name
-    health = importlib.import_module(f"..{module}.health", __package__)
+    with forks.importing():
+        health = importlib.import_module(f"..{module}.health", __package__)
     facts: EngineFacts = health.read_facts(engine, timeout_s, measure_s)
     return facts
 

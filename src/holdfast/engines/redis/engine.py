@@ -105,7 +105,8 @@ class RedisEngine:
         self._target = target
         if isinstance(self.deployment, (ClusterAddresses, SentinelAddresses)):
             # Loaded here, since `blocking_link` may run in a signal handler.
-            from . import cluster, sentinel  # noqa: F401  # pyright: ignore[reportUnusedImport]
+            with forks.importing():
+                from . import cluster, sentinel  # noqa: F401  # pyright: ignore[reportUnusedImport]
         # Unless wait_replicas=0 says otherwise, Sentinel and a cluster have to confirm that the server still leads.
         self._confirms = self.acks is None or self.acks.replicas > 0
         if not self._confirms:

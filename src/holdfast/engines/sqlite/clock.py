@@ -13,7 +13,7 @@ import functools
 import sys
 from pathlib import Path
 
-from ..._util import clock
+from ..._util import clock, forks
 from ...errors import Unsupported
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -37,7 +37,8 @@ def boot_id() -> str:
         except OSError as error:
             raise Unsupported(f"{BOOT_ID} cannot be read, so holdfast cannot notice a reboot: mount /proc") from error
     if sys.platform == "darwin":
-        import subprocess
+        with forks.importing():
+            import subprocess
 
         command = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]
         return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()

@@ -82,7 +82,8 @@ def default_scope() -> str:
     this HOME only"``.
     """
     try:
-        import pwd
+        with forks.importing():
+            import pwd
 
         usual = _state_folder(Path(pwd.getpwuid(os.geteuid()).pw_dir))
     except (ImportError, KeyError):

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable, Generator
 from pathlib import Path
 
+from ..._util import forks
 from ..._util.private_files import give_to_owner, make_file, make_folder
 from ...contract import LAYOUT
 from ...errors import Misuse, Unsupported, other_layout
@@ -279,7 +280,8 @@ def refuse_network(path: Path) -> None:
         except OSError:  # without /proc, the kind of the file system is unknown
             return
     elif sys.platform == "darwin":
-        import subprocess
+        with forks.importing():
+            import subprocess
 
         mounts = subprocess.run(["/sbin/mount"], capture_output=True, text=True, check=False).stdout
         kind = _longest(os.path.realpath(path), re.findall(r" on (.+) \(([^,)]+)", mounts))

@@ -209,7 +209,8 @@ def prepare(folder: Path) -> None:
     """Import what only a long path needs. `Engine.blocking_link` says why that cannot wait until the first use."""
     if len(os.fsencode(folder)) + 32 > PATH_BYTES:  # more than the name of a socket
         for module in ("hashlib", "tempfile"):
-            importlib.import_module(module)
+            with forks.importing():
+                importlib.import_module(module)
 
 
 def _short_path(folder: Path, extra: int) -> Path:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from importlib import import_module
 from typing import Any, cast
 
+from ... import _imports  # pyright: ignore[reportPrivateUsage]
 from ...errors import needing, shown
 from .limits import TOO_DEEP
 from .short_forms import NUMBER
@@ -23,7 +24,8 @@ def parse_yaml(text: NamedText) -> Any:
     This allows server names such as ``no`` and ``1e3``. Only weights, and the top-level options other than
     "nodes", are converted to numbers.
     """
-    with needing("kubernetes", f"{text.name}: this looks like YAML, which"):  # that extra is PyYAML alone
+    # That extra is PyYAML alone.
+    with needing("kubernetes", f"{text.name}: this looks like YAML, which"), _imports.importing():
         yaml: Any = import_module("yaml")
     try:
         data = _Reader(text, yaml.parse(text.text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))).document()

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ..._util import forks
 from ..._util.chance import chance
 from ..._util.clock import monotonic, now, wall
 from ..._util.messages import get_logger
@@ -177,7 +178,8 @@ class StoreClientState:
     def _subscribe(self) -> None:
         """Subscribe to the Redis nodes' invalidations, if there is a local cache."""
         if self.cache is not None and self.servers.targets:
-            from ..transport.invalidation import subscribers_for
+            with forks.importing():
+                from ..transport.invalidation import subscribers_for
 
             self._subscribers = self._subscribers or subscribers_for(self.servers, self.cache)
             self._subscribers.start()

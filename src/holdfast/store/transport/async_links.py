@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._transport.operations import run_async
+from ..._util import forks
 from ...errors import HoldfastError, Misuse, Unavailable
 from ..data.map import StoreMap
 from ..data.requests import FetchNewMap, NodeRequest, NodeRequests, Operation, Round
@@ -101,7 +102,8 @@ class AsyncStoreLink:
                 self._send_to(progress, node, connection, packed)
 
     def _use_redis(self) -> AsyncNodeConnections[str]:
-        from ..._transport.redis.nodes.async_connections import AsyncNodeConnections
+        with forks.importing():
+            from ..._transport.redis.nodes.async_connections import AsyncNodeConnections
 
         self._redis = AsyncNodeConnections(self._servers)
         return self._redis

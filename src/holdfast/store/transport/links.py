@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ..._transport.connection_pool import ConnectionPool
 from ..._transport.operations import run
 from ..._transport.redis.nodes.group import LOST, NOT_CONNECTED, PROGRESS
-from ..._util import descriptors
+from ..._util import descriptors, forks
 from ..._util.clock import monotonic
 from ...errors import HoldfastError, Unavailable
 from ..data.map import StoreMap
@@ -91,7 +91,8 @@ class StoreConnections:
 
     def _use_redis(self) -> NodeConnections[str]:
         # A store in SQLite files works without the package redis, so import this only when it is needed.
-        from ..._transport.redis.nodes.connections import NodeConnections
+        with forks.importing():
+            from ..._transport.redis.nodes.connections import NodeConnections
 
         self._redis = NodeConnections(self._servers)
         return self._redis

@@ -11,6 +11,7 @@ from urllib.parse import unquote, urlsplit
 
 from ..._transport.redis.nodes.group import NodeGroup, ServerIdentity
 from ..._transport.urls import warn_if_relative
+from ..._util import forks
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, needing
 from ..data.map import Server
@@ -130,7 +131,7 @@ def run_id_of(identity: ServerIdentity) -> str:
 
 @hide_variables
 def _target_at(url: str, asynchronous: bool) -> RedisTarget:
-    with needing("redis", "a store on Redis servers"):
+    with needing("redis", "a store on Redis servers"), forks.importing():
         from ..._transport.redis.target import target_at
     return target_at(url, asynchronous)
 
@@ -147,7 +148,8 @@ class FileNode:
     """A node in a local SQLite file."""
 
     def __init__(self, path: Path, store: str) -> None:
-        from ...engines.sqlite.key_values import SqliteKeyValues
+        with forks.importing():
+            from ...engines.sqlite.key_values import SqliteKeyValues
 
         self.storage = SqliteKeyValues(path, store)
         self._path = path

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from ....._util import forks
 from ....._util.text_input import read_small_file
 from .....errors import Misuse, Unavailable
 from ..http_client import HttpAccess
@@ -89,7 +90,8 @@ class ClientAccess(ClusterAccess):
         self.namespace = namespace or pod_namespace() or "default"
         self.verifies = self._settings.verify_ssl
         if self._settings.proxy:
-            library = importlib.import_module("kubernetes.client.rest")
+            with forks.importing():
+                library = importlib.import_module("kubernetes.client.rest")
             if not library.should_bypass_proxies(self.server, self._settings.no_proxy or ""):
                 self.proxy = self._settings.proxy
         self.host_in_certificate = getattr(self._settings, "tls_server_name", None) or ""

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from ....._util import forks
 from ....._util.messages import get_logger
 from ....._util.text_input import read_small_file
 from .....errors import Misuse, Unsupported, needing, shown
@@ -154,7 +155,7 @@ def _merged(files: Sequence[Path]) -> dict[str, Any]:
 
 def _parsed(file: Path) -> dict[str, Any]:
     text = _read(file, "the kubeconfig")
-    with needing("kubernetes", "a kubeconfig"):
+    with needing("kubernetes", "a kubeconfig"), forks.importing():
         yaml: Any = importlib.import_module("yaml")
     try:
         content = yaml.safe_load(text)
