@@ -127,6 +127,7 @@ class Routes:
         self._table, self._saved_retries = placement._table, FIRST_RETRIES
         self._all = {node: Route() for node in self._table.state.nodes}
         self._avoided, self._outage_at = frozenset[str](), -math.inf
+        self._seen_at = now()  # when the placement was last known to be `_table`
         self._is_plain = rules.max_load is None and rules.zone is None
         self.forget_tries()
         self._settle()
@@ -158,6 +159,7 @@ class Routes:
             route = self._all.get(node)
             is_plain = self._is_plain and self._placement._table is self._table
             if is_plain and route is not None and not route.is_down and now >= route.warm_at:
+                self._seen_at = now
                 return self._begin(call, node, now)
             self._follow()
             found = self._choose(call)
@@ -360,14 +362,19 @@ class Routes:
     def _follow(self) -> None:
         """Take over a change of the placement."""
         before, table = self._table, self._placement._table
+        now = self._now()
+        # A change is noticed only at the next call, which may come long after it. The warming therefore counts from
+        # the earliest time at which a node can have joined. An idle router has no load to move gradually.
+        warm_at = self._seen_at + self._rules.warm_s
+        self._seen_at = now
         if table is before:
             return
         routes = {node: self._all.get(node) or Route() for node in table.state.nodes}
-        now, do_some_stay = self._now(), bool(routes.keys() & self._all.keys())
+        do_some_stay = bool(routes.keys() & self._all.keys())
         for node, route in routes.items():
             if node not in self._all and do_some_stay:
-                route.before, route.warm_at = before, now + self._rules.warm_s
-            elif now >= route.warm_at:
+                route.before, route.warm_at = before, warm_at
+            if now >= route.warm_at:
                 route.before = None  # a table can take megabytes
         self._table, self._all = table, routes
         self._settle()

@@ -1,0 +1,135 @@
+"""Programs that send calls through a router."""
+
+import contextlib
+import time
+
+import pytest
+
+import holdfast
+
+pytestmark = pytest.mark.since("third")
+
+NODES = ["a", "b", "c", "d", "e", "f"]
+KEYS = [f"user:{number}" for number in range(200)]
+
+
+def key_of(ring, node):
+    return next(key for key in KEYS if ring.get_node(key) == node)
+
+
+class Servers:
+    """Nodes that answer with their names, unless they have one of the ``errors``."""
+
+    def __init__(self, **errors):
+        self.errors = errors
+        self.sent = []
+
+    def send(self, node):
+        self.sent.append(node)
+        if node in self.errors:
+            raise self.errors[node]
+        return node
+
+
+def call_until_avoided(router, key, servers):
+    for _ in range(10):
+        with contextlib.suppress(OSError):
+            router.call(key, servers.send)
+    assert router.avoided()
+
+
+def test_every_call_goes_round_a_dead_node_which_is_avoided_and_taken_back():
+    ring = holdfast.HashRing(NODES)
+    router = holdfast.Router(ring)
+    servers = Servers(a=ConnectionRefusedError)
+    assert "a" not in [router.call(key, servers.send) for key in KEYS]
+    assert list(router.avoided()) == ["a"]
+    servers.errors.clear()
+    while router.call(key_of(ring, "a"), servers.send) != "a":
+        time.sleep(0.02)
+    assert router.avoided() == {}
+
+
+@pytest.mark.parametrize(("error", "sends"), [(ConnectionRefusedError, 2), (TimeoutError, 1)])
+def test_retry_on_a_refusal_repeats_no_call_that_has_timed_out(error, sends):
+    ring = holdfast.HashRing(NODES)
+    servers = Servers(a=error)
+    with contextlib.suppress(TimeoutError):
+        holdfast.Router(ring, retry_on=ConnectionRefusedError).call(key_of(ring, "a"), servers.send)
+    assert len(servers.sent) == sends
+
+
+def test_explicit_limits_of_tries_and_avoided_nodes_are_kept():
+    router = holdfast.Router(holdfast.HashRing(NODES), tries=3, max_avoided=0.5)
+    servers = Servers(**dict.fromkeys(NODES, ConnectionRefusedError))
+    with pytest.raises(ConnectionRefusedError):
+        router.call("cart", servers.send)
+    assert len(servers.sent) == 3
+    del servers.errors["f"]
+    for key in KEYS:
+        with contextlib.suppress(ConnectionRefusedError):
+            router.call(key, servers.send)
+    assert len(router.avoided()) == 3
+
+
+@pytest.mark.fails_on("fourth")
+def test_a_node_that_was_added_a_while_ago_gets_its_keys_from_the_first_call():
+    ring = holdfast.HashRing(NODES)
+    router = holdfast.Router(ring)
+    router.call("cart", str)
+    ring.add_node("g")
+    time.sleep(1.1)
+    assert [router.call(key, str) for key in KEYS] == [ring.get_node(key) for key in KEYS]
+
+
+@pytest.mark.since("fourth")
+def test_a_node_that_joins_a_busy_router_gets_its_keys_gradually():
+    ring = holdfast.HashRing(NODES)
+    router = holdfast.Router(ring, warm_s=86_400)
+    before = [router.call(key, str) for key in KEYS]
+    ring.add_node("g")
+    assert [router.call(key, str) for key in KEYS] == before
+
+
+@pytest.mark.since("fourth")
+def test_a_router_can_avoid_a_node_at_its_first_failure_and_use_a_new_one_at_once():
+    ring = holdfast.HashRing(NODES)
+    router = holdfast.Router(ring, failures=1, warm_s=0, max_avoided=0.5, tries=3)
+    router.call(key_of(ring, "a"), Servers(a=TimeoutError).send)
+    assert list(router.avoided()) == ["a"]
+    ring.add_node("g")
+    assert router.call(key_of(ring, "g"), str) == "g"
+
+
+@pytest.mark.since("fourth")
+def test_with_one_try_a_trial_that_was_unsent_does_not_fail_its_call():
+    ring = holdfast.HashRing(NODES)
+    router = holdfast.Router(ring, tries=1, unsent_on=ConnectionRefusedError)
+    servers = Servers(a=ConnectionRefusedError)
+    call_until_avoided(router, key_of(ring, "a"), servers)
+    servers.sent.clear()
+    while "a" not in servers.sent:
+        assert router.call(key_of(ring, "a"), servers.send) != "a"
+        time.sleep(0.02)
+
+
+@pytest.mark.fails_on("fourth")
+@pytest.mark.corrected("a call with tries=1 was sent twice if it was a trial")
+def test_with_one_try_a_trial_that_has_timed_out_is_sent_again():
+    ring = holdfast.HashRing(NODES)
+    router = holdfast.Router(ring, tries=1)
+    servers = Servers(a=TimeoutError)
+    call_until_avoided(router, key_of(ring, "a"), servers)
+    servers.sent.clear()
+    while "a" not in servers.sent:
+        assert router.call(key_of(ring, "a"), servers.send) != "a"
+        time.sleep(0.02)
+
+
+@pytest.mark.fails_on("fourth")
+@pytest.mark.corrected("one request that no node could answer in time took three healthy nodes out of service")
+def test_one_request_makes_the_router_avoid_each_node_that_it_has_tried():
+    router = holdfast.Router(holdfast.HashRing(NODES))
+    with pytest.raises(TimeoutError):
+        router.call("a huge report", Servers(**dict.fromkeys(NODES, TimeoutError)).send)
+    assert len(router.avoided()) == 3
