@@ -21,6 +21,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import lru_cache, partial
 from typing import Any, Protocol
 
+from ._util.autocommit import has_committed
 from ._util.unawaited import log, must_await
 from .errors import Misuse, StaleToken, shown
 from .placement.hashing import is_whole
@@ -36,6 +37,15 @@ _SCRIPT = """
 if tonumber(redis.call('GET', KEYS[1]) or 0) > tonumber(ARGV[1]) then return {0} end
 redis.call('SET', KEYS[1], ARGV[1])
 return {1, redis.call(ARGV[2], KEYS[2], unpack(ARGV, 3))}
+"""
+
+# In a pipeline, no code of holdfast sees the reply. Only an error of the server can tell the caller of a stale token.
+_QUEUED_SCRIPT = """
+if tonumber(redis.call('GET', KEYS[1]) or 0) > tonumber(ARGV[1]) then
+  return redis.error_reply('STALETOKEN token ' .. ARGV[1] .. ' is too old: another client has held the lock since')
+end
+redis.call('SET', KEYS[1], ARGV[1])
+return redis.call(ARGV[2], KEYS[2], unpack(ARGV, 3))
 """
 
 
@@ -143,7 +153,7 @@ def row(
 
     async def check() -> None:
         reply = await _settled(sent)
-        if (not cursor.is_in_transaction()) if is_asyncpg else (not is_piped and _has_committed(connection)):
+        if (not cursor.is_in_transaction()) if is_asyncpg else (not is_piped and has_committed(connection)):
             if inspect.isawaitable(sent):
                 raise Misuse(_NO_TRANSACTION % table)
             _warn_of_no_transaction(table)
@@ -168,16 +178,6 @@ def row(
 
 async def _settled(reply: Any) -> Any:
     return await reply if inspect.isawaitable(reply) else reply
-
-
-def _has_committed(connection: Any) -> bool:
-    """Return whether a connection of psycopg, SQLite or PyMySQL says that it is in no transaction."""
-    status = getattr(connection, "server_status", None)
-    return (
-        getattr(getattr(connection, "info", None), "transaction_status", None) == 0
-        or getattr(connection, "in_transaction", None) is False
-        or (isinstance(status, int) and not status & 1)  # SERVER_STATUS_IN_TRANS
-    )
 
 
 @lru_cache(maxsize=1 << 10)  # once for each table
@@ -219,15 +219,21 @@ def redis(client: Any, token: int | HasToken, command: str, key: str, *arguments
     ``client`` is a redis-py or valkey-py client; with an asyncio client, await the result. The highest token is stored
     under a second key, ``{KEY}:fence``, which is never removed.
 
-    Raises `Misuse` for a pipeline that queues its commands, since the reply would come too late to refuse anything.
+    A pipeline that queues its commands is returned, with the command queued, and a warning is logged once. With a stale
+    token, its ``execute()`` raises the driver's ``ResponseError``, but **its other commands still run**. Such a
+    pipeline of asyncio or of a cluster raises `Misuse`.
     """
     number, kinds = token_of(token), {kind.__name__ for kind in type(client).__mro__}
     if not isinstance(key, str):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"the key for fence.redis() must be text, not {shown(key)}")
     # Between WATCH and MULTI, a pipeline runs each command at once.
-    if "ClusterPipeline" in kinds or ("Pipeline" in kinds and (not client.watching or client.explicit_transaction)):
+    is_queued = "Pipeline" in kinds and (not client.watching or client.explicit_transaction)
+    if "ClusterPipeline" in kinds or (is_queued and inspect.isawaitable(client)):
         raise Misuse(f"fence.redis() cannot check a token in a {type(client).__name__}: pass the client itself")
     fence_key, other = _fence_keys(key)
+    if is_queued:
+        _warn_of_pipeline()
+        return client.eval(_QUEUED_SCRIPT, 2, fence_key, key, number, command, *arguments)
     if other and "RedisCluster" in kinds:
         fence_key, other = other, ""
 
@@ -244,6 +250,14 @@ def redis(client: Any, token: int | HasToken, command: str, key: str, *arguments
         again = partial(check, other) if other else None
         return must_await(f"fence.redis() on {key!r}", _await_result(reply, number, key, again))
     return _result(reply, number, key)
+
+
+@lru_cache(maxsize=1)
+def _warn_of_pipeline() -> None:
+    log.warning(
+        "fence.redis() was queued in a pipeline, so a stale token raises no StaleToken and stops none of the "
+        "pipeline's other commands: pass the client itself"
+    )
 
 
 async def _await_result(

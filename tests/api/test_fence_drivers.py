@@ -18,7 +18,7 @@ import redis
 import redis.asyncio
 import sqlalchemy
 from psycopg.rows import dict_row, scalar_row, tuple_row
-from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from holdfast import Misuse, StaleToken, fence
@@ -137,12 +137,30 @@ def test_what_cannot_check_a_token_is_refused_by_name(sqlite: sqlite3.Connection
     for wrong in (sqlite, AsyncSession()):
         with pytest.raises(Misuse, match=type(wrong).__name__):
             fence.row(wrong, "stock", {"id": 1}, 7)
-    makers: list[Any] = [sessionmaker(), async_sessionmaker()]
-    for maker in makers:
-        with pytest.raises(Misuse, match="sessionmaker"):
-            execute_fenced(maker, STOCK.delete(), 7)
     with pytest.raises(Misuse, match="None"):
         fence.sql("stock", {"id": 1, "shop": None}, 7)
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_a_sessionmaker_is_refused_if_nobody_would_commit_its_write(url: str, driver: str) -> None:
+    async def delete() -> None:
+        engine = create_async_engine(f"postgresql+{driver}://{url.partition('://')[2]}")
+        with pytest.raises(Misuse, match="sessionmaker"):
+            await execute_fenced(async_sessionmaker(engine), statement, 7)  # type: ignore[call-overload]
+        await engine.dispose()
+
+    engine = sqlalchemy.create_engine(f"postgresql+psycopg://{url.partition('://')[2]}", poolclass=sqlalchemy.NullPool)
+    stock = sqlalchemy.Table("uncommitted", sqlalchemy.MetaData(), sqlalchemy.Column("fence", sqlalchemy.BigInteger))
+    statement = stock.delete()
+    with engine.begin() as connection:
+        stock.create(connection)
+        connection.execute(stock.insert().values(fence=5))
+    with pytest.raises(Misuse, match="sessionmaker"):
+        execute_fenced(sessionmaker(engine), statement, 7)  # type: ignore[call-overload]
+    asyncio.run(delete())
+    with engine.begin() as connection:
+        assert connection.scalar(sqlalchemy.select(stock.c.fence)) == 5
+        stock.drop(connection)
 
 
 def test_a_statement_does_not_skip_a_row_without_a_token(sqlite: sqlite3.Connection) -> None:
@@ -151,19 +169,31 @@ def test_a_statement_does_not_skip_a_row_without_a_token(sqlite: sqlite3.Connect
         assert execute_fenced(connection, stock.update(), 7).rowcount == 2
 
 
-def test_a_redis_pipeline_is_refused_before_anything_is_queued(redis_url: str) -> None:
+def test_a_redis_pipeline_reports_a_stale_token_when_it_is_executed(
+    redis_url: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    fence._warn_of_pipeline.cache_clear()
     with redis.Redis.from_url(redis_url) as client, client.pipeline() as pipeline:
-        for queueing in (pipeline, redis.asyncio.Redis.from_url(redis_url).pipeline()):
-            with pytest.raises(Misuse, match="Pipeline"):
-                fence.redis(queueing, 5, "SET", "piped", 1)
-            assert len(queueing) == 0
         pipeline.watch("other")
         assert fence.redis(pipeline, 5, "SET", "piped", 1) == b"OK"
+        assert "queued in a pipeline" not in caplog.text
         pipeline.multi()
-        with pytest.raises(Misuse, match="Pipeline"):
-            fence.redis(pipeline, 5, "SET", "piped", 2)
-        with pytest.raises(Misuse, match="None"):
-            fence.redis(client, 5, "GET", None)  # type: ignore[arg-type]
+        fence.redis(pipeline, 6, "SET", "piped", 2)
+        fence.redis(pipeline, 6, "GET", "piped")
+        assert pipeline.execute() == [b"OK", b"2"]
+        with pytest.raises(redis.ResponseError, match="STALETOKEN token 5 is too old"):
+            fence.redis(pipeline, 5, "SET", "piped", 3).execute()
+        assert fence.redis(client, 6, "GET", "piped") == b"2"
+    assert caplog.text.count("queued in a pipeline") == 1
+
+
+def test_an_asyncio_pipeline_of_redis_is_refused_before_anything_is_queued(redis_url: str) -> None:
+    pipeline = redis.asyncio.Redis.from_url(redis_url).pipeline()
+    with pytest.raises(Misuse, match="Pipeline"):
+        fence.redis(pipeline, 5, "SET", "piped", 1)
+    assert len(pipeline) == 0
+    with redis.Redis.from_url(redis_url) as client, pytest.raises(Misuse, match="None"):
+        fence.redis(client, 5, "GET", None)  # type: ignore[arg-type]
 
 
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")

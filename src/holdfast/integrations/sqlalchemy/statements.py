@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, cast, overload
 from sqlalchemy import ColumnElement, Connection, CursorResult, Delete, Update, inspect, select
 from sqlalchemy.orm import Session, scoped_session
 
+from ..._util.autocommit import has_committed
 from ..._util.unawaited import must_await
 from ...errors import Misuse, StaleToken
 from ...fence import HasToken, token_of
@@ -44,13 +45,13 @@ def execute_fenced(connection: Any, statement: Update | Delete, token: int | Has
     """
     fence = _fence_of(statement)
     number = token_of(token)
-    if type(connection).__name__.endswith("sessionmaker"):  # nobody would commit the session that it makes
-        raise Misuse(f"execute_fenced() takes a session or a connection, not the {type(connection).__name__} itself")
-    if callable(connection):  # a scoped session, which returns the session of this thread or task
+    is_maker = type(connection).__name__.endswith("sessionmaker")
+    execute = _execute_in_new_session if is_maker else _execute
+    if callable(connection):  # a sessionmaker, or a scoped session, which returns the session of this thread or task
         connection = connection()
     if hasattr(connection, "run_sync"):
-        return must_await("execute_fenced()", connection.run_sync(_execute, statement, fence, number))
-    return _execute(connection, statement, fence, number)
+        return must_await("execute_fenced()", connection.run_sync(execute, statement, fence, number))
+    return execute(connection, statement, fence, number)
 
 
 def _fence_of(statement: Update | Delete) -> ColumnElement[int]:
@@ -69,6 +70,26 @@ def _fence_of(statement: Update | Delete) -> ColumnElement[int]:
         f"{table} has no column 'fence' to store fencing tokens in: add Column('fence', BigInteger, "
         "nullable=False, server_default='0')"
     )
+
+
+def _execute_in_new_session(
+    session: Session, statement: Update | Delete, fence: ColumnElement[int], number: int
+) -> CursorResult[Any]:
+    """Execute the statement in a session that the caller cannot commit. Raise `Misuse` if the write would be lost."""
+    entity = statement.entity_description.get("entity")
+    mapper = None if entity is None else inspect(entity).mapper
+    if isinstance(session.get_bind(mapper, clause=statement), Connection):
+        return _execute(session, statement, fence, number)  # the caller commits that connection
+    with session:  # its end rolls back what the driver has not committed
+        connection = session.connection(bind_arguments={"mapper": mapper, "clause": statement})
+        done = _execute(session, statement, fence, number)
+        # SQLAlchemy does not say whether an engine autocommits, and a driver knows it only after a statement.
+        if not has_committed(connection.connection.driver_connection):
+            raise Misuse(
+                "execute_fenced() was given a sessionmaker, whose new session nobody can commit: pass a session or a "
+                "connection"
+            )
+        return done
 
 
 def _execute(
