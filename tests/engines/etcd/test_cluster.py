@@ -77,6 +77,13 @@ def test_a_client_that_reaches_one_address_of_three_joins_a_cluster_and_not_a_st
             ping(engine_for(url))
 
 
+@live
+def test_a_single_server_is_used_if_all_addresses_of_the_url_reach_it(
+    etcd_session: EtcdServer, connect: Connect
+) -> None:
+    connect(url_of(etcd_session, etcd_session, etcd_session), patience_s=30.0).lock("x").acquire().release()
+
+
 def test_a_cluster_that_answers_first_is_not_joined_before_the_other_addresses_were_tried() -> None:
     cluster = JoinedCluster(3, Continuity())
     for turn in (7, 7, 9):

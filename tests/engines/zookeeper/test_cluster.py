@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import socket
 import struct
 import zlib
 from collections.abc import Callable
@@ -57,6 +58,22 @@ def test_new_clients_pass_over_a_server_that_runs_alone(
         assert client.lock("x").try_acquire() is None
         assert not is_in_doubt(client)
     lease.release()
+
+
+@pytest.mark.parametrize("api_name", ["sync"])
+def test_a_single_server_is_used_if_all_hosts_of_the_url_are_its_names(
+    zookeeper_session: ZooKeeperServer, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def resolve(host: str, port: int, *_: object, **__: object) -> list[Any]:
+        if host == "gone":
+            raise socket.gaierror(socket.EAI_NONAME, "unknown host")
+        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", ("127.0.0.1", port))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    port = zookeeper_session.port
+    connect(f"zookeeper://zk1:{port},zk2:{port},zk3:{port}", patience_s=20.0).lock("x").acquire().release()
+    with pytest.raises(Unavailable):
+        connect(f"zookeeper://zk1:{port},zk2:{port},gone:{port}", patience_s=1.0).ping()
 
 
 @pytest.mark.slow

@@ -130,6 +130,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         base: Any = super()
         base.__init__(*args, **options)
         self.shunned_until: dict[tuple[str, int] | None, float] = {}
+        self.resolved: list[tuple[str, str, int]] = []  # each host's name, with one of its IP addresses and its port
         self._writing = threading.RLock()
         self._open = False  # whether threads may write to the socket
         self._unsent = b""  # what the socket has not accepted of the last write
@@ -229,6 +230,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
     def _expand_client_hosts(self) -> Any:
         base: Any = super()
         addresses = base._expand_client_hosts()
+        self.resolved = list(addresses)
         self._servers = len(addresses)
         # The server that was left last may hang, and would use up time that a lease needs.
         addresses.sort(key=lambda each: each[1:] == self.address)  # pyright: ignore[reportUnknownLambdaType]
@@ -365,6 +367,16 @@ def break_connection(client: Any) -> None:
         with contextlib.suppress(OSError):  # the connection may be broken already
             # The shutdown method of a TLS socket would wait for an answer.
             socket.socket.shutdown(plain, socket.SHUT_RDWR)
+
+
+def all_hosts_name_one_server(client: Any) -> bool:
+    """Return whether each host of a connected client resolves to the present server, and to no other."""
+    connection = client._connection
+    is_ipv6 = ":" in connection.address[0]
+    # A server may have an address in each family, so only those of the present family can be compared.
+    comparable = [(host, ip, port) for host, ip, port in connection.resolved if (":" in ip) == is_ipv6]
+    are_all_resolved = {(host, port) for host, _, port in comparable} == set(client.hosts)
+    return are_all_resolved and all((ip, port) == connection.address for _, ip, port in comparable)
 
 
 def shun_server(client: Any) -> None:

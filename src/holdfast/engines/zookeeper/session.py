@@ -18,7 +18,7 @@ from ..._util.messages import get_logger
 from ...continuity import Continuity
 from ...errors import HoldfastError, Misuse, Unavailable
 from .client import new_client
-from .connection import abandon, break_connection, shun_server
+from .connection import abandon, all_hosts_name_one_server, break_connection, shun_server
 from .errors import exceptions, refused
 from .requests import Create2, Delete, Exists, GetData, GetEphemerals, NodeExistsError, NoNodeError, send, states
 from .state import Operation, SessionState
@@ -173,7 +173,9 @@ class ZooKeeperSession:
         confirmed, config, stat = yield [state.confirm, GetData("/zookeeper/config", None), Exists(cells, None)]
         state.check_confirmed(confirmed)
         # ZooKeeper has no cluster id. But a member that is made anew without its peers runs alone, and grants any lock.
-        if not isinstance(config, Exception) and 2 * max(1, (config[0] or b"").count(b"server.")) < len(client.hosts):
+        is_known = not isinstance(config, Exception)
+        is_too_small = is_known and 2 * max(1, (config[0] or b"").count(b"server.")) < len(client.hosts)
+        if is_too_small and not all_hosts_name_one_server(client):
             client.handler.last_error = "a server runs alone, or in too small an ensemble for all hosts of the URL"
             shun_server(client)
             raise Unavailable(client.handler.last_error)
