@@ -344,6 +344,7 @@ def test_the_lock_of_a_dropped_asynchronous_generator_is_waited_for() -> None:
     Api("aio").run(scenario)
 
 
+@pytest.mark.skipif(sys.version_info >= (3, 14), reason="a statement's helper cannot be told from one that has moved")
 def test_a_wait_for_oneself_is_refused_through_an_asynchronous_context_manager() -> None:
     async def scenario(hf: Any) -> None:
         @contextlib.asynccontextmanager

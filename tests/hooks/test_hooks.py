@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 from holdfast import AcquireTimeout, LeaseLost, Misuse, Poll, Unavailable, aio, sync
 from holdfast._runtime.threads import drive
+from holdfast.core import releasing
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.engines.memory import MemoryEngine
@@ -179,7 +180,7 @@ async def moves_to_another_client(hf: Any) -> None:
 
 async def is_thrown_away(hf: Any) -> None:
     lease = await go(hf.semaphore("x", 2).acquire())
-    hf.session.held_leases.settle("1 semaphore:x", "x")  # as a release does that is interrupted then
+    releasing.settle(hf.session.held_leases, "1 semaphore:x", "x")  # as a release does that is interrupted then
     with pytest.warns(ResourceWarning, match="never released"):  # noqa: PT031
         del lease
         gc.collect()

@@ -112,7 +112,7 @@ def objects_of(release: str) -> list[str]:
 
 @functools.cache
 def answer_of(release: str) -> Answer:
-    ours = [*objects_of(release), *(WITH_DEFAULTS if release == RELEASES[-1] else ())]
+    ours = [*objects_of(release), *(WITH_DEFAULTS if release in since("third") else ())]
     question = objects_of(release), PUBLIC, pickled.pickles(ours)
     command = [*launcher(release), sys.executable, "-P", pickled.__file__]
     ran = subprocess.run(command, input=pickle.dumps(question), stdout=subprocess.PIPE, check=True)
@@ -142,8 +142,12 @@ def test_each_public_class_of_an_earlier_release_is_loaded_with_all_its_fields_i
 
 
 def test_the_release_before_loads_the_pickles_of_this_one() -> None:
+    assert answer_of(RELEASES[-1]).differences == {}
+
+
+def test_the_third_release_loads_the_pickles_of_this_one() -> None:
     """All but the guards of `once`, whose rules it kept in another form."""
-    assert {one for one in answer_of(RELEASES[-1]).differences if ".once" not in one} == set()
+    assert {one for one in answer_of("third").differences if ".once" not in one} == set()
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -156,7 +160,7 @@ def test_this_release_loads_its_own_pickles() -> None:
     assert pickled.differences(pickled.pickles(objects_of(RELEASES[-1]))) == {}
 
 
-@pytest.mark.parametrize("release", since("second"))
+@pytest.mark.parametrize("release", ["second", "third"])
 def test_an_earlier_release_refuses_a_setting_that_it_could_not_heed(release: str) -> None:
     rules = pickle.dumps(pickled.make("hf.election('x', 8.0, stop_s=2.0)")._rules)
     command = [*launcher(release), sys.executable, "-c", "import pickle, sys; pickle.load(sys.stdin.buffer)"]

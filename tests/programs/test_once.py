@@ -155,3 +155,26 @@ def test_a_webhook_in_a_transaction_is_booked_once(script):
 @pytest.mark.fails_on("fourth")
 def test_a_webhook_whose_transaction_fails_is_never_booked(script):
     assert script(IN_DJANGO.replace("ROLLS_BACK", "True")) == "0\n"
+
+
+@pytest.mark.fails_on("fourth")
+def test_a_transaction_takes_the_lock_of_a_key_that_it_has_run(script):
+    source = """
+        import django, holdfast
+        from django.conf import settings
+        from django.db import transaction
+
+        settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+        django.setup()
+        hf, other = holdfast.connect(), holdfast.connect()
+        order = hf.lock("order:7", timeout_s=1)
+        with transaction.atomic():
+            print(hf.once("order:7").call(lambda: "charged"))
+            with order as lease:
+                print(lease.state)
+            lease = order.acquire()
+        print(lease.state, other.lock("order:7").try_acquire())
+        order.release()
+        print(other.once("order:7", timeout_s=20).call(lambda: "charged again"))
+    """
+    assert script(source).splitlines() == ["charged", "HELD", "HELD None", "charged"]

@@ -34,6 +34,7 @@ GROUPS = (
     Group("store", 25, ("store/client", "store/data", "store/node", "store/protocol")),
     Group("simulator", 20, ("simulator/test_seeds.py",), r"\[(memory|store)-(?!redis).*-1\]"),
     Group("one process", 25, ("one_process",)),
+    Group("ownership", 15, ("programs/test_drawn.py", "programs/test_ownership.py")),
     Group("examples", 10, ("docs/test_examples.py", "docs/test_guarantees.py")),
 )
 OVERHEAD = Group("collection and servers", 55, ())

@@ -1,7 +1,8 @@
-"""All that holdfast learns from call stacks. A plain lock that is free never comes here.
+"""What holdfast learns from call stacks. A plain lock that is free never comes here.
 
-Hosts run many jobs in one thread, and most do not mark them with `holdfast.work`. What is inferred here only keeps a
-caller out, refuses it, or tells a holder. `Origin.encloses_caller` and `was_called` infer nothing: they compare frames.
+Hosts run many jobs in one thread, and most do not mark them with `holdfast.work`. What is inferred about jobs and
+generators only keeps a caller out, refuses it, or tells a holder. `Origin.encloses_caller`, `Entrant` and `was_called`
+infer nothing: they compare frames and objects.
 """
 
 from __future__ import annotations
@@ -12,16 +13,30 @@ import os
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterator
-from inspect import CO_ASYNC_GENERATOR, CO_GENERATOR, getattr_static
-from itertools import filterfalse
-from types import AsyncGeneratorType, CodeType, FrameType, GeneratorType
+from collections.abc import Callable, Iterable, Iterator
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR, getattr_static
+from itertools import pairwise
+from opcode import opmap
+from types import CodeType, FrameType
 from typing import Any, cast
 
 from .._util.modules import imported
 from .._util.thread_queue import is_background
+from . import strands
 
 _GENERATOR = CO_GENERATOR | CO_ASYNC_GENERATOR
+_ASYNC = CO_COROUTINE | CO_ASYNC_GENERATOR
+
+_STACK_ENTRIES = ("enter_context", "enter_async_context")
+_ENTRIES = ("__enter__", "__aenter__", *_STACK_ENTRIES)
+_EXITS = ("__exit__", "__aexit__")
+
+_HAS_EAGER_TASKS = sys.version_info >= (3, 12)
+
+_SEND = opmap["SEND"]
+_AWAIT_ENTRY = bytes((opmap["GET_AWAITABLE"], 1))
+_BEFORE_WITH = opmap.get("BEFORE_WITH")  # up to Python 3.13
+_LOAD_SPECIAL = opmap.get("LOAD_SPECIAL")  # from Python 3.14 on
 
 _LOOPS = ("concurrent.futures.thread", "dramatiq.worker")
 """The modules whose outermost function is a thread's loop, which makes one call in that module for each job."""
@@ -31,30 +46,31 @@ _Place = tuple[int, CodeType]
 
 
 class Origin:
-    """Where a reentrant lock was acquired, by a ``with`` statement if ``is_statement``."""
+    """Where a reentrant lock was acquired: for a block if ``in_block``, or else by a call of ``acquire()``."""
 
-    __slots__ = ("_generators", "_job", "frame")
+    __slots__ = ("_around", "_generators", "_job", "may_move")
 
-    def __init__(self, *, is_statement: bool) -> None:
+    def __init__(self, *, in_block: bool) -> None:
         frames = _frames()
-        frame = next(filterfalse(_is_ours, frames), None) if is_statement else None
-        self.frame = None if frame is None or _module(frame) == "contextlib" else frame
-        """That of the ``with`` statement."""
+        own = _of_running_task(frames) if in_block else []
+        statements = _entering(own)
+        self._around = {*statements}
+        """The frames whose code is inside the block: those of its ``with`` statement, of the statements that enter it
+        through wrappers and helpers, and of a generator that enters it on an `ExitStack`.
+        """
+        for called, caller in pairwise(own):
+            if called.f_code.co_name in _STACK_ENTRIES and caller.f_code.co_flags & _GENERATOR:
+                self._around.add(caller)
+        self.may_move = any(frame.f_code.co_flags & _GENERATOR for frame in self._around)
+        """Whether the block is in a generator, which any thread or task may resume."""
         self._job = _job(frames)
         # A fixture of pytest is like a block around its test.
         is_fixture = "pytest" in sys.modules and os.environ.get("PYTEST_CURRENT_TEST", "").endswith("(setup)")
-        self._generators = _generators(frames) if self.frame is not None and not is_fixture else []
-
-    @property
-    def may_move(self) -> bool:
-        """Whether the block is in a generator, which any thread or task may resume."""
-        return self.frame is not None and bool(self.frame.f_code.co_flags & _GENERATOR)
+        self._generators = _generators(frames) if statements and not is_fixture else []
 
     def encloses_caller(self) -> bool:
-        frame: FrameType | None = sys._getframe(1)  # pyright: ignore[reportPrivateUsage]
-        while frame is not None and frame is not self.frame:
-            frame = frame.f_back
-        return frame is not None
+        """Return whether the running code was called from inside the block."""
+        return not self._around.isdisjoint(_of_running_task(_frames()))
 
     def seems_other_work(self) -> bool:
         """Return whether the caller, which is in the same thread, runs another job, or another generator."""
@@ -70,23 +86,61 @@ class Origin:
         return self._job() is None if running is None else running is not self._job
 
 
+class Entrant:
+    """Who has called a lock's ``__enter__`` by hand: the wrappers that pass the call on, and their ``with`` statement.
+
+    The call of ``__exit__`` comes through the same wrappers, from the same statement, in whichever thread or task.
+    """
+
+    __slots__ = ("_statement", "_wrappers")
+
+    def __init__(self) -> None:
+        frames = _of_running_task(_frames())
+        self._statement = next(map(_line, _entering(frames)), None)
+        self._wrappers: list[weakref.ref[object]] = []
+        for frame in frames:
+            if frame.f_code.co_name in _ENTRIES and not _is_ours(frame):
+                # The reference is weak, since a wrapper may have a generator that is to be closed when it is dropped.
+                with contextlib.suppress(TypeError):
+                    self._wrappers.append(weakref.ref(_receiver(frame)))
+
+    @property
+    def has_statement(self) -> bool:
+        return self._statement is not None
+
+    def marks(self) -> list[object]:
+        """Return what an exit is recognised by: the line of the statement, and the ids of the wrappers."""
+        wrappers = [reference() for reference in self._wrappers]
+        marks: list[object] = [id(wrapper) for wrapper in wrappers if wrapper is not None]
+        return marks if self._statement is None else [*marks, self._statement]
+
+
+def exiting(entrants: Iterable[Entrant]) -> list[Entrant]:
+    """Return those of ``entrants`` that the running call of ``__exit__`` is known to come from, if there are any."""
+    by_mark: dict[object, list[Entrant]] = {}
+    for entrant in entrants:
+        for mark in entrant.marks():
+            by_mark.setdefault(mark, []).append(entrant)
+    known: list[Entrant] = []
+    for frame in _frames() if by_mark else ():
+        # Python counts the end of a block as a part of its `with` line.
+        matching = by_mark.get(_line(frame), [])
+        if not matching and frame.f_code.co_name in _EXITS:
+            matching = by_mark.get(id(_receiver(frame)), [])
+        # A wrapper may be shared, and a statement may have several. So each frame narrows what the inner ones left.
+        known = [*filter(set(known).__contains__, matching)] or known or matching
+        if len(known) == 1:
+            break
+    return known
+
+
+def running_frames() -> set[int]:
+    """Return the ids of the frames that the caller runs in."""
+    return {*map(id, _frames())}
+
+
 def is_in_job() -> bool:
     return _job(_frames()) is not None
-
-
-def is_suspended(exit_call: object) -> bool:
-    """Return whether the block that ``exit_call`` will end is in a generator that stands still. This is slow."""
-    return any(map(_stands_still, gc.get_referrers(exit_call)))
-
-
-def _stands_still(one: Any) -> bool:
-    kind = cast(object, type(one))
-    if kind is AsyncGeneratorType and not one.ag_running:
-        # That of an asynccontextmanager is a block around its caller. asyncio itself finishes one that was dropped.
-        users = gc.get_referrers(one)
-        fields: list[Any] = [user if type(user) is dict else getattr(user, "__dict__", {}) for user in users]
-        return not any(its.get("gen") is one for its in fields)
-    return kind is GeneratorType and not one.gi_running
 
 
 def was_called(function: Callable[..., Any], argument: object) -> bool:
@@ -131,6 +185,50 @@ def _frames() -> list[FrameType]:
 
 def _place(frame: FrameType) -> _Place:
     return id(frame), frame.f_code
+
+
+def _line(frame: FrameType) -> tuple[int, int, int]:
+    return id(frame), id(frame.f_code), frame.f_lineno
+
+
+def _receiver(frame: FrameType) -> object:
+    """Return the ``self`` of a method's frame, whatever it is called, or None."""
+    code = frame.f_code
+    return frame.f_locals.get(code.co_varnames[0]) if code.co_argcount else None
+
+
+def _entering(frames: list[FrameType]) -> list[FrameType]:
+    """Return the frames that are calling ``__enter__``, or awaiting ``__aenter__``, for a ``with`` statement.
+
+    The nearest frame need not be one of them. Compiled code has no frames, so the nearest may be that of a pool or an
+    event loop, which also runs other work.
+    """
+    found: list[FrameType] = []
+    for frame in frames:
+        bytecode = frame.f_code.co_code
+        at = frame.f_lasti
+        while not bytecode[at]:  # an instruction's inline cache
+            at -= 2
+        if bytecode[at] == _SEND:
+            is_entering = bytecode[at - 4 : at - 2] == _AWAIT_ENTRY
+        else:
+            is_entering = bytecode[at] == _BEFORE_WITH or _LOAD_SPECIAL in (bytecode[at], bytecode[at - 2])
+        if is_entering:
+            found.append(frame)
+    return found
+
+
+def _of_running_task(frames: list[FrameType]) -> list[FrameType]:
+    """Leave out the frames of the task that is starting the running one. An eager task begins on top of those."""
+    task = strands.running_asyncio_task() if _HAS_EAGER_TASKS else None
+    if task is None:
+        return frames
+    root = getattr(task.get_coro(), "cr_frame", None)  # an `anext()` has none
+    for count, frame in enumerate(frames, 1):
+        if frame is root or frame.f_code.co_name == "create_task":
+            is_eager = any(outer.f_code.co_flags & _ASYNC for outer in frames[count:])
+            return frames[:count] if is_eager else frames
+    return frames
 
 
 def _module(frame: FrameType) -> str:

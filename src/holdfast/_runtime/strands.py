@@ -7,9 +7,11 @@ import threading
 import weakref
 from typing import Any
 
+from .._util.modules import imported
+
 
 class Strand:
-    """One thread or task. ``life`` lasts as long as it runs, or has a ``done()`` that says when it has ended."""
+    """One thread or task. ``life`` lasts as long as it runs, or is a task that knows when it has ended."""
 
     __slots__ = ("_life", "has_tasks", "ident", "thread")
 
@@ -21,8 +23,12 @@ class Strand:
         self.has_tasks, self.thread.has_tasks = False, thread is not None
 
     def has_ended(self) -> bool:
-        life = self._life()
-        return life is None or bool(getattr(life, "done", bool)())
+        life: Any = self._life()
+        if life is None or type(life) is _Life:
+            return life is None
+        if hasattr(life, "done"):  # asyncio
+            return bool(life.done())
+        return getattr(getattr(life, "coro", None), "cr_frame", True) is None  # trio
 
 
 class _Life:
@@ -49,3 +55,10 @@ def running() -> Strand:
     except (RuntimeError, AttributeError):  # it runs nothing here, or is still being imported
         task = None
     return thread if task is None else _of_tasks.get(task) or _of_tasks.setdefault(task, Strand(task, thread))
+
+
+def running_asyncio_task() -> Any:
+    """Return the running task of asyncio, or None."""
+    asyncio = imported("asyncio")
+    loop = asyncio and asyncio._get_running_loop()
+    return asyncio.current_task(loop) if loop else None

@@ -9,6 +9,7 @@ from typing import Any
 
 from .._migration import foreign_locks
 from .._runtime.blocks import Block
+from ..core import releasing
 from ..core.held_leases import Acquisition
 from ..core.locks import both
 from ..errors import Misuse
@@ -89,12 +90,12 @@ class Both(Acquired[Lease]):
         return lease
 
     def _entered_by_hand(self) -> Acquisition:
-        return self._new._client._held_leases.entered_by_hand(both.key_and_name(self._new._spec)[0], self)
+        return releasing.entered_by_hand(self._new._client._held_leases, both.key_and_name(self._new._spec)[0], self)
 
     async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
         if entry.is_given_back and entry.lease.lease._stop_cancelling(error):  # asyncio only
             await entry.lease.lease._end_cancelled(self._exit(entry, error), error)
-        pair = entry.held.end_block(entry, both.key_and_name(self._new._spec)[1])
+        pair = releasing.end_block(entry, both.key_and_name(self._new._spec)[1])
         await both.release(pair, lambda: pair.lease._exit(None, error), error)
 
     def __repr__(self) -> str:

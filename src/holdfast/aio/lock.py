@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar
 
 from .._runtime.blocks import Block
 from .._runtime.strands import Strand
+from ..core import releasing
 from ..core.held_leases import Acquisition
 from ..core.locks import claimants
 from ..core.locks import lease as leases
@@ -42,6 +43,9 @@ class Lock(Acquired[Lease]):
     """
 
     __slots__ = ("_client", "_spec")
+
+    _borrows = True
+    """Whether this shares a lease that the caller's own transaction keeps for `once`."""
 
     def __init__(self, client: AsyncClientBase, spec: LockSpec) -> None:
         self._client = client
@@ -79,11 +83,15 @@ class Lock(Acquired[Lease]):
         """
         session, spec = self._client.session, self._spec
         held, waits_s = session.held_leases, spec.timeout_s if timeout_s is None else timeout_s
-        strategy, lease = spec.strategy, None
+        strategy = spec.strategy
+        lease: Any = None
         try:
             while spec.reentrant and (outer := held.callers(spec.key)) is not None:
                 if (lease := outer._twin())._join(outer):
                     return self._record(session, lease, block, asker)
+            outer = held.lent(spec.key) if spec.key in held.by_key and self._borrows else None
+            if outer is not None and (lease := outer._twin())._join(outer):
+                return self._record(session, lease, block, asker)
             if waits and (spec.key in held.by_key or spec.turnstile.kind == "rwlock"):
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
@@ -126,19 +134,23 @@ class Lock(Acquired[Lease]):
         return await self._acquire(None, waits=False)
 
     def _begin_release(self) -> Any:  # asyncio only
-        return tasks.release_if_any(self._client._held_leases.settle(self._spec.key, self._spec.turnstile.address))
+        return tasks.release_if_any(
+            releasing.settle(self._client._held_leases, self._spec.key, self._spec.turnstile.address)
+        )
 
     @tasks.begins_at_call(_begin_release)
     async def release(self) -> None:
         """Release this lock. If the current task has acquired it several times, undo only the latest acquisition.
 
-        A task that has not acquired the lock can release it for one that has ended, if only one acquisition can be
-        meant. To release a lock anywhere else, pass on its `Lease`.
+        This is for the code that has acquired the lock, or that cleans up after a task that has ended. To release a
+        lock anywhere else, pass on its `Lease`.
 
-        Raises `Misuse` if there is nothing to release or it is unclear what, and `LeaseLost` if the lease had already
-        been lost.
+        Raises `LeaseLost` if the lease had already been lost. Raises `Misuse` if there is nothing to release, or if the
+        call may be a late or second release that would free another holder.
         """
-        if (lease := self._client._held_leases.settle(self._spec.key, self._spec.turnstile.address)) is not None:
+        if (
+            lease := releasing.settle(self._client._held_leases, self._spec.key, self._spec.turnstile.address)
+        ) is not None:
             await lease.release()
 
     async def holders(self) -> list[Claimant]:
@@ -175,12 +187,12 @@ class Lock(Acquired[Lease]):
             return None
 
     def _entered_by_hand(self) -> Acquisition:
-        return self._client._held_leases.entered_by_hand(self._spec.key, self)
+        return releasing.entered_by_hand(self._client._held_leases, self._spec.key, self)
 
     async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
         if entry.is_given_back and entry.lease._stop_cancelling(error):  # asyncio only
             await entry.lease._end_cancelled(self._exit(entry, error), error)
-        lease = entry.held.end_block(entry, self._spec.turnstile.address)
+        lease = releasing.end_block(entry, self._spec.turnstile.address)
         await lease._exit(lease, error)
 
     def __call__(self, function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:

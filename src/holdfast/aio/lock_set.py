@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from .._runtime.blocks import Block
+from ..core import releasing
 from ..core.held_leases import Acquisition
 from ..core.locks import extending, several
 from ..errors import AcquireTimeout
@@ -86,10 +87,10 @@ class LockSet(Acquired[Leases]):
         return await self._acquire(self._options.timeout_s, block)
 
     def _entered_by_hand(self) -> Acquisition:
-        return self._client._held_leases.entered_by_hand(several.KEY, self)  # pyright: ignore[reportPrivateUsage]
+        return releasing.entered_by_hand(self._client._held_leases, several.KEY, self, names_lock=False)  # pyright: ignore[reportPrivateUsage]
 
     async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
-        lease = entry.held.end_block(entry, several.KEY)
+        lease = releasing.end_block(entry, several.KEY)
         await lease._exit(lease, error)
 
     def __repr__(self) -> str:

@@ -1,13 +1,13 @@
 """Records a client's acquisitions, and decides which of them are the running work's.
 
 A lease belongs to whoever has it, so these records prove little. They serve three questions: which acquisition
-`Lock.release` undoes, which one a reentrant lock may share, and whether a wait would certainly never end.
+`Lock.release` undoes (see `releasing`), which one a reentrant lock may share, and whether a wait would
+certainly never end.
 """
 
 from __future__ import annotations
 
 import contextlib
-import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
@@ -15,13 +15,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from .. import model
-from .._runtime import call_stack
+from .._runtime import call_stack, moved_blocks
 from .._runtime.blocks import Block
-from .._runtime.call_stack import Origin
+from .._runtime.call_stack import Entrant, Origin
 from .._runtime.strands import Strand
-from .._util import forks
 from .._util.messages import get_logger
-from ..errors import LeaseLost, Misuse
 from ..model import NEVER_S, Signal
 from . import work
 from .claim_state import lost_message
@@ -34,7 +32,10 @@ REMEMBERED = 1024
 
 @dataclass(eq=False, slots=True, weakref_slot=True)
 class Acquisition:
-    """One successful acquire of a lock."""
+    """One successful acquire of a lock.
+
+    Whoever ends the lease, in any thread, sets ``lease`` and ``origin`` to None. So read each into a variable, once.
+    """
 
     held: HeldLeases
     key: str
@@ -48,17 +49,36 @@ class Acquisition:
     asker: Strand
     """Who has called ``acquire()``, and may have let another task await it."""
     origin: Origin | None
+    entrant: Entrant | None = None
+    """Set if the lock's ``__enter__`` was called by hand."""
     is_given_back: bool = False
     """Whether a call of ``release()`` has been settled on this."""
     is_passed_on: bool = False
     """Whether a ``with`` block has begun on the lease."""
+    is_lent: bool = False
+    """Whether only a transaction keeps the lease, so that its thread or task may use the lock meanwhile."""
     loss: str = ""
+    was_followed: bool = False
+    """Whether its thread or task has acquired the lock again while this was lost and unreleased."""
     _wanted_at: float = 0.0
 
     @property
     def is_held(self) -> bool:
         """Whether the lease is neither lost, nor released, nor about to be released in the background."""
-        return self.lease is not None and self.share in self.shares and self.lease.is_held and not self.lease._is_ending
+        lease = self.lease
+        return lease is not None and self.share in self.shares and lease.is_held and not lease._is_ending
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the lease is lost, even if the renewer has not noticed that yet."""
+        lease = self.lease  # first, since `HeldLeases.remember` sets `loss` before it drops the lease
+        return bool(self.loss) if lease is None else lease._is_lost
+
+    @property
+    def ends_by_itself(self) -> bool:
+        """Whether the lease has ended, or will end even if nobody releases it."""
+        lease = self.lease
+        return lease is None or bool(lease._ends_by_itself)
 
     @property
     def awaits_release(self) -> bool:
@@ -73,6 +93,13 @@ class Acquisition:
     def is_entry(self) -> bool:
         """Whether the end of a block undoes this."""
         return self.block is not None and self.block.entry is self
+
+    @property
+    def is_anonymous(self) -> bool:
+        """Whether this may be ended by a call that does not say which acquisition it means."""
+        if self.entrant is not None:
+            return self.is_entry and not self.entrant.has_statement
+        return self.block is None and not self.is_passed_on
 
     def post(self, signal: Signal) -> None:
         """Follow a lease that no block will end, since nobody may ever call `Lock.release` for it."""
@@ -107,7 +134,7 @@ class HeldLeases:
         """By `LockSpec.key` and by who has acquired them, the oldest first."""
         self._movable: dict[Acquisition, None] = {}  # see `Origin.may_move`
         self._lost, self._released = deque[Acquisition](), deque[Acquisition]()
-        self._settled: deque[tuple[str, Strand, Callable[[], Any]]] = deque(maxlen=REMEMBERED)
+        self.settled: deque[tuple[str, Strand, Callable[[], Any]]] = deque(maxlen=REMEMBERED)
         """The last calls of `Lock.release`: the key, who had acquired it, and a weak reference to the lease."""
 
     def after_fork(self) -> None:
@@ -123,10 +150,12 @@ class HeldLeases:
         A reentrant lock is ``traced``, to keep out other jobs and generators of the same thread.
         """
         strand, shares = self.strand(), getattr(lease, "_shares", (id(lease),))
-        origin = Origin(is_statement=block is not None and block.is_statement) if traced else None
+        origin = Origin(in_block=block is not None) if traced else None
         new = Acquisition(self, key, lease, id(lease), shares, block, strand, strand, origin)
         work.own(new)
         if block is not None and manager is not None:
+            if block.exit_call is None:
+                new.entrant = Entrant()
             block.begin(manager, new)
         self._add(new)
         if manager is None and hasattr(lease, "_claim_state"):  # a pair of locks has none
@@ -138,9 +167,12 @@ class HeldLeases:
     def _add(self, new: Acquisition) -> None:
         by_key, key, strand = self.by_key, new.key, new.strand
         if key in by_key:
-            for old in self._of(key, strand):
+            earlier = self.of(key, strand)
+            for old in earlier:
                 if old.lease is None and not old.awaits_release:
-                    self._remove(old)
+                    self.remove(old)
+            if hasattr(new.lease, "_claim_state"):  # a pair or a set of locks warns through its members
+                _warn_of_late_release(earlier, new.lease)
         first = {strand: [new]}
         with self._mutex:
             # A signal handler passes the mutex. But it runs only at a call or a loop, and these lines have none.
@@ -150,10 +182,10 @@ class HeldLeases:
                 by_key[key][strand] = first[strand]
             else:
                 by_key[key][strand] += first[strand]
-        if new.origin is not None and new.origin.may_move:
+        if (origin := new.origin) is not None and origin.may_move:
             self._movable[new] = None
 
-    def _remove(self, old: Acquisition) -> bool:
+    def remove(self, old: Acquisition) -> bool:
         """Forget an acquisition, and return whether it was known. Of two releases at once, only one gets True."""
         by_key, key, strand = self.by_key, old.key, old.strand
         self._movable.pop(old, None)
@@ -177,18 +209,18 @@ class HeldLeases:
         with contextlib.suppress(ValueError):
             claim_state.watchers.remove(over)
         if over.block is not None or over.is_given_back:
-            self._remove(over)
+            self.remove(over)
             return
         remembered = self._lost if over.loss else self._released
         remembered.append(over)
         if len(remembered) > REMEMBERED:
-            self._remove(remembered.popleft())
+            self.remove(remembered.popleft())
 
     def forget(self, key: str, is_meant: Callable[[Any], bool]) -> None:
         """Forget those acquisitions of the running thread or task whose lease ``is_meant``."""
-        for one in self._of(key, self.strand()):
+        for one in self.of(key, self.strand()):
             if is_meant(one.lease):
-                self._remove(one)
+                self.remove(one)
 
     def enter(self, lease: Any, block: Block) -> None:
         """Record that a ``with`` block begins on ``lease``, which from now on is that block's."""
@@ -199,10 +231,25 @@ class HeldLeases:
         if earlier:
             self.push(earlier[-1].key, lease, block, traced=earlier[-1].origin is not None)
 
-    def _of(self, key: str, strand: Strand) -> list[Acquisition]:
+    def lend(self, key: str, lease: Any) -> None:
+        """Record that the running work has finished with ``lease``, which its transaction keeps until the commit."""
+        kept = self.push(key, lease)
+        kept.is_given_back = True  # no call of `release()` is meant for it
+        kept.is_lent = True
+
+    def lent(self, key: str) -> Any:
+        """Return the lease that the running work's transaction keeps, or None. A wait for it could never end."""
+        for kept in self.of(key, self.strand()):
+            if kept.is_lent and kept.is_held and work.owns(kept):
+                return kept.lease
+        return None
+
+    def of(self, key: str, strand: Strand) -> list[Acquisition]:
+        """Return the acquisitions of a lock by one thread or task, the oldest first."""
         return [*self.by_key.get(key, {}).get(strand, ())]
 
-    def _all(self, key: str) -> list[Acquisition]:
+    def everyones(self, key: str) -> list[Acquisition]:
+        """Return the acquisitions of a lock by all threads and tasks."""
         return [one for some in [*self.by_key.get(key, {}).values()] for one in [*some]]
 
     def _near(self, key: str) -> list[Acquisition]:
@@ -210,94 +257,26 @@ class HeldLeases:
         strand = self.strand()
         moved = [one for one in [*self._movable] if one.key == key and one.strand is not strand]
         # A thread that has a lock, and runs an event loop under it, stands still meanwhile.
-        outer = self._of(key, strand.thread) if self._blocks and strand.thread is not strand else ()
-        return [*filter(_encloses_caller, moved), *outer, *self._of(key, strand)]
+        outer = self.of(key, strand.thread) if self._blocks and strand.thread is not strand else ()
+        return [*filter(_encloses_caller, moved), *outer, *self.of(key, strand)]
 
     def leases(self, key: str) -> list[Any]:
         """Return the leases that the running thread or task has acquired, and that are still held by whoever."""
-        return [one.lease for one in self._of(key, self.strand()) if one.is_held]
+        leases = [acquisition.lease for acquisition in self.of(key, self.strand()) if acquisition.is_held]
+        return [lease for lease in leases if lease is not None]
 
-    # -- Which acquisition a release undoes
+    def give_back(self, acquisition: Acquisition) -> bool:
+        """Count a call of ``release()`` for an acquisition. Of two calls at once, only one gets True."""
+        with self._mutex:  # as in `_add`, these lines have no call at which a signal handler could run
+            is_first = not acquisition.is_given_back
+            acquisition.is_given_back = True
+        return is_first
 
-    def settle(self, key: str, name: str) -> Any:
-        """Return the lease that a call of ``release()`` means, or None if that is released. Messages use ``name``.
-
-        Raises `LeaseLost` if it is lost, and `Misuse` if there is none, or if it is not known which one is meant.
-        """
-        forks.check()
-        while True:
-            if not isinstance(meant := self._meant(key, name), Acquisition):
-                return meant
-            lease, meant.is_given_back = meant.lease, True
-            if meant.is_entry or self._remove(meant):
-                break
-        if lease is None and meant.loss:
-            raise LeaseLost(meant.loss)
-        if not meant.is_entry and hasattr(lease, "_claim_state"):
-            self._settled.append((key, meant.strand, weakref.ref(lease)))
-            self.remember(meant, lease)  # so that a release which never runs leaves the lease to the collector
-        return lease
-
-    def _meant(self, key: str, name: str) -> Any:
-        """Return the acquisition that is meant, or the lease of one whose release was settled and has never run."""
-        strand = self.strand()
-        own = [one for one in self._of(key, strand) if not one.is_given_back]
-        owed = [one for one in own if one.awaits_release]
-        if mine := (owed if len(owed) == 1 else [*filter(work.owns, owed)]):
-            return mine[-1]
-        owed = [one for one in self._all(key) if one.awaits_release]
-        # It may have let another task await its `acquire()`. Or else this is its second release, which does nothing.
-        if mine := [one for one in owed if one.asker is strand and one.strand.has_ended()] or [*filter(work.owns, own)]:
-            return mine[-1]
-        if earlier := [lease for its, who, lease in [*self._settled] if its == key and who is strand]:
-            if (lease := earlier[-1]()) is not None and lease.is_held:
-                return lease
-            owed = []  # this may be its second release, which must not free another's
-        # The caller has acquired none. So it must be clear that it can mean only one, and nobody may be using that.
-        others = [one for one in owed if not one.is_in_statement and not one.is_passed_on]
-        here = (strand, strand.thread) if self._blocks else ()
-        free = [one for one in others if one.strand in here or (one.strand.has_ended() and one.asker.has_ended())]
-        if len(others) == 1 and free:
-            return free[0]
-        if not free:
-            raise Misuse(
-                f"this thread or task does not hold {name}; to release a lock that another thread or task holds, "
-                "call release() on its lease object"
-            )
-        if lost := next((one for one in others if one.loss), None):
-            self._remove(lost)  # this call counts as its release, so that the last of them finds only one
-        raise Misuse(
-            f"this thread or task has not acquired {name}, and release() could mean any of {len(others)} acquisitions; "
-            "call release() on the lease object"
-        )
-
-    def entered_by_hand(self, key: str, manager: object) -> Acquisition:
-        """Return the entry that a call of ``manager.__exit__`` ends, if no statement or `ExitStack` makes the call."""
-        strand = self.strand()
-        entries = [one for one in self._all(key) if one.is_entry and one.block and one.block.manager is manager]
-        by_hand = [one for one in entries if one.block and one.block.exit_call is None]
-        found = [one for one in (*entries, *by_hand) if one.strand is strand][-1:] or by_hand
-        if len(found) != 1 or found[0].block is None:
-            raise Misuse(f"this thread or task is in no `with` block of {manager!r}")
-        entry: Acquisition = found[0].block.end()
+    def take_entry(self, block: Block) -> Acquisition | None:
+        """End a block, and return its entry. Of two exits at once, one gets None."""
+        with self._mutex:
+            entry: Acquisition | None = block.end()
         return entry
-
-    def end_block(self, entry: Acquisition, name: str) -> Any:
-        """Return the lease that the end of a block has to release. It is safe to repeat this."""
-        if entry.is_given_back:
-            # The block has released its lock by hand. If it has acquired the lock again, it ends that acquisition.
-            own = self._of(entry.key, entry.strand)
-            later = own[own.index(entry) + 1 :] if entry in own else []
-            again = next((one for one in reversed(later) if one.block is None and one.awaits_release), None)
-            self._remove(entry)
-            if again is None:
-                raise Misuse(f"this thread or task does not hold {name}: its `with` block has released it already")
-            entry.lease, entry.is_given_back, again.is_given_back = again.lease, again.lease is None, True
-            self._remove(again)
-            if entry.lease is None:
-                raise LeaseLost(again.loss)
-        self._remove(entry)
-        return entry.lease
 
     # -- Who is the running work
 
@@ -327,18 +306,47 @@ class HeldLeases:
         near = [one for one in self._near(key) if one.is_held]
         stuck = [one for one in near if one.is_in_statement and self._is_callers(one)]
         if self._blocks and (strand := self.strand()).thread.has_tasks:  # which all stand still in a wait
-            near += (tasks := [one for one in self._all(key) if one.strand.thread is strand.thread and one.is_held])
+            near += (
+                tasks := [one for one in self.everyones(key) if one.strand.thread is strand.thread and one.is_held]
+            )
             stuck += [one for one in tasks if one.is_in_statement and one.strand not in (strand, strand.thread)]
         # Without another thread, nobody can have been given a lease.
         if near and for_ever and self._blocks and call_stack.is_only_thread():
             stuck = near
         return [*{id(one.shares): one for one in stuck}.values()]
 
-    def may_have_moved(self, stuck: list[Acquisition]) -> bool:
-        """Return whether a block is in a generator that another thread or task may finish. This is slow."""
-        calls = [one.block.exit_call() for one in stuck if one.block and one.block.exit_call]
-        return (not self._blocks or call_stack.is_in_job()) and any(map(call_stack.is_suspended, calls))
+    def may_have_moved(self, stuck: list[Acquisition], *, for_ever: bool) -> bool:
+        """Return whether other code may end one of these blocks, such as a worker that resumes its generator.
+
+        This is slow.
+        """
+        if for_ever and self._blocks and call_stack.is_only_thread():
+            return False
+        for acquisition in stuck:
+            block = acquisition.block
+            exit_call = block and block.exit_call and block.exit_call()
+            if exit_call is None or moved_blocks.may_end_elsewhere(exit_call, stops_loop=self._blocks):
+                return True
+        # A block that has ended during the search was not found by it.
+        return not all(acquisition.is_held for acquisition in stuck)
 
 
-def _encloses_caller(one: Acquisition) -> bool:
-    return one.is_in_statement and (origin := one.origin) is not None and origin.encloses_caller()
+def _encloses_caller(acquisition: Acquisition) -> bool:
+    block = acquisition.block
+    origin = acquisition.origin
+    return block is not None and block.entry is not None and origin is not None and origin.encloses_caller()
+
+
+def _warn_of_late_release(earlier: list[Acquisition], lease: Any) -> None:
+    """Log a warning if a release of one of the ``earlier`` acquisitions of its thread or task would free ``lease``."""
+    lost = [old for old in earlier if old.is_anonymous and old.awaits_release and old.is_lost]
+    # A program that never releases a lost lease is in no danger, and is told only once.
+    is_told = any(old.was_followed for old in lost)
+    for old in lost:
+        old.was_followed = True
+    if lost and not is_told:
+        log.warning(
+            "this thread or task has acquired %s again, but has not released its earlier lease, which was lost: a "
+            "late release() of the lock would free the new lease; call release() on the lease objects instead",
+            lease._claim_state.turnstile.address,
+        )

@@ -103,7 +103,7 @@ class Run:
     period: datetime | None = None
     keeps_lease = False
     """Whether the run will release its lease itself, when its transaction ends."""
-    handle: object = None
+    handle: leases.LeaseBase | None = None
     """The `Lease` meanwhile, since one that is collected is released."""
 
     def __init__(self, session: Session, name: str, timeout_s: float | None) -> None:
@@ -485,7 +485,8 @@ class KeyRun(Run):
         try:
             if self.keeps_lease:  # or else it was forgotten
                 await self._write()
-                await self._session.release(self._lease)
+                if self._let_go():
+                    await self._session.release(self._lease)
         except HoldfastError as error:  # which the caller would take for a failure of the commit
             log.error("a transaction is committed, but its work may run again: %s", error)
         finally:
@@ -493,7 +494,12 @@ class KeyRun(Run):
 
     def abort(self) -> None:
         self.keeps_lease = False
-        self._session.renewer.release_unused(self._lease)
+        if self._let_go():
+            self._session.renewer.release_unused(self._lease)
+
+    def _let_go(self) -> bool:
+        """End this run's use of its lease. Return False if the program has acquired the lock too, and still has it."""
+        return self.handle is None or self.handle._let_go()  # pyright: ignore[reportPrivateUsage]
 
 
 def new_run(session: Session, spec: LockSpec, function: Callable[[], Any], rules: KeyRules | Periods) -> Run:

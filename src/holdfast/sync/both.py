@@ -10,6 +10,7 @@ from typing import Any
 from .._migration import foreign_locks
 from .._runtime.blocks import Block
 from .._runtime.threads import drive
+from ..core import releasing
 from ..core.held_leases import Acquisition
 from ..core.locks import both
 from ..errors import Misuse
@@ -82,10 +83,10 @@ class Both(Acquired[Lease]):
         return lease
 
     def _entered_by_hand(self) -> Acquisition:
-        return self._new._client._held_leases.entered_by_hand(both.key_and_name(self._new._spec)[0], self)
+        return releasing.entered_by_hand(self._new._client._held_leases, both.key_and_name(self._new._spec)[0], self)
 
     def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
-        pair = entry.held.end_block(entry, both.key_and_name(self._new._spec)[1])
+        pair = releasing.end_block(entry, both.key_and_name(self._new._spec)[1])
         drive(both.release(pair, lambda: pair.lease._exit(None, error), error))
 
     def __repr__(self) -> str:

@@ -8,11 +8,12 @@ from __future__ import annotations
 import functools
 import warnings
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Never, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Never, ParamSpec, TypeVar
 
 from .._runtime.blocks import Block
 from .._runtime.strands import Strand
 from .._runtime.threads import drive
+from ..core import releasing
 from ..core.held_leases import Acquisition
 from ..core.locks import claimants
 from ..core.locks import lease as leases
@@ -43,6 +44,9 @@ class Lock(Acquired[Lease]):
     """
 
     __slots__ = ("_client", "_spec")
+
+    _borrows = True
+    """Whether this shares a lease that the caller's own transaction keeps for `once`."""
 
     def __init__(self, client: ClientBase, spec: LockSpec) -> None:
         self._client = client
@@ -75,11 +79,15 @@ class Lock(Acquired[Lease]):
         """
         session, spec = self._client.session, self._spec
         held, waits_s = session.held_leases, spec.timeout_s if timeout_s is None else timeout_s
-        strategy, lease = spec.strategy, None
+        strategy = spec.strategy
+        lease: Any = None
         try:
             while spec.reentrant and (outer := held.callers(spec.key)) is not None:
                 if (lease := outer._twin())._join(outer):
                     return self._record(session, lease, block, asker)
+            outer = held.lent(spec.key) if spec.key in held.by_key and self._borrows else None
+            if outer is not None and (lease := outer._twin())._join(outer):
+                return self._record(session, lease, block, asker)
             if waits and (spec.key in held.by_key or spec.turnstile.kind == "rwlock"):
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
@@ -117,13 +125,15 @@ class Lock(Acquired[Lease]):
     def release(self) -> None:
         """Release this lock. If the current thread has acquired it several times, undo only the latest acquisition.
 
-        A thread that has not acquired the lock can release it for one that has ended, if only one acquisition can be
-        meant. To release a lock anywhere else, pass on its `Lease`.
+        This is for the code that has acquired the lock, or that cleans up after a thread that has ended. To release a
+        lock anywhere else, pass on its `Lease`.
 
-        Raises `Misuse` if there is nothing to release or it is unclear what, and `LeaseLost` if the lease had already
-        been lost.
+        Raises `LeaseLost` if the lease had already been lost. Raises `Misuse` if there is nothing to release, or if the
+        call may be a late or second release that would free another holder.
         """
-        if (lease := self._client._held_leases.settle(self._spec.key, self._spec.turnstile.address)) is not None:
+        if (
+            lease := releasing.settle(self._client._held_leases, self._spec.key, self._spec.turnstile.address)
+        ) is not None:
             lease.release()
 
     def holders(self) -> list[Claimant]:
@@ -160,10 +170,10 @@ class Lock(Acquired[Lease]):
             return None
 
     def _entered_by_hand(self) -> Acquisition:
-        return self._client._held_leases.entered_by_hand(self._spec.key, self)
+        return releasing.entered_by_hand(self._client._held_leases, self._spec.key, self)
 
     def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
-        lease = entry.held.end_block(entry, self._spec.turnstile.address)
+        lease = releasing.end_block(entry, self._spec.turnstile.address)
         lease._exit(lease, error)
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:

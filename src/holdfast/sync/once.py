@@ -13,6 +13,7 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 from .._runtime.threads import drive
 from ..core import once as recipes
+from ..core import releasing
 from ..core.held_leases import Acquisition
 from ..core.locks import lease as leases
 from ..core.locks.names import call_namer, check_result, decorate_inside, is_method_object
@@ -31,6 +32,8 @@ class _RunLock(Lock):
 
     __slots__ = ("_run",)
 
+    _borrows = False  # the lease is kept in order to keep out a second run
+
     def __init__(self, client: ClientBase, spec: LockSpec, run: Run) -> None:
         self._client, self._spec, self._run = client, replace(spec, timeout_s=run.lock_timeout_s), run
 
@@ -38,7 +41,8 @@ class _RunLock(Lock):
         lock = Lock(self._client, self._spec)
         if not self._run.keeps_lease:
             return lock._exit(entry, error)
-        self._run.handle = entry.held.end_block(entry, self._spec.turnstile.address)
+        self._run.handle = releasing.end_block(entry, self._spec.turnstile.address)
+        entry.held.lend(self._spec.key, entry.lease)
         return None
 
 

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 from ..._runtime.blocks import Block
 from ..._util.messages import get_logger
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
+from .. import releasing
 from ..claim_state import ClaimState
 from ..session import CLEANUP_S, Session
 from .lease import LeaseBase, strategy_for
@@ -71,6 +72,10 @@ class PairedLease:
     old: ForeignLease
     lease: Any
     is_released: bool = False
+
+    @property
+    def _is_lost(self) -> bool:
+        return bool(self.lease._is_lost)
 
 
 async def wait(
@@ -134,7 +139,7 @@ async def acquire(
 
 def settle(new: Any) -> Any:
     """Return the pair that a call of ``release()`` means. Raises as `HeldLeases.settle` does."""
-    return new._client._held_leases.settle(*key_and_name(new._spec))
+    return releasing.settle(new._client._held_leases, *key_and_name(new._spec))
 
 
 async def release(pair: PairedLease, release_new: Callable[[], Any], error: BaseException | None = None) -> None:

@@ -70,16 +70,16 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
 def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> Strategy:
     """Choose how to wait for the lock ``spec``. Raises `Misuse` if the caller would certainly wait for itself."""
     held = session.held_leases
-    own = held.stuck(spec.key, for_ever=timeout_s is None)
-    other_side = held.stuck(spec.other_side, for_ever=timeout_s is None) if spec.other_side else []
+    for_ever = timeout_s is None
+    own = held.stuck(spec.key, for_ever=for_ever)
+    other_side = held.stuck(spec.other_side, for_ever=for_ever) if spec.other_side else []
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
     if not in_block and timeout_s == 0:
         return spec.strategy  # like `try_acquire`, this only asks whether the lock is free
-    # Outside a `with` statement, the caller may wait for a lease that expires, for example with renewal turned off.
-    if not in_block and any(one.lease._ends_by_itself for one in [*own, *other_side]):
-        return spec.strategy
+    if any(acquisition.ends_by_itself for acquisition in [*own, *other_side]):
+        return spec.strategy  # the caller may wait for a lease that expires, for example with renewal turned off
     if other_side and spec.weight == 1:
         way_out = (
             "for writing, and would wait for itself if it also asked for the read lock: skip the read lock, "
@@ -92,9 +92,11 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
         )
     elif (len(own) + 1) * spec.weight > spec.turnstile.capacity:
         way_out = "and would wait for itself: release it first; reentrant=True lets the same work acquire it again"
+    elif spec.other_side:
+        return _ReadAgain(spec.strategy, partial(held.may_have_moved, own, for_ever=for_ever))
     else:
-        return _ReadAgain(spec.strategy, partial(held.may_have_moved, own)) if spec.other_side else spec.strategy
-    if held.may_have_moved([*own, *other_side]):
+        return spec.strategy
+    if held.may_have_moved([*own, *other_side], for_ever=for_ever):
         return spec.strategy
     error = Misuse if in_block or timeout_s is None else _CertainTimeout
     raise error(f"this thread or task already holds {spec.turnstile.address} {way_out}")
@@ -228,6 +230,10 @@ class LeaseBase(OneInProcess):
     def is_held(self) -> bool:
         """Whether the lease is held. After a failed renewal, a lease is still held until it expires."""
         return not self._claim_state.ended and not self._claim_state.is_over(self._session.runtime.now())
+
+    @property
+    def _is_lost(self) -> bool:
+        return self.state == "LOST"
 
     @property
     def _is_ending(self) -> bool:

@@ -143,6 +143,10 @@ class LeasesBase(Mapping[str, L]):
         for lease in self.values():
             lease.ensure_held()
 
+    @property
+    def _is_lost(self) -> bool:
+        return any(lease.state == "LOST" for lease in self.values())
+
     def _begin(self, block: Block) -> None:
         for lease in self.values():
             self._session.held_leases.enter(lease, block)

@@ -1,0 +1,175 @@
+"""Decides which acquisition a release undoes, if the call does not say so.
+
+`Lock.release` and a call of ``__exit__`` by hand are anonymous. In some situations, two programs make the very same
+calls and mean different acquisitions, so no rule is right for both. The rules here never free a holder for a release
+that may be late or repeated, unless that holder is the caller. docs/project/guarantees.md lists them.
+"""
+
+from __future__ import annotations
+
+import weakref
+from typing import Any
+
+from .._runtime import call_stack
+from .._runtime.strands import Strand
+from .._util import forks
+from ..errors import LeaseLost, Misuse
+from . import work
+from .held_leases import Acquisition, HeldLeases
+
+
+def settle(held: HeldLeases, key: str, name: str) -> Any:
+    """Return the lease that a call of ``release()`` means, or None if that is released. Messages use ``name``.
+
+    Raises `LeaseLost` if it is lost, and `Misuse` if there is none, or if it is not known which one is meant.
+    """
+    forks.check()
+    while isinstance(meant := _meant(held, key, name), Acquisition):
+        if held.give_back(meant):
+            break
+    else:
+        return meant
+    lease = meant.lease
+    if not meant.is_entry:
+        held.remove(meant)
+    if lease is None and meant.loss:
+        raise LeaseLost(meant.loss)
+    if not meant.is_entry and hasattr(lease, "_claim_state"):
+        held.settled.append((key, meant.strand, weakref.ref(lease)))
+        held.remember(meant, lease)  # so that a release which never runs leaves the lease to the collector
+    return lease
+
+
+def _meant(held: HeldLeases, key: str, name: str) -> Any:
+    """Return the acquisition that is meant, or the lease of one whose release was settled and has never run."""
+    strand = held.strand()
+    own = [acquisition for acquisition in held.of(key, strand) if not acquisition.is_given_back]
+    own_unreleased = [acquisition for acquisition in own if acquisition.awaits_release]
+    if len(own_unreleased) == 1:
+        return own_unreleased[0]
+    if of_this_work := [*filter(work.owns, own_unreleased)]:
+        return of_this_work[-1]
+    unreleased = [acquisition for acquisition in held.everyones(key) if acquisition.awaits_release]
+    # The caller may have let another task await its `acquire()`.
+    if asked_for := [found for found in unreleased if found.asker is strand and found.strand.has_ended()]:
+        return asked_for[-1]
+    if own_unreleased:  # the caller has acquired them in other contexts
+        return _choose(held, own_unreleased[::-1], doubted=own_unreleased, name=name)
+
+    # The caller has nothing to release, so it may mean what another thread or task has left.
+    others = _releasable_by_anybody(unreleased)
+    left = [found for found in others if _is_left_to(strand, found)]
+    released = [*filter(work.owns, own)]
+    if released and not left:
+        return released[-1]  # a second release, after that of the lease, does nothing
+    settled = [lease for lock_key, acquirer, lease in [*held.settled] if lock_key == key and acquirer is strand]
+    if settled and (lease := settled[-1]()) is not None and lease.is_held:
+        return lease
+    if not left:
+        raise Misuse(
+            f"this thread or task does not hold {name}; to release a lock that another thread or task holds, "
+            "call release() on its lease object"
+        )
+    if released or settled:
+        raise Misuse(
+            f"this thread or task does not hold {name} any more, and this may be its second release; to release "
+            "what an ended thread or task has left, call release() on its lease object, or in a new thread or task"
+        )
+    return _choose(held, left, doubted=others, name=name)
+
+
+def _is_left_to(caller: Strand, acquisition: Acquisition) -> bool:
+    """Return whether no other thread or task that has acquired a lease, or asked for it, can still be running."""
+    return all(
+        strand in (caller, caller.thread) or strand.has_ended() for strand in (acquisition.strand, acquisition.asker)
+    )
+
+
+def _choose(held: HeldLeases, candidates: list[Acquisition], doubted: list[Acquisition], name: str) -> Acquisition:
+    """Return the first of ``candidates`` for a release that may be meant for any of them.
+
+    Which permit of a semaphore is freed changes nothing for others, while a refusal would leak one. But if one of
+    ``doubted`` is lost, the release may be late for that, and must not free a later holder.
+    """
+    lost = [acquisition for acquisition in doubted if acquisition.is_lost]
+    if not lost or len(lost) == len(doubted):
+        return candidates[0]
+    held.remove(lost[0])  # this call counts as its release, so that the last release finds only one
+    raise Misuse(
+        f"release() could mean any of {len(doubted)} acquisitions of {name}, and one of them is lost, so nothing "
+        "was released; call release() on the lease object"
+    )
+
+
+def entered_by_hand(held: HeldLeases, key: str, manager: object, *, names_lock: bool = True) -> Acquisition:
+    """Return the acquisition that a call of ``manager.__exit__`` ends, if no statement or `ExitStack` makes the call.
+
+    If the key ``names_lock``, the caller may also have acquired that lock in another way, or through another object.
+    """
+    while True:
+        acquisitions = held.everyones(key)
+        entries = [found for found in acquisitions if found.is_entry and _manager_of(found) is manager]
+        exited = _exited(held.strand(), entries, acquisitions if names_lock else [])
+        if exited is None:
+            raise Misuse(f"this thread or task is in no `with` block of {manager!r}")
+        if exited.block is None:
+            return exited
+        if (entry := held.take_entry(exited.block)) is not None:  # or else another exit has taken it meanwhile
+            return entry
+
+
+def _exited(caller: Strand, entries: list[Acquisition], acquisitions: list[Acquisition]) -> Acquisition | None:
+    """Return which of a lock object's ``entries``, or else of all ``acquisitions``, an ``__exit__`` by hand ends.
+
+    In doubt this picks one, since a refusal would leave it renewed for ever.
+    """
+    by_entrant = {found.entrant: found for found in acquisitions or entries if found.entrant and found.is_entry}
+    known = [by_entrant[entrant] for entrant in call_stack.exiting(by_entrant)]
+    anonymous = [entry for entry in entries if entry.is_anonymous]
+    own = [found for found in acquisitions if found.strand is caller]
+    # `ExitStack.push` after `acquire()` makes such an exit.
+    acquired = [found for found in own if found.is_anonymous and found.awaits_release]
+    own_blocks = [entry for entry in entries if entry.strand is caller]
+    by_hand = [entry for entry in entries if entry.entrant is not None]
+    candidates = known or anonymous or acquired or own_blocks or by_hand
+    if of_caller := [entry for entry in candidates if entry.strand is caller]:
+        return of_caller[-1]
+    # This exit may be late for a lost lease, and must then not free a later holder.
+    lost = [entry for entry in candidates if entry.is_lost]
+    return next(iter(lost or candidates[::-1]), None)
+
+
+def end_block(entry: Acquisition, name: str) -> Any:
+    """Return the lease that the end of a block has to release. It is safe to repeat this."""
+    held = entry.held
+    if entry.is_given_back:
+        # The block has released its lock by hand. If it has acquired the lock again, it ends that acquisition.
+        own = held.of(entry.key, entry.strand)
+        later = own[own.index(entry) + 1 :] if entry in own else []
+        again = next((found for found in reversed(later) if found.block is None and found.awaits_release), None)
+        held.remove(entry)
+        if again is None:
+            raise Misuse(f"this thread or task does not hold {name}: its `with` block has released it already")
+        again.is_given_back = True
+        entry.lease = again.lease
+        entry.is_given_back = entry.lease is None
+        held.remove(again)
+        if entry.lease is None:
+            raise LeaseLost(again.loss)
+    held.remove(entry)
+    if (lease := entry.lease) is None:  # it was made by `acquire()`, and has ended
+        raise LeaseLost(entry.loss or f"the lease on {name} was released before")
+    return lease
+
+
+def _releasable_by_anybody(unreleased: list[Acquisition]) -> list[Acquisition]:
+    """Return the acquisitions that a stranger's ``release()`` may mean: not those that a block is known to end."""
+    if anonymous := [acquisition for acquisition in unreleased if acquisition.is_anonymous]:
+        return anonymous
+    # A program may have dropped its `ExitStack`, or its wrapper.
+    stacked = [found for found in unreleased if not found.is_in_statement and not found.is_passed_on]
+    return stacked if len(stacked) == 1 else []
+
+
+def _manager_of(entry: Acquisition) -> object:
+    return entry.block and entry.block.manager
