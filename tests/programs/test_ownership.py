@@ -347,11 +347,12 @@ def test_a_wait_for_ones_own_suspended_generator_times_out_with_a_warning(hf, ca
     assert "this thread or task acquired it earlier" in caplog.text
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="a statement's helper cannot be told from one that has moved")
-def test_a_wait_for_oneself_inside_a_helper_is_refused(hf):
-    lock = hf.lock("x", timeout_s=20)
-    with contextlib.contextmanager(blocking_with)(lock), pytest.raises(Misuse), lock:
-        pass
+if sys.version_info < (3, 14):  # from then on, a statement's helper cannot be told from one that has moved
+
+    def test_a_wait_for_oneself_inside_a_helper_is_refused(hf):
+        lock = hf.lock("x", timeout_s=20)
+        with contextlib.contextmanager(blocking_with)(lock), pytest.raises(Misuse), lock:
+            pass
 
 
 @pytest.mark.fails_on(*RELEASES)
@@ -453,25 +454,26 @@ def test_compiled_code_does_not_let_the_next_request_of_its_thread_into_a_reentr
     anyio.run(main)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks came with Python 3.12")
-@pytest.mark.parametrize("child", ["coroutine", "generator"])
-@pytest.mark.fails_on("third", "fourth")
-def test_an_eager_task_does_not_enter_the_reentrant_lock_of_the_generator_that_starts_it(url, child):
-    async def main():
-        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
-        async with aio.connect(url) as client:
-            lock = client.lock("x", reentrant=True)
+if sys.version_info >= (3, 12):
 
-            async def attempt():
-                return await lock.try_acquire()
+    @pytest.mark.parametrize("child", ["coroutine", "generator"])
+    @pytest.mark.fails_on("third", "fourth")
+    def test_an_eager_task_does_not_enter_the_reentrant_lock_of_the_generator_that_starts_it(url, child):
+        async def main():
+            asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+            async with aio.connect(url) as client:
+                lock = client.lock("x", reentrant=True)
 
-            async def attempts():
-                yield await lock.try_acquire()
+                async def attempt():
+                    return await lock.try_acquire()
 
-            async def rows():
-                async with lock:
-                    yield await asyncio.create_task(attempt() if child == "coroutine" else anext(attempts()))
+                async def attempts():
+                    yield await lock.try_acquire()
 
-            return [row async for row in rows()]
+                async def rows():
+                    async with lock:
+                        yield await asyncio.create_task(attempt() if child == "coroutine" else anext(attempts()))
 
-    assert asyncio.run(main()) == [None]
+                return [row async for row in rows()]
+
+        assert asyncio.run(main()) == [None]
