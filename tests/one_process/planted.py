@@ -8,8 +8,10 @@ from typing import Any
 
 import holdfast
 from holdfast import aio
+from holdfast._runtime import call_stack
 from holdfast._runtime.blocks import Block
 from holdfast._transport import connection_pool
+from holdfast.core.held_leases import Acquisition, HeldLeases
 from simulator.one_process.scheduler import LIBRARY
 
 
@@ -47,6 +49,24 @@ def two_threads_take_one_connection() -> None:
     # The scheduler switches only at lines of holdfast.
     Idle.pop.__code__ = Idle.pop.__code__.replace(co_filename=f"{LIBRARY}planted.py")
     _replace(connection_pool, "deque", Idle)
+
+
+def lease_of_record_is_read_twice() -> None:
+    def is_held(record: Acquisition) -> bool:
+        if record.lease is None:
+            return False
+        # A stall can come in each read. With more of them, fewer seeds are needed.
+        return record.share in record.shares and all(record.lease.is_held for _ in range(10))
+
+    _replace(Acquisition, "is_held", property(is_held))
+
+
+def generator_is_taken_to_stay_in_its_thread() -> None:
+    _replace(HeldLeases, "may_have_moved", lambda *_, **__: False)
+
+
+def exit_of_wrapper_is_not_recognised() -> None:
+    _replace(call_stack, "exiting", lambda _: [])
 
 
 def interrupted_exit_is_not_made_up() -> None:

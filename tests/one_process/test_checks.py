@@ -1,4 +1,4 @@
-"""Each of the four main checks fails for a planted bug."""
+"""Each of the main checks fails for a planted bug."""
 
 from __future__ import annotations
 
@@ -18,6 +18,9 @@ BUGS = [
     (planted.two_threads_take_one_connection, "threads read", Check.OWN_REPLY),
     (planted.interrupted_exit_is_not_made_up, "time-limit", Check.ENDS),
     (planted.cancelled_block_keeps_lock, "cancel", Check.ENDS),
+    (planted.lease_of_record_is_read_twice, "hand-over semaphore stall", Check.ERRORS),
+    (planted.generator_is_taken_to_stay_in_its_thread, "threads generator", Check.NO_REFUSAL),
+    (planted.exit_of_wrapper_is_not_recognised, "threads generator wrapper semaphore", Check.OWN_RELEASE),
 ]
 
 

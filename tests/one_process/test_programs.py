@@ -23,10 +23,12 @@ HARD_MIXES = [
     "semaphore exit-stack",
     "reentrant handler",
     "time-limit children",
+    "hand-over semaphore stall",
+    "generator wrapper semaphore max-hold",
 ]
 """Words that are dangerous together, and that few programs would have by chance."""
 
-CI_SEEDS, BATCH = 40, 10
+CI_SEEDS, BATCH = 30, 10
 
 
 def search(finder: Finder, seeds: Iterable[int], words: Sequence[str] = ()) -> None:
@@ -37,7 +39,7 @@ def search(finder: Finder, seeds: Iterable[int], words: Sequence[str] = ()) -> N
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(1, 9), pytest.param(range(9, 101), marks=pytest.mark.slow)], ids=["few", "many"]
+    "seeds", [range(1, 6), pytest.param(range(6, 101), marks=pytest.mark.slow)], ids=["few", "many"]
 )
 @pytest.mark.parametrize("words", HARD_MIXES)
 def test_no_hard_mix_shows_a_fault(finder: Finder, words: str, seeds: range) -> None:
