@@ -1,16 +1,18 @@
 """What a client knows about whether its engine still has every claim that it has confirmed. No I/O.
 
 A server that has forgotten a holder admits the next claim at once, while that holder still relies on its lease. So an
-engine reports here what it learns about its servers, and the session believes no admission until the leases that may
-have been lost have run out.
+engine reports here what it learns about its servers, and the session believes no admission until the lost leases have
+run out, or their holders have learned of the loss. That time is a *pause*, which `core.recovery` shares with others.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Hashable
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 from ._util import clock
+from .contract import Request
 from .model import Turnstile
 
 Covers = Callable[[Turnstile], bool]
@@ -19,11 +21,40 @@ Covers = Callable[[Turnstile], bool]
 DRIFT = 1.02
 """How much longer than a lease the wait is, since the clocks of the lost holder and of this client may drift apart."""
 
+LONGEST_PAUSE_S = 15.0
+"""The longest wait without ``recovery_s``. The holder of a longer lease looks at its claim three times as often."""
 
-class _Loss(NamedTuple):
+
+class Loss(NamedTuple):
+    """One event in which claims may have been lost. Times are on the client's clock."""
+
     at: float
+    """The latest time at which it can have happened."""
     why: str
     covers: Covers | None
+    most_s: float
+    life: str
+    heard_at: float | None
+    """When the client last heard of a claim before the loss. It is None if the server has dated the loss."""
+
+
+class Pause(NamedTuple):
+    """A time in which free locks are held back. It lasts at most ``left_s`` more; ``why`` completes "because …"."""
+
+    left_s: float
+    why: str
+
+
+class LossBoard(Protocol):
+    """An engine's own place to share losses between clients. Other engines share them through marks."""
+
+    def share(self) -> Request[None]:
+        """Build a request that posts the `Continuity.undated` losses, and tells the `Continuity` what others posted."""
+        ...
+
+    def end_pause(self) -> Request[None]:
+        """Build a request that ends the pause for all clients. They learn that by `share`, and `Continuity.end`."""
+        ...
 
 
 class Continuity:
@@ -41,9 +72,24 @@ class Continuity:
         """Whether a server of the deployment has ever accepted this client. From then on, the address is not wrong."""
         self.signals_admit = True
         """If False, a waiter that is signalled its admission asks the engine, because only a reply can be confirmed."""
+        self.board: LossBoard | None = None
+        self.heard_at = -math.inf
+        """When the last request about a claim was sent that got a reply. The session sets this."""
+        self.noticed_at = -math.inf
+        """When the last loss was reported."""
+        self.shortened_at = -math.inf
+        """When a pause was last found to end sooner."""
         self._now = now
         self._lives: dict[Hashable, Hashable] = {}
-        self._losses: dict[tuple[Hashable, float], _Loss] = {}
+        self._losses: dict[tuple[Hashable, Hashable], Loss] = {}  # by part and name
+        self._ended_at: dict[Hashable, float] = {}
+
+    @property
+    def longest_pause_s(self) -> float:
+        """How long a loss can hold back a lock with any TTL."""
+        return LONGEST_PAUSE_S if self.recovery_s is None else DRIFT * self.recovery_s
+
+    # -- What engines report
 
     def saw(self, life: Hashable, age_s: float = 0.0, *, part: Hashable = None, covers: Covers | None = None) -> None:
         """Record the *life* of the server that decides: any value that changes whenever claims may have been lost.
@@ -53,20 +99,75 @@ class Continuity:
         self.is_reached = True
         if part in self._lives:
             if self._lives[part] != life:
-                self.lost("it was restarted, restored or replaced", age_s, part=part, covers=covers)
+                self.lost("it was restarted, restored or replaced", age_s, part=part, covers=covers, life=repr(life))
         elif self.recovery_s:
-            self.lost("it has only just started", age_s, part=part, covers=covers)
+            self.lost("it has only just started", age_s, part=part, covers=covers, name="start")
         # Only now, or another thread's connection could take the life for a known one before the loss is recorded.
         self._lives[part] = life
 
-    def lost(self, why: str, age_s: float = 0.0, *, part: Hashable = None, covers: Covers | None = None) -> None:
-        """Record that claims may have been lost, at least ``age_s`` ago. ``why`` completes "because …"."""
-        loss = _Loss(self._now() - age_s, why, covers)
+    def lost(
+        self,
+        why: str,
+        age_s: float = 0.0,
+        *,
+        part: Hashable = None,
+        covers: Covers | None = None,
+        most_s: float = math.inf,
+        life: str = "",
+        name: Hashable = None,
+    ) -> None:
+        """Record that claims may have been lost, at least ``age_s`` ago. ``why`` completes "because …".
+
+        - ``most_s``: by how much the leases were cut short, if they were not lost altogether.
+        - ``life``: a text that all clients compute alike for the server's present history. Clients that report the
+          same one share the time of the first report.
+        - ``name``: what the server calls a loss that it has dated. A second report of it changes nothing.
+        """
+        now = self._now()
+        is_dated = age_s > 0 or name is not None
+        loss = Loss(now - age_s, why, covers, most_s, life, None if is_dated else self.heard_at)
+        for old_key, old in list(self._losses.items()):
+            if not self._left_s(old, math.inf, now):
+                self._losses.pop(old_key, None)
         # Threads may report in any order. Each report has an entry of its own, so that none replaces a later one.
-        self._losses[part, loss.at] = loss
-        for key, other in list(self._losses.items()):
-            if key[0] == part and other.at < loss.at:
+        key = part, object() if name is None else name
+        is_ended = loss.at <= max(self._ended_at.get(part, -math.inf), self._ended_at.get(None, -math.inf))
+        if self._left_s(loss, math.inf, now) and not is_ended and self._losses.setdefault(key, loss) is loss:
+            self.noticed_at = now
+
+    def refute(self, name: Hashable, *, part: Hashable = None) -> None:
+        """Record that the loss of this ``name`` has turned out to be none."""
+        if self._losses.pop((part, name), None) is not None:
+            self.shortened_at = self._now()
+
+    # -- What other clients have shared
+
+    def undated(self) -> list[Loss]:
+        """Return the losses that count from when this client noticed them. Another may have noticed them earlier."""
+        return [loss for loss in list(self._losses.values()) if loss.heard_at is not None]
+
+    def date(self, loss: Loss, age_s: float) -> None:
+        """Record that one of the `undated` losses was first noticed at least ``age_s`` ago."""
+        now = self._now()
+        for key, known in list(self._losses.items()):
+            if known is loss:
+                self._losses[key] = loss._replace(at=min(loss.at, now - age_s), heard_at=None)
+                self.shortened_at = now
+
+    def end(self, at: float, *, part: Hashable = None) -> None:
+        """Record that an operator has ended the pause at this time on the client's clock, or later.
+
+        That ends the losses from before, in one ``part`` or in all. It also ends those that this client has only
+        noticed afterwards, unless it has heard from the former server since.
+        """
+        self._ended_at[part] = max(at, self._ended_at.get(part, at))
+        for key, loss in list(self._losses.items()):
+            earliest = loss.at if loss.heard_at is None else loss.heard_at
+            if earliest <= at and (part is None or key[0] == part):
                 self._losses.pop(key, None)
+                self.shortened_at = self._now()
+
+    # -- Questions
 
     def doubt(self, turnstile: Turnstile, ttl_s: float) -> tuple[float, str]:
         """Return for how many more seconds a forgotten holder of ``turnstile`` may be at work, and the reason.
@@ -75,7 +176,20 @@ class Continuity:
         """
         if not self._losses:
             return 0.0, ""
-        length_s = DRIFT * (ttl_s if self.recovery_s is None else self.recovery_s)
-        losses = [loss[:2] for loss in list(self._losses.values()) if loss.covers is None or loss.covers(turnstile)]
-        at, why = max(losses, default=(-float("inf"), ""))
-        return max(0.0, at + length_s - self._now()), why
+        losses = [loss for loss in list(self._losses.values()) if loss.covers is None or loss.covers(turnstile)]
+        return self._longest(losses, ttl_s) or (0.0, "")
+
+    def pause(self) -> Pause | None:
+        """Return the pause of the lock that is held back for longest, or None if no lock is."""
+        return self._longest(list(self._losses.values()), math.inf)
+
+    def _longest(self, losses: list[Loss], ttl_s: float) -> Pause | None:
+        now = self._now()
+        longest = max((Pause(self._left_s(loss, ttl_s, now), loss.why) for loss in losses), default=None)
+        return longest if longest is not None and longest.left_s else None
+
+    def _left_s(self, loss: Loss, ttl_s: float, now: float) -> float:
+        length_s = min(self.longest_pause_s, loss.most_s)
+        if self.recovery_s is None:
+            length_s = min(length_s, DRIFT * ttl_s)
+        return max(0.0, loss.at + length_s - now)

@@ -39,6 +39,7 @@ from .claim_state import ClaimState, lost_message
 from .locks import detaching
 from .locks import lease as leases
 from .locks.options import MAX_PAYLOAD, LockSpec, check_ttl, deadline
+from .recovery import keeps_marks
 from .session import CLEANUP_S, Session
 from .transactions import Transaction, transaction_of
 
@@ -334,8 +335,7 @@ class PeriodRun(Run):
 
 
 def check_marks(engine: Capabilities, keep_s: float) -> None:
-    # A quorum's node that has lost its data stays out for the longest TTL, which would be `keep_s`.
-    if not engine.weighted or engine.ttl_s is not None or engine.tied:
+    if not keeps_marks(engine):
         how = " with ends_with_connection" * engine.tied
         raise Unsupported(
             f"the {engine.engine} engine{how} does not support once per key, because it cannot keep a record that "

@@ -175,6 +175,10 @@ class Session(EngineClient):
         self, claim_state: ClaimState, sent: float, status: ClaimStatus, nowait: bool, give_up_at: float, renews: bool
     ) -> ClaimStatus:
         if status.state is State.ADMITTED or status.state is State.WAITING:
+            losses = self.renewer.losses
+            if self.renewer.continuity.noticed_at > losses.shared_at and claim_state.guards:
+                # Other clients may have noticed the loss long ago. A caller that does not wait has to know that now.
+                await losses.share()
             status = self._record(claim_state, sent, status)
             if (left_s := claim_state.deadline - self.runtime.now()) <= 0:
                 # The engine or its driver may have repeated the request after a first place had expired. A signal may

@@ -41,6 +41,8 @@ KNOWN_URLS = (
 )
 
 
+_SECONDS = r"\d{1,7}(\.\d+)?"
+
 log = get_logger("holdfast.engine")
 
 
@@ -115,6 +117,7 @@ def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
             default_url(),
         )
     engine = engine_for(target_or_default(target), namespace)
+    _heed_recovery_variable(engine)
     scopes = ("process", "machine", "fleet")
     if scope is not None and scope not in scopes:
         raise Misuse(f"scope must be one of {', '.join(scopes)}, not {scope!r}")
@@ -153,7 +156,7 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
     url, options = split_options(target, ("recovery_s", "tokens_above"))
     engine = _engine_at(resolve_aliases(url), namespace)
     if "recovery_s" in options:
-        recovery_s = float(_number(options, "recovery_s", r"\d{1,7}(\.\d+)?"))
+        recovery_s = float(_number(options, "recovery_s", _SECONDS))
         if (continuity := getattr(engine, "continuity", None)) is None:
             raise Unsupported(f"the {engine.capabilities.engine} engine cannot tell its age: leave out recovery_s=")
         continuity.recovery_s = recovery_s
@@ -166,6 +169,20 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
             raise Misuse(f"the URL option tokens_above={above} is too high: fences take no token above 2**53 - 1")
         return cast(Engine, RaisedTokens(engine, above))
     return engine
+
+
+def _heed_recovery_variable(engine: Engine) -> None:
+    """Take HOLDFAST_RECOVERY_S as the default of the URL's ``recovery_s``, on the engines that have that option."""
+    value = os.environ.get("HOLDFAST_RECOVERY_S", "").strip()
+    if not value:
+        return
+    if not re.fullmatch(_SECONDS, value, re.ASCII):
+        raise Misuse(f"HOLDFAST_RECOVERY_S must be a plain number of seconds such as 0 or 60, not {shown(value)}")
+    continuity = getattr(engine, "continuity", None)
+    # A SQLite file does not tell its age, so there the pause can only be switched off.
+    if continuity is not None and continuity.recovery_s is None:
+        is_file = engine.capabilities.scope == "machine"
+        continuity.recovery_s = None if is_file and float(value) else float(value)
 
 
 def _number(options: dict[str, str], name: str, pattern: str) -> str:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 
 from ... import model
 from ..._runtime.interface import Runtime
+from ...continuity import LONGEST_PAUSE_S
 from ...contract import Engine
 from ...model import NEVER_S, ClaimStatus, Signal, State
 from ..claim_state import LIVE, LOST, ClaimState, Effect, Effects
@@ -16,6 +17,7 @@ from ..patience import Patience
 from .due import DueRenewals
 from .helper import RenewalHelper
 from .log_lines import ClaimWarnings
+from .losses import LossWatch
 from .releases import BackgroundReleases
 
 RENEW_SHARE, JITTER = 1 / 3, 0.1
@@ -49,6 +51,9 @@ class ClaimRegistry(ABC):
         self._was_cancelled = False
         self._mailbox = runtime.mailbox()
         self._wake_at = NEVER_S
+        self.losses = LossWatch(self)
+        # A lease that lives on the client's session ends with it, and the session's heartbeats show that.
+        self._looks_after_long_leases = hasattr(engine, "continuity") and engine.capabilities.ttl_s is None
         self._does: dict[Effect, Callable[[ClaimState], None]] = {
             effect: getattr(self, f"_{effect.name.lower()}") for effect in Effect
         }
@@ -56,6 +61,10 @@ class ClaimRegistry(ABC):
     @abstractmethod
     def _start(self) -> None:
         """Start the renewer's loop."""
+
+    @abstractmethod
+    def check_all(self) -> None:
+        """Ask the engine about every claim that may have missed a signal."""
 
     def _call_ended(self, claim_states: Iterable[ClaimState]) -> None:
         self._changed.update(dict.fromkeys(claim_states))
@@ -95,8 +104,9 @@ class ClaimRegistry(ABC):
         wait_s, why = self.continuity.doubt(claim_state.turnstile, claim_state.claim.ttl_s)
         if not wait_s or claim_state.admitted or not claim_state.guards:
             return 0.0
-        self.warn("%s is held back until a lease that the engine may have lost has run out: %s",
-                  claim_state.turnstile.address, why)  # fmt: skip
+        message = "%s is held back until a lease that the engine may have lost has run out: %s"
+        self.warn(message, claim_state.turnstile.address, why)
+        self.losses.follow_pause()
         return wait_s
 
     def handle_reply(
@@ -107,6 +117,9 @@ class ClaimRegistry(ABC):
         Return what the caller may believe. A claim whose admission is in doubt keeps its place, and counts as WAITING.
         """
         now = self.runtime.now()
+        self.continuity.heard_at = sent
+        if self.continuity.noticed_at > self.losses.shared_at:
+            self.losses.follow_pause()  # also a holder tells the others when it has noticed the loss
         if status.state is State.ADMITTED and (wait_s := self.doubt_s(claim_state)):
             status = ClaimStatus(State.WAITING, status.token, check_in_s=now - sent + wait_s)
         if status.state is State.GONE:
@@ -198,6 +211,9 @@ class ClaimRegistry(ABC):
             self.wake()
         if claim_state.max_hold_s is not None:
             self._schedule(claim_state)
+        is_long = claim_state.claim.ttl_s > LONGEST_PAUSE_S and self._looks_after_long_leases
+        if is_long and (claim_state.guards or claim_state.ticket is not None):
+            self.losses.add(claim_state)
         if claim_state.life is not None:
             claim_state.report("held")
             if claim_state.wanted:
@@ -228,6 +244,7 @@ class ClaimRegistry(ABC):
 
     def _end(self, claim_state: ClaimState) -> None:
         claim_state.handle = None
+        self.losses.long_leases.pop(claim_state, None)
         if self.helper is not None:
             self.helper.drop(claim_state)
         if claim_state.observer is not None:

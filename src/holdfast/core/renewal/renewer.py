@@ -89,6 +89,7 @@ class Renewer(ClaimRegistry):
             self._was_cancelled, self._loop = True, None
         self._renewals.clear()
         self._releases.forget_calls()
+        self.losses.forget_call()
         claim_states = [*self.claim_states.values(), *self.unreleased.values()]
         for claim_state in claim_states:
             claim_state.call_over(RENEW if claim_state.phase in LIVE else LEAVE)
@@ -113,8 +114,10 @@ class Renewer(ClaimRegistry):
             await self._send_renewals()
             if batch := self._releases.next_batch():
                 await self._run_beside(self._releases.send(batch), "holdfast-release")
+            if watch := self.losses.due():
+                await self._run_beside(watch, "holdfast-losses")
         self.warnings.write()
-        self._wake_at = min(self._wake_at, self._times.next_at, self.warnings.due_at)
+        self._wake_at = min(self._wake_at, self._times.next_at, self.warnings.due_at, self.losses.due_at)
         if self._owes_check:
             self._wake_at = min(self._wake_at, self._may_check_at)
 
@@ -333,6 +336,7 @@ class Renewer(ClaimRegistry):
         self.unreleased.clear()
         self._releases.forget_calls()
         self._changed.clear()
+        self.losses.long_leases.clear()
         self._renewals.clear()
         self._times = RenewalSchedule()
         self.closing = True

@@ -1,0 +1,156 @@
+"""Shares the pause after a loss between all clients of an engine, and lets an operator end it.
+
+A client that was idle, or is the forked child of an idle parent, notices a loss long after the others. It must not wait
+anew. So the first client that notices a loss leaves a mark in the engine, and the later ones count from that. An engine
+may have a `LossBoard` of its own instead. Nothing here is sent unless the client has noticed a loss, or is asked.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import zlib
+from typing import Protocol, TypeVar
+
+from .._runtime.interface import Runtime
+from ..continuity import Continuity, Loss, Pause
+from ..contract import Capabilities, Engine, Request
+from ..errors import HoldfastError, Unsupported
+from ..model import MARK, Claim, ClaimView, State, Turnstile
+
+T = TypeVar("T")
+
+LOSS = Turnstile(MARK, "loss", 1)
+"""Has the mark of the last loss. Its payload is a digest of the server's life, a space, and the reason."""
+
+ENDED = Turnstile(MARK, "loss-ended", 1)
+"""Has a mark for a short time after an operator has ended the pause. Its payload is its TTL in seconds."""
+
+ENDED_KEPT_S = 60.0
+
+LOSS_KEPT_S = 30 * 86_400.0
+"""A client that was idle for longer than this takes a loss for a new one."""
+
+CALL_S = 2.0
+"""The timeout of one request. A client that gets no answer keeps its own, longer pause."""
+
+
+class Caller(Protocol):
+    """The part of a session through which the pause is shared."""
+
+    engine: Engine
+    runtime: Runtime
+    continuity: Continuity
+
+
+def keeps_marks(engine: Capabilities) -> bool:
+    """Return whether an engine can keep a claim that outlives its client, and then expires."""
+    # A quorum's node that has lost its data stays out for the longest TTL, which would be that of a mark.
+    return engine.weighted and engine.ttl_s is None and not engine.tied
+
+
+async def share(caller: Caller) -> None:
+    """Tell the other clients of the losses that this one has noticed, and learn what they and the operator know."""
+    continuity = caller.continuity
+    with contextlib.suppress(HoldfastError):
+        if continuity.board is not None:
+            await _call(caller, continuity.board.share())
+        elif keeps_marks(caller.engine.capabilities):
+            await _learn_of_end(caller)
+            for loss in continuity.undated():
+                await _date(caller, loss)
+
+
+async def current_pause(caller: Caller) -> Pause | None:
+    """Return the pause that this client, or another one that has noticed a loss, is keeping. This writes no mark.
+
+    Raises `Unavailable` if the engine does not answer.
+    """
+    continuity = caller.continuity
+    if continuity.board is not None:
+        await _call(caller, continuity.board.share())
+        return continuity.pause()
+    if not keeps_marks(caller.engine.capabilities):
+        return continuity.pause()
+    ended_s = await _learn_of_end(caller)
+    mark = await _find(caller, LOSS)
+    pauses = [continuity.pause()]
+    if mark is not None and _least_age_s(mark) < min(continuity.longest_pause_s, ended_s):
+        why = mark.payload.partition(b" ")[2].decode(errors="replace")
+        pauses.append(Pause(continuity.longest_pause_s - _least_age_s(mark), why))
+    return max(filter(None, pauses), default=None)
+
+
+async def end_pause(caller: Caller) -> None:
+    """End the pause for all clients, within about a second. The caller knows that no forgotten holder is at work.
+
+    Raises `Unavailable` if the engine does not answer, and `Unsupported` if it has no place to note this.
+    """
+    engine = caller.engine.capabilities
+    if caller.continuity.board is not None:
+        await _call(caller, caller.continuity.board.end_pause())
+    elif keeps_marks(engine):
+        # The mark also ends a loss that an idle client notices only now, so it must be gone before the next loss.
+        kept_s = max(ENDED_KEPT_S, caller.continuity.longest_pause_s)
+        await _replace(caller, ENDED, await _find(caller, ENDED), kept_s, b"%d" % math.ceil(kept_s))
+    else:
+        raise Unsupported(f"the {engine.engine} engine cannot note that a pause is over: wait until it has passed")
+
+
+async def _learn_of_end(caller: Caller) -> float:
+    """Heed an operator's end of the pause. Return how long ago that was, or infinity."""
+    sent = caller.runtime.now()
+    if (mark := await _find(caller, ENDED)) is None:
+        return math.inf
+    age_s = _most_age_s(mark, float(mark.payload))  # the end counts only for the losses before it
+    caller.continuity.end(sent - age_s)
+    return age_s
+
+
+async def _date(caller: Caller, loss: Loss) -> None:
+    """Count ``loss`` from when another client has noticed it, or else leave a mark for the others."""
+    life = b"%08x" % zlib.crc32(loss.life.encode())
+    sent = caller.runtime.now()
+    mark = await _find(caller, LOSS)
+    if mark is not None and mark.payload.startswith(life) and loss.heard_at is not None:
+        # A mark from before this client last heard from the server is that of an earlier loss.
+        is_same_loss = sent - _most_age_s(mark, LOSS_KEPT_S) >= loss.heard_at
+        if is_same_loss:
+            caller.continuity.date(loss, _least_age_s(mark))
+            return
+    await _replace(caller, LOSS, mark, LOSS_KEPT_S, b"%b %b" % (life, loss.why.encode()[:200]))
+    caller.continuity.date(loss, 0.0)
+
+
+# An engine gives a mark's age twice: as such, and by what is left of its TTL. On some engines the first depends on the
+# clocks of two machines, and on others the second is rounded. So each use takes the one that is safe for it.
+
+
+def _least_age_s(loss_mark: ClaimView) -> float:
+    return max(0.0, min(loss_mark.age_s, LOSS_KEPT_S - loss_mark.remaining_s))
+
+
+def _most_age_s(mark: ClaimView, kept_s: float) -> float:
+    return max(mark.age_s, kept_s - mark.remaining_s)
+
+
+async def _find(caller: Caller, turnstile: Turnstile) -> ClaimView | None:
+    snapshot = await _call(caller, caller.engine.look(turnstile))
+    return next(iter(snapshot.admitted), None)
+
+
+async def _replace(caller: Caller, turnstile: Turnstile, old: ClaimView | None, kept_s: float, payload: bytes) -> None:
+    """Leave a mark in place of ``old``. If another client does so at the same time, its mark is as good."""
+    engine = caller.engine
+    runtime = caller.runtime
+    if old is not None:
+        await _call(caller, engine.leave(turnstile, old.id, True))
+    mark = Claim(f"{runtime.inbox}.m{int(runtime.random() * 2**48):x}", 1, kept_s, runtime.inbox, "", payload)
+    if (await _call(caller, engine.enter(turnstile, mark, True))).state is State.ADMITTED:
+        # A renewal without an inbox lets the claim outlive this client.
+        for request in engine.renew([(turnstile, mark._replace(inbox=""))]):
+            await _call(caller, request)
+
+
+async def _call(caller: Caller, request: Request[T]) -> T:
+    return await caller.runtime.call(request, CALL_S)

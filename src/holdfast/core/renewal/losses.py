@@ -1,0 +1,159 @@
+"""What a client does in the background about claims that its engine may have lost."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Coroutine
+from typing import Any, Protocol
+
+from ...continuity import LONGEST_PAUSE_S
+from ...errors import HoldfastError
+from ...model import NEVER_S, Snapshot
+from .. import recovery
+from ..claim_state import HOLDING, ClaimState
+
+SHARE_EVERY_S = 1.0
+"""How often a client asks during a pause whether that has been ended."""
+
+LOOK_EVERY_S = LONGEST_PAUSE_S / 3
+"""How often the holder of a long lease looks whether the engine still has it. A default lease is renewed as often."""
+
+LOOKS_AT_ONCE = 256
+
+
+class Registry(recovery.Caller, Protocol):
+    """What `LossWatch` needs of the renewer."""
+
+    def check_all(self) -> None: ...
+
+    def hurry(self, claim_state: ClaimState, due: float) -> None: ...
+
+    def revoke(self, claim_state: ClaimState, why: str) -> None: ...
+
+    def wake(self) -> None: ...
+
+
+class LossWatch:
+    """Follows a pause until it ends, and tells the holders of long leases of a loss before the pause is over.
+
+    The renewer runs what `due` returns beside its loop, so that no renewal waits for it.
+    """
+
+    def __init__(self, registry: Registry) -> None:
+        self._registry = registry
+        self._continuity = registry.continuity
+        self._now = registry.runtime.now
+        self.long_leases: dict[ClaimState, None] = {}
+        """The held leases that outlast a pause, the oldest first."""
+        self.shared_at = -NEVER_S
+        """The `Continuity.noticed_at` of the last loss that this client has tried to share."""
+        self._share_at = NEVER_S
+        self._look_at = NEVER_S
+        self._looked_at = -NEVER_S  # the `noticed_at` of the last loss after which all long leases were checked
+        self._woken_at = -NEVER_S  # the `shortened_at` for which the waiters were last woken
+        self._is_running = False
+
+    @property
+    def due_at(self) -> float:
+        return NEVER_S if self._is_running else min(self._share_at, self._look_at)
+
+    def follow_pause(self) -> None:
+        """Begin to follow the pause, unless that is being done."""
+        if self._share_at == NEVER_S:
+            self._share_at = self._now()
+            self._registry.wake()
+
+    def add(self, claim_state: ClaimState) -> None:
+        """Look after a lease that is longer than a pause, until it is taken out of `long_leases`."""
+        self.long_leases[claim_state] = None
+        if self._look_at == NEVER_S:
+            self._look_at = self._now() + LOOK_EVERY_S
+            self._registry.wake()
+
+    def due(self) -> Coroutine[Any, Any, None] | None:
+        """Return the work that is due, if any."""
+        if self._now() < self.due_at:
+            return None
+        self._is_running = True
+        return self._run()
+
+    def forget_call(self) -> None:
+        """Go on after the task that `due` has returned was cancelled, perhaps before it began."""
+        self._is_running = False
+
+    async def share(self) -> None:
+        """Share the losses with other clients, and have the waiters ask again if the pause has become shorter."""
+        noticed_at = self._continuity.noticed_at
+        await recovery.share(self._registry)
+        self.shared_at = noticed_at
+        if (shortened_at := self._continuity.shortened_at) > self._woken_at:
+            self._woken_at = shortened_at
+            self._registry.check_all()
+
+    async def _run(self) -> None:
+        try:
+            if self._now() >= self._share_at:
+                await self._follow()
+            if self._now() >= self._look_at or (self.long_leases and self._continuity.noticed_at > self._looked_at):
+                await self._look()
+        finally:
+            self._is_running = False
+            self._registry.wake()
+
+    async def _follow(self) -> None:
+        # This comes first, so that a loss which is noticed during the requests starts the next round.
+        self._share_at = NEVER_S
+        await self.share()
+        if self._continuity.pause() is not None:
+            self._share_at = self._now() + SHARE_EVERY_S
+
+    async def _look(self) -> None:
+        """Check a sample of the long leases, and all of them if there is any sign of a loss."""
+        self._look_at = NEVER_S  # first, so that `add` plans the next look for a lease that comes meanwhile
+        held = [claim_state for claim_state in list(self.long_leases) if claim_state.phase in HOLDING]
+        if not held:
+            return
+        began = self._now()
+        self._look_at = began + SHARE_EVERY_S  # unless all looks are answered
+        if self._continuity.board is not None:
+            await recovery.share(self._registry)  # this reaches every part of a deployment
+        # A server loses all its claims, or the last ones. So the newest shows a loss, unless it came afterwards.
+        missing = await self._missing([*dict.fromkeys((held[0], held[-1]))])
+        if missing is None:
+            return
+        noticed_at = self._continuity.noticed_at
+        if (missing or noticed_at > self._looked_at) and not await self._check(held):
+            return
+        self._looked_at = noticed_at
+        self._look_at = began + LOOK_EVERY_S
+
+    async def _check(self, held: list[ClaimState]) -> bool:
+        """Have each lease confirmed or ended. Return False if the engine has not answered."""
+        for claim_state in held:
+            if claim_state.is_renewed:
+                self._registry.hurry(claim_state, self._now())
+        # A renewal would prolong a lease with ``renew=False``.
+        unrenewed = (claim_state for claim_state in held if not claim_state.is_renewed)
+        why = f"{self._registry.engine.capabilities.engine} no longer has a record of the lease: it was lost or evicted"
+        while batch := [*itertools.islice(unrenewed, LOOKS_AT_ONCE)]:
+            if (missing := await self._missing(batch)) is None:
+                return False
+            for claim_state in missing:
+                self._registry.revoke(claim_state, why)
+        return True
+
+    async def _missing(self, held: list[ClaimState]) -> list[ClaimState] | None:
+        """Return those of the leases that the engine does not show as admitted, or None if it has not answered."""
+        replies: list[Snapshot | Exception] = []
+        with contextlib.suppress(HoldfastError):
+            looks = [self._registry.engine.look(claim_state.turnstile) for claim_state in held]
+            replies = await self._registry.runtime.call_many(looks, recovery.CALL_S)
+        snapshots = [reply for reply in replies if isinstance(reply, Snapshot)]
+        if len(snapshots) < len(held):
+            return None
+        return [
+            claim_state
+            for claim_state, snapshot in zip(held, snapshots, strict=True)
+            if claim_state.phase in HOLDING and all(view.id != claim_state.claim.id for view in snapshot.admitted)
+        ]
