@@ -12,11 +12,13 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+import trio
 
 import holdfast
 from holdfast import AcquireTimeout, LeaseLost, Misuse, testing
-from holdfast._runtime import call_stack
+from holdfast._runtime import call_stack, trio_blocks, trio_tasks
 from tests.core.test_held_leases import apart, in_a_thread
+from tests.programs.holding import PassingOn, blocking_with
 from tests.support.apis import Api, go, held
 
 
@@ -251,6 +253,40 @@ def test_a_plain_lock_looks_at_no_frame(api: Api, monkeypatch: pytest.MonkeyPatc
 
     api.run(scenario)
     assert not looks
+
+
+def test_a_plain_block_inside_that_of_a_wrapper_is_still_a_statement(hf: Any) -> None:
+    permits = hf.semaphore("x", 2)
+    with PassingOn(permits), permits:
+        wrapped, plain = hf.session.held_leases.acquisitions("1 semaphore:x")
+        assert (wrapped.is_in_statement, plain.is_in_statement, plain.block.is_guarded) == (False, True, True)
+
+
+def test_a_producer_searches_the_heap_only_once_and_never_lists_it(hf: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A list of all objects would make `tuple()` fail in other threads."""
+
+    def produce() -> None:
+        for _ in blocking_with(lock):
+            with pytest.raises(AcquireTimeout):
+                lock.acquire(timeout_s=1)
+
+    lock = hf.lock("x")
+    monkeypatch.delattr(gc, "get_objects")
+    produce()
+    monkeypatch.delattr(gc, "get_referrers")
+    produce()
+
+
+def test_a_trio_without_the_private_names_still_cancels_a_block(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        assert trio_blocks.canceller_type() is trio_blocks.BlockCanceller
+        monkeypatch.setattr(trio_tasks, "canceller_type", lambda: trio_blocks.ScopeCanceller)
+        async with holdfast.aio.connect("memory://") as hf:
+            with pytest.raises(LeaseLost):
+                async with hf.lock("x", max_hold_s=0.01):
+                    await trio.sleep_forever()
+
+    trio.run(main)
 
 
 def test_a_block_does_not_ignore_on_busy(api: Api) -> None:

@@ -220,6 +220,40 @@ def test_a_wrapper_may_make_its_lock_object_anew_for_the_exit(hf):
     assert is_free(hf)
 
 
+def test_a_block_on_a_shared_wrapper_that_has_acquired_again_leaves_other_threads_alone(hf):
+    class Guard(PassingOn):
+        def pause(self):
+            self.lock.__exit__(None, None, None)
+            return self.lock.__enter__()
+
+    guard = Guard(hf.semaphore("x", 2))
+    with ThreadPoolExecutor(1) as pool:
+        others = pool.submit(next, block := blocking_with(guard)).result()
+        with guard:
+            own = guard.pause()
+        assert (own.state, others.state) == ("RELEASED", "HELD")
+        pool.submit(block.close).result()
+
+
+@pytest.mark.fails_on(*RELEASES)
+def test_a_wrapper_that_shields_its_exit_ends_its_own_permit(url):
+    class Shielding(PassingOn):
+        async def __aexit__(self, *error):
+            return await asyncio.shield(self.lock.__aexit__(*error))
+
+    async def main():
+        async with aio.connect(url) as client:
+            permits = client.semaphore("x", 3)
+            blocks = [async_with(Shielding(permits)) for _ in range(3)]
+            leases = [await anext(block) for block in blocks]
+            await anext(blocks[1], None)
+            assert [lease.state for lease in leases] == ["HELD", "RELEASED", "HELD"]
+            for block in blocks:
+                await block.aclose()
+
+    asyncio.run(main())
+
+
 # -- Warnings
 
 
@@ -353,6 +387,30 @@ if sys.version_info < (3, 14):  # from then on, a statement's helper cannot be t
         lock = hf.lock("x", timeout_s=20)
         with contextlib.contextmanager(blocking_with)(lock), pytest.raises(Misuse), lock:
             pass
+
+
+def test_a_wait_for_oneself_is_refused_beside_an_unrelated_generator(hf):
+    def lines():
+        is_inside.set()
+        yield may_end.wait(30)
+
+    is_inside, may_end = threading.Event(), threading.Event()
+    lock = hf.lock("x", timeout_s=20)
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(list, lines())
+        is_inside.wait()
+        try:
+            with lock, pytest.raises(Misuse), lock:
+                pass
+        finally:
+            may_end.set()
+
+
+@pytest.mark.since("third")
+def test_a_block_inside_its_own_block_does_not_wait_until_that_has_lost_its_lease(hf):
+    lock = hf.lock("x", max_hold_s=5, timeout_s=20)
+    with lock, pytest.raises(Misuse), lock:
+        pass
 
 
 @pytest.mark.fails_on(*RELEASES)

@@ -30,6 +30,8 @@ class Block:
     """The id of the object whose exit was looked up, or its class. After an entry by hand, it is who made that."""
     is_statement: bool = False
     is_guarded: bool = False
+    is_wrapped: bool = False
+    """Whether it was entered by hand for the ``with`` statement of a wrapper."""
     was_called: bool = False
     exit_call: weakref.ref[Any] | None = None
     """None if ``__enter__`` was called by hand."""
@@ -107,6 +109,8 @@ def _follows_entry_by_hand(manager: object, kind: Any) -> bool:
     last, _local.by_hand = _local.by_hand, None
     if last is None or (block := last()) is None:
         return False
+    if block.is_wrapped and manager is not None:
+        return False  # the wrapper's statement will end that block, so this is the lookup of a new statement
     return type(block.manager) is kind and manager in (None, block.manager) and block.owner is strands.running()
 
 

@@ -35,6 +35,7 @@ _HAS_EAGER_TASKS = sys.version_info >= (3, 12)
 
 _SEND = opmap["SEND"]
 _AWAIT_ENTRY = bytes((opmap["GET_AWAITABLE"], 1))
+_ENDS_BLOCK = opmap["WITH_EXCEPT_START"]
 _BEFORE_WITH = opmap.get("BEFORE_WITH")  # up to Python 3.13
 _LOAD_SPECIAL = opmap.get("LOAD_SPECIAL")  # from Python 3.14 on
 
@@ -92,11 +93,11 @@ class Entrant:
     The call of ``__exit__`` comes through the same wrappers, from the same statement, in whichever thread or task.
     """
 
-    __slots__ = ("_statement", "_wrappers")
+    __slots__ = ("_wrappers", "statement")
 
     def __init__(self) -> None:
         frames = _of_running_task(_frames())
-        self._statement = next(map(_line, _entering(frames)), None)
+        self.statement = next(map(_line, _entering(frames)), None)
         self._wrappers: list[weakref.ref[object]] = []
         for frame in frames:
             if frame.f_code.co_name in _ENTRIES and not _is_ours(frame):
@@ -104,26 +105,24 @@ class Entrant:
                 with contextlib.suppress(TypeError):
                     self._wrappers.append(weakref.ref(_receiver(frame)))
 
-    @property
-    def has_statement(self) -> bool:
-        return self._statement is not None
-
     def marks(self) -> list[object]:
         """Return what an exit is recognised by: the line of the statement, and the ids of the wrappers."""
         wrappers = [reference() for reference in self._wrappers]
         marks: list[object] = [id(wrapper) for wrapper in wrappers if wrapper is not None]
-        return marks if self._statement is None else [*marks, self._statement]
+        return marks if self.statement is None else [*marks, self.statement]
 
 
 def exiting(entrants: Iterable[Entrant]) -> list[Entrant]:
     """Return those of ``entrants`` that the running call of ``__exit__`` is known to come from, if there are any."""
+    frames = _frames()
+    lines = {*map(_line, frames)}  # Python counts the end of a block as a part of its `with` line
     by_mark: dict[object, list[Entrant]] = {}
     for entrant in entrants:
-        for mark in entrant.marks():
-            by_mark.setdefault(mark, []).append(entrant)
+        if entrant.statement is None or entrant.statement in lines:  # or else only its wrapper is the same
+            for mark in entrant.marks():
+                by_mark.setdefault(mark, []).append(entrant)
     known: list[Entrant] = []
-    for frame in _frames() if by_mark else ():
-        # Python counts the end of a block as a part of its `with` line.
+    for frame in frames if by_mark else ():
         matching = by_mark.get(_line(frame), [])
         if not matching and frame.f_code.co_name in _EXITS:
             matching = by_mark.get(id(_receiver(frame)), [])
@@ -134,9 +133,31 @@ def exiting(entrants: Iterable[Entrant]) -> list[Entrant]:
     return known
 
 
-def running_frames() -> set[int]:
-    """Return the ids of the frames that the caller runs in."""
-    return {*map(id, _frames())}
+top_frames: Callable[[], dict[int, FrameType]] = sys._current_frames  # pyright: ignore[reportPrivateUsage]
+"""Returns the frame that each thread is running."""
+
+
+def runs_in(frame: FrameType | None) -> bool:
+    """Return whether the caller was called from ``frame``."""
+    return frame in _frames()
+
+
+def is_any_in_generators_block(tops: Iterable[FrameType]) -> bool:
+    """Return whether one of these frames of other threads may be running in a generator with a ``with`` statement."""
+    for top in tops:
+        frame: FrameType | None = top
+        while frame is not None:
+            caller = frame.f_back
+            # A generator that has been suspended since has forgotten its callers, so nothing is known of those.
+            if frame.f_code.co_flags & _GENERATOR and (caller is None or _ENDS_BLOCK in frame.f_code.co_code[::2]):
+                return True
+            frame = caller
+    return False
+
+
+def asking_code() -> CodeType | None:
+    """Return the code of the function that has called holdfast."""
+    return next((frame.f_code for frame in _frames() if not _module(frame).startswith("holdfast.")), None)
 
 
 def is_in_job() -> bool:
@@ -154,12 +175,12 @@ def is_only_thread() -> bool:
     if threading.current_thread() is not main or "greenlet" in sys.modules:
         return False
     own = {one.ident for one in threading.enumerate() if one is main or is_background(one)}
-    return own.issuperset(sys._current_frames())  # pyright: ignore[reportPrivateUsage]
+    return own.issuperset(top_frames())
 
 
 def named_by(threads: set[threading.Thread]) -> Iterator[Any]:
     """Yield the objects that the running functions of ``threads`` name: as variables, or as attributes of ``self``."""
-    frames = sys._current_frames()  # pyright: ignore[reportPrivateUsage]
+    frames = top_frames()
     for thread in threads:
         frame = None if is_background(thread) else frames.get(thread.ident or 0)
         while frame is not None:

@@ -2,19 +2,23 @@
 
 A block in a plain function ends only when that function goes on. But a generator can be handed to another thread or
 task, with its open block. A plain block records nothing about its place, so this asks the garbage collector who has the
-block's exit. That is slow, and is done only before a wait for oneself would be refused.
+block's exit. That walks the heap, and is done only before a wait for oneself would be refused.
+
+`gc.get_objects` must not be used here. Its list would refer to tuples that other threads are still building, and
+CPython raises `SystemError` in those threads.
 """
 
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable
-from types import AsyncGeneratorType, CoroutineType, FrameType, FunctionType, GeneratorType, MethodType
+import operator
+import threading
+from functools import partial
+from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType, MethodType
 from typing import Any, cast
 
 from . import call_stack
 
-_GENERATORS = (GeneratorType, AsyncGeneratorType)
 _EXITS = ("__exit__", "__aexit__")
 
 
@@ -23,52 +27,42 @@ def may_end_elsewhere(exit_call: object, *, stops_loop: bool) -> bool:
 
     A wait that ``stops_loop`` also keeps all asynchronous generators from being finished.
     """
-    generators = _other_generators((GeneratorType,) if stops_loop else _GENERATORS)
-    for generator in generators:
-        # The collector cannot see into a generator that is running in another thread, so that may have the exit. It
-        # may also be resumed at any moment, which is why its state is read on both sides of the look.
-        was_running = _is_running(generator)
-        referents = map(id, gc.get_referents(generator))
-        if was_running or _is_running(generator):
-            return True
-        if id(exit_call) in referents:
-            # The generator of a `@contextmanager` is as bound to its place as the statement that has entered it.
-            outer_exit = _exit_of_helper(generator)
-            return outer_exit is None or may_end_elsewhere(outer_exit, stops_loop=stops_loop)
-    # A statement keeps its exit to itself. Whatever else has it, such as an `ExitStack`, can be handed on.
-    statements = (FrameType, CoroutineType, *_GENERATORS)
-    return any(type(referrer) not in statements for referrer in gc.get_referrers(exit_call))
+    # The collector cannot see into a generator that is running, so the stacks of the other threads have to show that.
+    # Both looks are made by C code in one step, so that no other thread resumes or suspends a generator in between.
+    looks: Any = (partial(gc.get_referrers, exit_call), call_stack.top_frames)
+    referrers, top_frames = map(operator.call, looks)
+    del top_frames[threading.get_ident()]  # or this frame would refer to itself, and keep the exit after its end
+    holders = [found for found in referrers if found is not looks[0].args]
+    if not holders:  # it is in a running function
+        return call_stack.is_any_in_generators_block(top_frames.values())
+    return any(_may_be_handed_on(holder, stops_loop=stops_loop) for holder in holders)
 
 
-def _other_generators(kinds: tuple[type, ...]) -> list[Any]:
-    """Return the unfinished generators that may have a ``with`` statement, except those that the caller runs in."""
-    callers = call_stack.running_frames()
-    generators = [found for found in gc.get_objects() if type(found) in kinds]
-    return [generator for generator in generators if _may_have_block(generator, callers)]
+def _may_be_handed_on(holder: Any, *, stops_loop: bool) -> bool:
+    """Return whether another thread or task may get to the exit that ``holder`` has."""
+    kind = cast(object, type(holder))
+    if kind in (FrameType, CoroutineType) or (kind is AsyncGeneratorType and stops_loop):
+        return False
+    if kind not in (GeneratorType, AsyncGeneratorType):
+        return True  # a statement keeps its exit to itself, but an `ExitStack` or a job's arguments can go anywhere
+    if call_stack.runs_in(holder.gi_frame if kind is GeneratorType else holder.ag_frame):
+        return False
+    # The generator of a `@contextmanager` is as bound to its place as the statement that has entered it.
+    outer_exit = _exit_of_helper(holder)
+    return outer_exit is None or may_end_elsewhere(outer_exit, stops_loop=stops_loop)
 
 
-def _may_have_block(generator: Any, callers: set[int]) -> bool:
-    frame: FrameType | None = generator.gi_frame if type(generator) is GeneratorType else generator.ag_frame
-    return frame is not None and id(frame) not in callers and frame.f_code.co_name != "<genexpr>"
-
-
-def _is_running(generator: Any) -> bool:
-    if type(generator) is GeneratorType:
-        return bool(generator.gi_running)
-    return bool(generator.ag_running) and generator.ag_await is None
-
-
-def _exit_of_helper(generator: object) -> Callable[..., object] | None:
+def _exit_of_helper(generator: object) -> object:
     """Return the exit that was looked up on the context manager that contextlib has made of ``generator``, or None.
 
     From Python 3.14 on, a statement makes no such object. The caller then waits, as it does in any doubt.
     """
-    for found in gc.get_objects():
-        is_exit = type(found) is MethodType and _is_exit_of_contextlib(found.__func__)
-        if is_exit and getattr(found.__self__, "gen", None) is generator:
-            return cast("Callable[..., object]", found)
+    referrers = gc.get_referrers(generator)
+    # An object refers to its attributes directly, or through a dictionary.
+    if attributes := [found for found in referrers if type(found) is dict and "gen" in found]:
+        referrers += gc.get_referrers(*attributes)
+    helpers = [found for found in referrers if type(found).__module__ == "contextlib"]
+    for found in gc.get_referrers(*helpers) if helpers else ():
+        if type(found) is MethodType and found.__name__ in _EXITS:
+            return found
     return None
-
-
-def _is_exit_of_contextlib(function: object) -> bool:
-    return type(function) is FunctionType and function.__module__ == "contextlib" and function.__name__ in _EXITS

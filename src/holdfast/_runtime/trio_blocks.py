@@ -97,3 +97,31 @@ def _statuses_around(task: Any) -> Iterator[Any]:
     while status is not None:
         yield status
         status = status.parent
+
+
+class ScopeCanceller:
+    """Does what `BlockCanceller` does by trio's public names alone. Its blocks have to end in trio's order."""
+
+    def __init__(self) -> None:
+        self._scope = trio.CancelScope()
+        self._scope.__enter__()
+
+    def fire(self) -> None:
+        self._scope.cancel()
+
+    def disarm(self, error: BaseException | None) -> bool:
+        try:
+            caught = self._scope.__exit__(type(error) if error else None, error, error.__traceback__ if error else None)
+        except BaseExceptionGroup:
+            # trio takes this scope's cancellation out of a group, and raises the rest. The caller still has all of it.
+            return True
+        return error is not None and bool(caught)
+
+
+def canceller_type() -> type[BlockCanceller | ScopeCanceller]:
+    """Return `BlockCanceller` if this version of trio has the private names that it uses. Call this in a task."""
+    task = trio.lowlevel.current_task()
+    status = getattr(task, "_cancel_status", None)
+    has_tree = all(hasattr(status, name) for name in ("parent", "children", "tasks"))
+    can_edit = hasattr(task, "_activate_cancel_status") and hasattr(trio.CancelScope(), "_cancel_status")
+    return BlockCanceller if has_tree and can_edit else ScopeCanceller

@@ -20,7 +20,7 @@ from ..contract import BlockingLink, Deliver, Request
 from ..model import Signal, Turnstile
 from .interface import SystemRuntime
 from .threads import refuse_subinterpreter
-from .trio_blocks import BlockCanceller
+from .trio_blocks import canceller_type
 
 T = TypeVar("T")
 
@@ -74,12 +74,12 @@ class TrioRuntime(SystemRuntime):
         self._background: set[trio.CancelScope] = set()
         self._closed = trio.Event()
         self._has_stopped = False
+        self.block_canceller = canceller_type()
         self.on_cancelled: Callable[[object], object] = id
         """What to call before the connections are closed, which ends the leases on some engines."""
         self.spawn(self._keep_open(), "holdfast-link")
 
     blocks = False
-    block_canceller = staticmethod(BlockCanceller)
     lock = staticmethod(trio.Lock)
 
     async def sleep(self, delay_s: float) -> None:

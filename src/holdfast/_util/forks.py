@@ -112,4 +112,4 @@ def importing() -> contextlib.AbstractContextManager[None]:
 
 
 in_child(_imports.forget_threads, first=True)  # for a fork by C code
-around(int, int, check)
+around(before=lambda: None, in_parent=lambda: None, at_once=check)

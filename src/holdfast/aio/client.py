@@ -293,7 +293,7 @@ class Client(AsyncClientBase):
         return self
 
     async def __aexit__(self, *exc: object) -> None:
-        self._end_block()  # asyncio only
+        self._count_as_user()  # asyncio only
         await self.aclose()
 
 

@@ -83,7 +83,7 @@ class AsyncClientBase(CommonClient):
             runtime.new_link = self._engine.async_link
         return self._session_on(runtime)
 
-    def _end_block(self) -> None:
+    def _count_as_user(self) -> None:
         """Note that an ``async with`` block closes the client. Its loop counts as a user, even without a session."""
         self._spares_work = True
 

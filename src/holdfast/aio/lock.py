@@ -44,9 +44,6 @@ class Lock(Acquired[Lease]):
 
     __slots__ = ("_client", "_spec")
 
-    _borrows = True
-    """Whether this shares a lease that the caller's own transaction keeps for `once`."""
-
     def __init__(self, client: AsyncClientBase, spec: LockSpec) -> None:
         self._client = client
         self._spec = spec
@@ -89,9 +86,10 @@ class Lock(Acquired[Lease]):
             while spec.reentrant and (outer := held.callers(spec.key)) is not None:
                 if (lease := outer._twin())._join(outer):
                     return self._record(session, lease, block, asker)
-            outer = held.lent(spec.key) if spec.key in held.by_key and self._borrows else None
-            if outer is not None and (lease := outer._twin())._join(outer):
-                return self._record(session, lease, block, asker)
+            if spec.key in held.by_key and (outer := self._borrowed(session, block)) is not None:
+                lease = outer._twin()
+                if lease._join(outer):
+                    return self._record(session, lease, block, asker)
             if waits and (spec.key in held.by_key or spec.turnstile.kind == "rwlock"):
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
@@ -112,6 +110,13 @@ class Lock(Acquired[Lease]):
             if lease is not None:
                 lease._give_up()
             raise
+
+    def _borrowed(self, session: Session, block: Block | None) -> Any:
+        """Return the lease that the caller's own transaction keeps for `once`, if this acquisition may share it."""
+        spec = self._spec
+        # That lease is renewed until it is released, and the caller of `acquire()` may count on an expiry instead.
+        counts_on_expiry = block is None and (not spec.renew or spec.max_hold_s is not None)
+        return None if counts_on_expiry else session.held_leases.lent(spec.key)
 
     def _record(self, session: Session, lease: Lease, block: Block | None, asker: Strand | None = None) -> Lease:
         spec = self._spec

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Coroutine
 from typing import Any, Generic, Self, TypeVar
 
 from .._runtime import blocks
@@ -29,8 +29,9 @@ class Acquired(ABC, Generic[L]):
             raise
 
     @block_exit
-    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        await self._exit(self._entered_by_hand(), error)
+    def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> Coroutine[Any, Any, None]:
+        # The call decides which block ends, since a wrapper may leave the rest to another task.
+        return self._exit(self._entered_by_hand(), error)
 
     @abstractmethod
     def _enter(self, block: blocks.Block) -> Awaitable[L]: ...

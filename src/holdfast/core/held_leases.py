@@ -98,7 +98,7 @@ class Acquisition:
     def is_anonymous(self) -> bool:
         """Whether this may be ended by a call that does not say which acquisition it means."""
         if self.entrant is not None:
-            return self.is_entry and not self.entrant.has_statement
+            return self.is_entry and self.entrant.statement is None
         return self.block is None and not self.is_passed_on
 
     def post(self, signal: Signal) -> None:
@@ -136,6 +136,8 @@ class HeldLeases:
         self._lost, self._released = deque[Acquisition](), deque[Acquisition]()
         self.settled: deque[tuple[str, Strand, Callable[[], Any]]] = deque(maxlen=REMEMBERED)
         """The last calls of `Lock.release`: the key, who had acquired it, and a weak reference to the lease."""
+        self._producers: deque[object] = deque(maxlen=64)
+        """The code that has rightly asked for a lock whose block it had handed on."""
 
     def after_fork(self) -> None:
         self._mutex = self._new_mutex()  # another thread may have had the old one
@@ -156,6 +158,7 @@ class HeldLeases:
         if block is not None and manager is not None:
             if block.exit_call is None:
                 new.entrant = Entrant()
+                block.is_wrapped = new.entrant.statement is not None
             block.begin(manager, new)
         self._add(new)
         if manager is None and hasattr(lease, "_claim_state"):  # a pair of locks has none
@@ -167,7 +170,7 @@ class HeldLeases:
     def _add(self, new: Acquisition) -> None:
         by_key, key, strand = self.by_key, new.key, new.strand
         if key in by_key:
-            earlier = self.of(key, strand)
+            earlier = self.acquisitions_by(key, strand)
             for old in earlier:
                 if old.lease is None and not old.awaits_release:
                     self.remove(old)
@@ -218,16 +221,18 @@ class HeldLeases:
 
     def forget(self, key: str, is_meant: Callable[[Any], bool]) -> None:
         """Forget those acquisitions of the running thread or task whose lease ``is_meant``."""
-        for one in self.of(key, self.strand()):
-            if is_meant(one.lease):
-                self.remove(one)
+        for found in self.acquisitions_by(key, self.strand()):
+            if is_meant(found.lease):
+                self.remove(found)
 
     def enter(self, lease: Any, block: Block) -> None:
         """Record that a ``with`` block begins on ``lease``, which from now on is that block's."""
         lease._note_user()
-        earlier = [one for one in [*lease._claim_state.watchers] if type(one) is Acquisition and one.lease is lease]
-        for one in earlier:
-            one.is_passed_on = True
+        earlier = [
+            found for found in [*lease._claim_state.watchers] if type(found) is Acquisition and found.lease is lease
+        ]
+        for found in earlier:
+            found.is_passed_on = True
         if earlier:
             self.push(earlier[-1].key, lease, block, traced=earlier[-1].origin is not None)
 
@@ -239,30 +244,30 @@ class HeldLeases:
 
     def lent(self, key: str) -> Any:
         """Return the lease that the running work's transaction keeps, or None. A wait for it could never end."""
-        for kept in self.of(key, self.strand()):
+        for kept in self.acquisitions_by(key, self.strand()):
             if kept.is_lent and kept.is_held and work.owns(kept):
                 return kept.lease
         return None
 
-    def of(self, key: str, strand: Strand) -> list[Acquisition]:
+    def acquisitions_by(self, key: str, strand: Strand) -> list[Acquisition]:
         """Return the acquisitions of a lock by one thread or task, the oldest first."""
         return [*self.by_key.get(key, {}).get(strand, ())]
 
-    def everyones(self, key: str) -> list[Acquisition]:
+    def acquisitions(self, key: str) -> list[Acquisition]:
         """Return the acquisitions of a lock by all threads and tasks."""
-        return [one for some in [*self.by_key.get(key, {}).values()] for one in [*some]]
+        return [found for some in [*self.by_key.get(key, {}).values()] for found in [*some]]
 
     def _near(self, key: str) -> list[Acquisition]:
         """Return the acquisitions that may be the running work's, the oldest first."""
         strand = self.strand()
-        moved = [one for one in [*self._movable] if one.key == key and one.strand is not strand]
+        moved = [found for found in [*self._movable] if found.key == key and found.strand is not strand]
         # A thread that has a lock, and runs an event loop under it, stands still meanwhile.
-        outer = self.of(key, strand.thread) if self._blocks and strand.thread is not strand else ()
-        return [*filter(_encloses_caller, moved), *outer, *self.of(key, strand)]
+        outer = self.acquisitions_by(key, strand.thread) if self._blocks and strand.thread is not strand else ()
+        return [*filter(_encloses_caller, moved), *outer, *self.acquisitions_by(key, strand)]
 
     def leases(self, key: str) -> list[Any]:
         """Return the leases that the running thread or task has acquired, and that are still held by whoever."""
-        leases = [acquisition.lease for acquisition in self.of(key, self.strand()) if acquisition.is_held]
+        leases = [acquisition.lease for acquisition in self.acquisitions_by(key, self.strand()) if acquisition.is_held]
         return [lease for lease in leases if lease is not None]
 
     def give_back(self, acquisition: Acquisition) -> bool:
@@ -282,38 +287,42 @@ class HeldLeases:
 
     def callers(self, key: str) -> Any:
         """Return the held lease of the running work, which a reentrant lock may share, or None."""
-        near = [one for one in self._near(key) if one.is_held and not one.is_passed_on]
-        for one in reversed(near):
+        near = [found for found in self._near(key) if found.is_held and not found.is_passed_on]
+        for found in reversed(near):
             # Only the innermost holder's thread or task gets in. So of the tasks of a thread, one is inside at a time.
-            same = (other for other in reversed(near) if other.shares is one.shares and other.strand is one.strand)
-            if one.shares[-1:] == [one.share] and any(map(self._is_callers, same)):
-                return one.lease
+            same = (other for other in reversed(near) if other.shares is found.shares and other.strand is found.strand)
+            if found.shares[-1:] == [found.share] and any(map(self._is_callers, same)):
+                return found.lease
         return None
 
-    def _is_callers(self, one: Acquisition) -> bool:
-        if _encloses_caller(one):
+    def _is_callers(self, found: Acquisition) -> bool:
+        if _encloses_caller(found):
             return True
-        if not work.owns(one):
+        if not work.owns(found):
             return False
         if not self._blocks:
             return True
-        if (origin := one.origin) is not None:
+        if (origin := found.origin) is not None:
             return not origin.seems_other_work()
-        return one.is_in_statement or not call_stack.is_in_job()
+        return found.is_in_statement or not call_stack.is_in_job()
 
     def stuck(self, key: str, *, for_ever: bool) -> list[Acquisition]:
         """Return the acquisitions that will not be released while the running code waits, perhaps ``for_ever``."""
-        near = [one for one in self._near(key) if one.is_held]
-        stuck = [one for one in near if one.is_in_statement and self._is_callers(one)]
-        if self._blocks and (strand := self.strand()).thread.has_tasks:  # which all stand still in a wait
-            near += (
-                tasks := [one for one in self.everyones(key) if one.strand.thread is strand.thread and one.is_held]
-            )
-            stuck += [one for one in tasks if one.is_in_statement and one.strand not in (strand, strand.thread)]
+        near = [acquisition for acquisition in self._near(key) if acquisition.is_held]
+        stuck = [acquisition for acquisition in near if acquisition.is_in_statement and self._is_callers(acquisition)]
+        strand = self.strand()
+        if self._blocks and strand.thread.has_tasks:
+            # A blocking wait stops all tasks of its thread.
+            of_thread = [found for found in self.acquisitions(key) if found.strand.thread is strand.thread]
+            of_thread = [found for found in of_thread if found.is_held]
+            near += of_thread
+            stuck += [
+                found for found in of_thread if found.is_in_statement and found.strand not in (strand, strand.thread)
+            ]
         # Without another thread, nobody can have been given a lease.
         if near and for_ever and self._blocks and call_stack.is_only_thread():
             stuck = near
-        return [*{id(one.shares): one for one in stuck}.values()]
+        return [*{id(acquisition.shares): acquisition for acquisition in stuck}.values()]
 
     def may_have_moved(self, stuck: list[Acquisition], *, for_ever: bool) -> bool:
         """Return whether other code may end one of these blocks, such as a worker that resumes its generator.
@@ -322,10 +331,14 @@ class HeldLeases:
         """
         if for_ever and self._blocks and call_stack.is_only_thread():
             return False
+        # A producer that hands its generators to workers comes here each time. It pays for the search only once.
+        if (asking := call_stack.asking_code()) in self._producers:
+            return True
         for acquisition in stuck:
             block = acquisition.block
             exit_call = block and block.exit_call and block.exit_call()
             if exit_call is None or moved_blocks.may_end_elsewhere(exit_call, stops_loop=self._blocks):
+                self._producers.append(asking)
                 return True
         # A block that has ended during the search was not found by it.
         return not all(acquisition.is_held for acquisition in stuck)
@@ -340,6 +353,7 @@ def _encloses_caller(acquisition: Acquisition) -> bool:
 def _warn_of_late_release(earlier: list[Acquisition], lease: Any) -> None:
     """Log a warning if a release of one of the ``earlier`` acquisitions of its thread or task would free ``lease``."""
     lost = [old for old in earlier if old.is_anonymous and old.awaits_release and old.is_lost]
+    lost = [old for old in lost if old.entrant is None or not old.entrant.marks()]  # a wrapper's exit is exact
     # A program that never releases a lost lease is in no danger, and is told only once.
     is_told = any(old.was_followed for old in lost)
     for old in lost:

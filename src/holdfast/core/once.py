@@ -498,7 +498,10 @@ class KeyRun(Run):
             self._session.renewer.release_unused(self._lease)
 
     def _let_go(self) -> bool:
-        """End this run's use of its lease. Return False if the program has acquired the lock too, and still has it."""
+        """End this run's use of its lease. Return False if the program has acquired the lock too, and still has it.
+
+        A second call changes nothing, so `abort` may follow `commit`.
+        """
         return self.handle is None or self.handle._let_go()  # pyright: ignore[reportPrivateUsage]
 
 

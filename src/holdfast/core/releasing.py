@@ -24,11 +24,12 @@ def settle(held: HeldLeases, key: str, name: str) -> Any:
     Raises `LeaseLost` if it is lost, and `Misuse` if there is none, or if it is not known which one is meant.
     """
     forks.check()
-    while isinstance(meant := _meant(held, key, name), Acquisition):
-        if held.give_back(meant):
+    while True:
+        meant = _meant(held, key, name)
+        if not isinstance(meant, Acquisition):
+            return meant
+        if held.give_back(meant):  # or else another release has taken it meanwhile
             break
-    else:
-        return meant
     lease = meant.lease
     if not meant.is_entry:
         held.remove(meant)
@@ -43,18 +44,18 @@ def settle(held: HeldLeases, key: str, name: str) -> Any:
 def _meant(held: HeldLeases, key: str, name: str) -> Any:
     """Return the acquisition that is meant, or the lease of one whose release was settled and has never run."""
     strand = held.strand()
-    own = [acquisition for acquisition in held.of(key, strand) if not acquisition.is_given_back]
+    own = [acquisition for acquisition in held.acquisitions_by(key, strand) if not acquisition.is_given_back]
     own_unreleased = [acquisition for acquisition in own if acquisition.awaits_release]
     if len(own_unreleased) == 1:
         return own_unreleased[0]
     if of_this_work := [*filter(work.owns, own_unreleased)]:
         return of_this_work[-1]
-    unreleased = [acquisition for acquisition in held.everyones(key) if acquisition.awaits_release]
+    unreleased = [acquisition for acquisition in held.acquisitions(key) if acquisition.awaits_release]
     # The caller may have let another task await its `acquire()`.
     if asked_for := [found for found in unreleased if found.asker is strand and found.strand.has_ended()]:
         return asked_for[-1]
     if own_unreleased:  # the caller has acquired them in other contexts
-        return _choose(held, own_unreleased[::-1], doubted=own_unreleased, name=name)
+        return _take_one_of(held, own_unreleased[::-1], doubted=own_unreleased, name=name)
 
     # The caller has nothing to release, so it may mean what another thread or task has left.
     others = _releasable_by_anybody(unreleased)
@@ -75,7 +76,7 @@ def _meant(held: HeldLeases, key: str, name: str) -> Any:
             f"this thread or task does not hold {name} any more, and this may be its second release; to release "
             "what an ended thread or task has left, call release() on its lease object, or in a new thread or task"
         )
-    return _choose(held, left, doubted=others, name=name)
+    return _take_one_of(held, left, doubted=others, name=name)
 
 
 def _is_left_to(caller: Strand, acquisition: Acquisition) -> bool:
@@ -85,7 +86,7 @@ def _is_left_to(caller: Strand, acquisition: Acquisition) -> bool:
     )
 
 
-def _choose(held: HeldLeases, candidates: list[Acquisition], doubted: list[Acquisition], name: str) -> Acquisition:
+def _take_one_of(held: HeldLeases, candidates: list[Acquisition], doubted: list[Acquisition], name: str) -> Acquisition:
     """Return the first of ``candidates`` for a release that may be meant for any of them.
 
     Which permit of a semaphore is freed changes nothing for others, while a refusal would leak one. But if one of
@@ -107,7 +108,7 @@ def entered_by_hand(held: HeldLeases, key: str, manager: object, *, names_lock: 
     If the key ``names_lock``, the caller may also have acquired that lock in another way, or through another object.
     """
     while True:
-        acquisitions = held.everyones(key)
+        acquisitions = held.acquisitions(key)
         entries = [found for found in acquisitions if found.is_entry and _manager_of(found) is manager]
         exited = _exited(held.strand(), entries, acquisitions if names_lock else [])
         if exited is None:
@@ -125,13 +126,16 @@ def _exited(caller: Strand, entries: list[Acquisition], acquisitions: list[Acqui
     """
     by_entrant = {found.entrant: found for found in acquisitions or entries if found.entrant and found.is_entry}
     known = [by_entrant[entrant] for entrant in call_stack.exiting(by_entrant)]
+    # `ExitStack.push` after `acquire()` makes such an exit too.
+    acquired = [
+        found for found in acquisitions if found.strand is caller and found.is_anonymous and found.awaits_release
+    ]
     anonymous = [entry for entry in entries if entry.is_anonymous]
-    own = [found for found in acquisitions if found.strand is caller]
-    # `ExitStack.push` after `acquire()` makes such an exit.
-    acquired = [found for found in own if found.is_anonymous and found.awaits_release]
+    anonymous += [found for found in acquired if found.is_lost and found not in anonymous]
     own_blocks = [entry for entry in entries if entry.strand is caller]
-    by_hand = [entry for entry in entries if entry.entrant is not None]
-    candidates = known or anonymous or acquired or own_blocks or by_hand
+    wrapped = [entry for entry in entries if entry.entrant is not None]
+    # The surest come first. A block of a statement comes last, since its own exit is still to come.
+    candidates = known or anonymous or acquired or own_blocks or wrapped
     if of_caller := [entry for entry in candidates if entry.strand is caller]:
         return of_caller[-1]
     # This exit may be late for a lost lease, and must then not free a later holder.
@@ -144,7 +148,7 @@ def end_block(entry: Acquisition, name: str) -> Any:
     held = entry.held
     if entry.is_given_back:
         # The block has released its lock by hand. If it has acquired the lock again, it ends that acquisition.
-        own = held.of(entry.key, entry.strand)
+        own = held.acquisitions_by(entry.key, entry.strand)
         later = own[own.index(entry) + 1 :] if entry in own else []
         again = next((found for found in reversed(later) if found.block is None and found.awaits_release), None)
         held.remove(entry)

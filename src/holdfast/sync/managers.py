@@ -30,7 +30,8 @@ class Acquired(ABC, Generic[L]):
 
     @block_exit
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        self._exit(self._entered_by_hand(), error)
+        # The call decides which block ends, since a wrapper may leave the rest to another thread.
+        return self._exit(self._entered_by_hand(), error)
 
     @abstractmethod
     def _enter(self, block: blocks.Block) -> L: ...

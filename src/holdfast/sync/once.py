@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, ParamSpec, TypeVar, cast
 
+from .._runtime.blocks import Block
 from .._runtime.threads import drive
 from ..core import once as recipes
 from ..core import releasing
@@ -19,6 +20,7 @@ from ..core.locks import lease as leases
 from ..core.locks.names import call_namer, check_result, decorate_inside, is_method_object
 from ..core.locks.options import LockSpec
 from ..core.once import KeyRules, OnceRun, Periods, Run
+from ..core.session import Session
 from .lifetime import ClientBase
 from .lock import Lock, _Call
 from .threads import check_function
@@ -32,10 +34,11 @@ class _RunLock(Lock):
 
     __slots__ = ("_run",)
 
-    _borrows = False  # the lease is kept in order to keep out a second run
-
     def __init__(self, client: ClientBase, spec: LockSpec, run: Run) -> None:
         self._client, self._spec, self._run = client, replace(spec, timeout_s=run.lock_timeout_s), run
+
+    def _borrowed(self, session: Session, block: Block | None) -> None:
+        """Share no lease, since a transaction keeps one in order to keep out a second run."""
 
     def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
         lock = Lock(self._client, self._spec)

@@ -138,7 +138,7 @@ async def acquire(
 
 
 def settle(new: Any) -> Any:
-    """Return the pair that a call of ``release()`` means. Raises as `HeldLeases.settle` does."""
+    """Return the pair that a call of ``release()`` means. Raises as `releasing.settle` does."""
     return releasing.settle(new._client._held_leases, *key_and_name(new._spec))
 
 

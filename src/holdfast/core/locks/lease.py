@@ -78,8 +78,11 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
     check_timeout(timeout_s)
     if not in_block and timeout_s == 0:
         return spec.strategy  # like `try_acquire`, this only asks whether the lock is free
-    if any(acquisition.ends_by_itself for acquisition in [*own, *other_side]):
-        return spec.strategy  # the caller may wait for a lease that expires, for example with renewal turned off
+    # The caller may wait for a lease that expires, for example with renewal turned off. But a block inside a block
+    # would begin only when the outer one has lost its lease.
+    expiring = [acquisition for acquisition in [*own, *other_side] if acquisition.ends_by_itself]
+    if any(not (in_block and acquisition.is_in_statement) for acquisition in expiring):
+        return spec.strategy
     if other_side and spec.weight == 1:
         way_out = (
             "for writing, and would wait for itself if it also asked for the read lock: skip the read lock, "
