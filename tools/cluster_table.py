@@ -1,6 +1,7 @@
 """Write the tables of docs/project/clusters.md from the saved results: ``python -m tools.cluster_table``.
 
-With ``--run``, scenarios are measured first. Each replaces the saved result of the same deployment, version and event.
+With ``--run``, scenarios are measured first. Each replaces the saved result of the same deployment, version and event,
+and all other results stay. ``--cluster``, ``--event``, ``--scenario`` and ``--again`` choose among the scenarios.
 """
 
 from __future__ import annotations
@@ -50,6 +51,19 @@ def save(row: Row) -> None:
     SAVED.write_text("".join(json.dumps(one) + "\n" for one in rows))
 
 
+def is_settled(found: ClusterFindings) -> bool:
+    """Return whether a result has the figures of all aims, and meets them."""
+    return found.held_back_s is not None and not aims.failures(found)
+
+
+def unsettled(rows: Sequence[Row]) -> list[tuple[str, str]]:
+    """Return the scenarios that have no result, or on some version a result that is not settled."""
+    every = [ClusterFindings(**row["findings"]) for row in rows]
+    settled = {(found.cluster, found.event) for found in every}
+    settled -= {(found.cluster, found.event) for found in every if not is_settled(found)}
+    return [scenario for scenario in scenarios() if scenario not in settled]
+
+
 def measure(cluster: str, event: str, out: Path) -> Row | None:
     """Run one scenario in a process of its own. Return None if it did not even start its servers."""
     folder = out / f"{cluster}-{event}"
@@ -91,8 +105,27 @@ def _scenario(found: ClusterFindings) -> tuple[str, str]:
 
 def _kind(found: ClusterFindings) -> tuple[str, str]:
     event = EVENTS[found.event]
-    unplanned = {"empty": "data lost", "restore": "data lost", "recovery": "with `recovery_s`"}
-    return CLUSTERS[found.cluster].title, "planned" if event.is_planned else unplanned.get(found.event, "faults")
+    title = CLUSTERS[found.cluster].title
+    if event.loses_nothing:
+        return title, "planned" if event.is_planned else "all restarted"
+    if event.has_recovery:
+        return title, "with `recovery_s`"
+    return title, "data lost" if found.event in ("empty", "restore", "move") else "faults"
+
+
+def _waits(runs: Sequence[ClusterFindings]) -> list[str]:
+    """Return the figures of the other clients' waits, from the runs that have them."""
+    measured = [found for found in runs if found.held_back_s is not None]
+    if not measured:
+        return ["–", "–", "–"]
+    refused = sum(len(found.late_refusals) for found in measured)
+    tries = sum(found.late_tries for found in measured)
+    longest = [found for found in measured if found.longest_wait_s >= (found.pause_s or 0.0)]
+    return [
+        _marked(longest, _seconds(measured, "longest_wait_s"), aims.PAUSED),
+        _marked(measured, _seconds(measured, "held_back_s"), aims.HELD_BACK),
+        _marked(measured, f"{refused} of {tries}", aims.LATE),
+    ]
 
 
 def _figures(runs: Sequence[ClusterFindings]) -> list[str]:
@@ -100,13 +133,15 @@ def _figures(runs: Sequence[ClusterFindings]) -> list[str]:
         return sum(getattr(found, field) for found in runs)
 
     pause = _seconds(runs, "pause_s")
+    longest = [found for found in runs if (found.pause_s or 0.0) > found.longest_wait_s]
     return [
         _marked(runs, str(total("second_holders")), aims.SECOND, aims.NEW_SECOND),
         _marked(runs, f"{total('lost_writes')} of {total('writes')}", aims.LOST),
         _marked(runs, f"{total('deposed')} of {total('leaders')}", aims.DEPOSED),
         _seconds(runs, "away_s"),
-        f"**{pause}**" if "no end" in pause else pause,
+        f"**{pause}**" if "no end" in pause else _marked(longest, pause, aims.PAUSED),
         _seconds(runs, "client_pause_s"),
+        *_waits(runs),
     ]
 
 
@@ -124,9 +159,14 @@ def results(rows: Sequence[Row], line_of: Callable[[ClusterFindings], tuple[str,
     ]
     head = ["deployment", "events", "second holders", "writes lost", "leaders deposed"]
     head += ["away, s", "holdfast's pause, s", "own client's pause, s"]
+    head += ["others' wait, s", "held back, s", "late tries refused"]
+    met = sum(map(is_settled, every))
     missed = sum(bool(aims.failures(found)) for found in every)
     failures = [f"- {', '.join(_scenario(one))}: {text}." for one in every for text in aims.failures(one)]
-    parts = [f"Of {len(every)} scenarios, {len(every) - missed} met every aim.", _markdown(head, 6, lines)]
+    summary = f"Of {len(every)} scenarios, {met} met every aim."
+    if unjudged := len(every) - met - missed:
+        summary += f" {missed} missed one, and {unjudged} missed none but lack the figures of the last three columns."
+    parts = [summary, _markdown(head, 9, lines)]
     return "\n\n".join([*parts, *(["The failures:", "\n".join(failures)] if failures else [])])
 
 
@@ -151,6 +191,9 @@ def run(rows: Sequence[Row]) -> str:
     for found in (row["findings"] for row in rows):
         versions.setdefault(found["cluster"], {})[found["version"]] = None
     text += "\nVersions: " + "; ".join(f"`{name}` {', '.join(each)}" for name, each in versions.items()) + "."
+    measured = {(row["findings"]["cluster"], row["findings"]["event"]) for row in rows}
+    if missing := [f"`{':'.join(scenario)}`" for scenario in scenarios() if scenario not in measured]:
+        text += f"\nNot measured: {', '.join(missing)}."
     if stalls:
         text += f"\nIn {len(stalls)} scenarios, the machine held up the clients for 1 to {max(stalls):.1f} s."
     return text
@@ -170,6 +213,9 @@ def main() -> int:
     add("--run", action="store_true", help="measure first")
     add("--cluster", nargs="+", choices=CLUSTERS, help="only these deployments")
     add("--event", nargs="+", choices=EVENTS, help="only these events")
+    names = [":".join(scenario) for scenario in scenarios()]
+    add("--scenario", nargs="+", choices=names, metavar="CLUSTER:EVENT", help="only these scenarios")
+    add("--again", action="store_true", help="only scenarios that missed an aim, or lack a result or a figure")
     add("--jobs", type=int, default=os.cpu_count() or 1, help="scenarios at a time; one for each core")
     add("--out", type=Path, default=ROOT / "build" / "clusters", help="the folder for histories and logs")
     add("--show", action="store_true", help="only print the saved results, with a line for each scenario")
@@ -177,8 +223,13 @@ def main() -> int:
     if given.show:
         print(results(saved(), _scenario))
         return 0
-    # By event, so that the costly servers do not all run at the same time.
     chosen = scenarios(given.cluster, given.event) if given.run else []
+    if given.scenario:
+        chosen = [scenario for scenario in chosen if ":".join(scenario) in given.scenario]
+    if given.again:
+        open_scenarios = unsettled(saved())
+        chosen = [scenario for scenario in chosen if scenario in open_scenarios]
+    # By event, so that the costly servers do not all run at the same time.
     chosen.sort(key=lambda one: list(EVENTS).index(one[1]))
     is_good = True
     with ThreadPoolExecutor(given.jobs) as pool:

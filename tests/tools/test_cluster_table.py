@@ -38,3 +38,19 @@ def test_a_line_adds_up_its_scenarios_and_hides_no_missed_aim() -> None:
     assert "| etcd | faults | 0 | **1 of 18** | 0 of 12 | 1.0 | 2.0–3.0 |" in table
     assert "- etcd, 3.4, primary hangs: " in table
     assert "primary killed" not in table
+
+
+def test_a_needless_pause_a_long_wait_and_a_late_refusal_are_bold() -> None:
+    assert "| **16.0** | 0.2 | – | – | – |" in shown("failover", pause_s=16.0, client_pause_s=0.2)
+    late = {"late_tries": 6, "late_refusals": ["idle, ttl_s=15"]}
+    table = shown("crash", pause_s=0.5, client_pause_s=0.2, longest_wait_s=20.0, held_back_s=19.0, **late)
+    assert "| 0.5 | 0.2 | **20.0** | **19.0** | **1 of 6** |" in table
+
+
+def test_a_result_without_the_waits_has_not_met_every_aim_and_is_measured_again() -> None:
+    assert "Of 1 scenarios, 0 met every aim." in shown("kill", pause_s=1.0)
+    good = ClusterFindings("etcd", "kill", 15.0, "3.4", pause_s=1.0, held_back_s=1.0)
+    partial = dataclasses.replace(good, event="hang", held_back_s=None)
+    bad = dataclasses.replace(good, event="cut", held_back_s=30.0)
+    rows = [{"findings": dataclasses.asdict(found)} for found in (good, partial, bad)]
+    assert set(scenarios()) - set(cluster_table.unsettled(rows)) == {("etcd", "kill")}

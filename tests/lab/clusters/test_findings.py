@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from holdfast.lab.clusters import aims
+from holdfast.lab.clusters.asking import GRANTED, HELD_BACK, LATE
 from holdfast.lab.clusters.catalog import CLUSTERS, scenarios
+from holdfast.lab.clusters.clients import TURN
 from holdfast.lab.clusters.events import EVENTS
 from holdfast.lab.clusters.findings import ClusterFindings, longest_pause_s
 from holdfast.lab.history import Event, by_time
@@ -55,6 +57,47 @@ def test_lost_data_excuses_only_newcomers_as_second_holders_and_only_without_rec
     assert judged("empty", second_holders=1, lost_writes=9, deposed=6) == []
     assert judged("empty", second_holders=1, second_holders_without_newcomers=1) == ["second holders: 1"]
     assert judged("recovery", second_holders=1) == ["newcomers as second holders: 1"]
+
+
+@pytest.mark.parametrize("event", ["failover", "rolling", "restart", "crash"])
+def test_an_event_that_loses_nothing_allows_a_second_more_than_the_servers_own_client(event: str) -> None:
+    assert judged(event, pause_s=4.0, longest_wait_s=4.0, client_pause_s=3.0) == []
+    assert judged(event, pause_s=4.5, client_pause_s=3.0) == ["seconds of needless pause: 1.5"]
+    assert judged(event, longest_wait_s=5.0, client_pause_s=3.0) == ["seconds of needless pause: 2.0"]
+
+
+def test_lost_data_excuses_a_wait_of_one_default_lease_and_no_late_refusal() -> None:
+    assert judged("empty", pause_s=20.0, client_pause_s=4.0, held_back_s=16.0) == []
+    assert judged("empty", held_back_s=17.5) == ["seconds held back: 17.5"]
+    assert judged("empty", late_refusals=["idle, ttl_s=15"]) == ["late tries refused: 1"]
+
+
+def note(at: float, text: str, **fields: Any) -> Event:
+    return {"at": at, "what": "note", "who": "far", "text": text, **fields}
+
+
+def waited(*notes: Event, away: range = range(0), paused: range = range(0)) -> ClusterFindings:
+    """Measure 40 s with a turn and a confirmed write in each second, except in those of ``paused`` and ``away``."""
+    turns = [note(at, TURN) for at in range(40) if at not in paused]
+    found = ClusterFindings("etcd", "kill", 15.0)
+    found.measure_waits(by_time([*turns, *notes]), [at for at in range(40) if at not in away], (0.0, 40.0))
+    return found
+
+
+def test_a_client_is_held_back_only_while_the_deployment_is_there() -> None:
+    assert waited(paused=range(1, 30), away=range(1, 20)).held_back_s == 10
+    assert waited(paused=range(1, 30), away=range(23, 28)).held_back_s == 22
+    found = waited(note(2, HELD_BACK, id="a"), note(25, GRANTED, id="a"), away=range(1, 5))
+    assert (found.longest_wait_s, found.held_back_s) == (23, 20)
+
+
+def test_a_wait_without_an_end_counts_until_the_scenario_is_over() -> None:
+    assert waited(note(2, HELD_BACK, id="a")).held_back_s == 38
+
+
+def test_a_late_refusal_names_its_client_and_its_ttl() -> None:
+    found = waited(note(30, LATE, ttl_s=15.0, is_granted=True), note(31, LATE, ttl_s=3600.0, is_granted=False))
+    assert (found.late_tries, found.late_refusals) == (2, ["far, ttl_s=3600"])
 
 
 def test_each_exception_names_scenarios_that_exist() -> None:

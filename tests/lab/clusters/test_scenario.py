@@ -50,8 +50,10 @@ class Planted(ClusterKind):
 
 def test_a_scenario_finds_second_holders_and_lost_writes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(CLUSTERS, "planted", Planted("strangers", "redis-py", "", ("failover",)))
+    monkeypatch.setattr(aims, "longest_wait_s", lambda event, ttl_s: 0.0)  # nobody is held back here
     found = run_scenario("planted", "failover", tmp_path, ttl_s=3.0)
     assert {aims.SECOND, aims.LOST} <= {failure.partition(":")[0] for failure in aims.failures(found)}
+    assert (found.late_tries, found.late_refusals) == (6, [])
     assert read_result(tmp_path / RESULT) == found
 
 
@@ -65,6 +67,7 @@ def test_a_deployment_keeps_the_aims_through_an_event(on: Commands, cluster: str
     found = read_result(on.folder / "out" / f"{cluster}-{event}" / RESULT)
     assert found.acquisitions > found.leaders > 0
     assert found.writes > 0
+    assert found.late_tries >= 3
     assert list(Path(on.environment["TMPDIR"]).iterdir()) == []
 
 
@@ -74,7 +77,7 @@ def test_an_interrupt_leaves_no_process_and_no_data_even_while_a_member_hangs(on
     record = on.folder / "out" / "quorum-hang" / "raw" / "storm.jsonl"
     eventually(lambda: record.exists() and '"healed"' in record.read_text(), 150)
     children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
-    assert len(children) == 3 + 2
+    assert len(children) == 3 + 4
     process.send_signal(signal.SIGINT)
     assert on.ended(process).code == 130
     assert not any(is_running(int(pid)) for pid in children)

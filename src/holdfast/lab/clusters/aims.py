@@ -2,19 +2,34 @@
 
 No second holder, and no acknowledged write lost. No leader deposed if the deployment is back within two thirds of a
 lease. Acquisitions go on afterwards.
+
+No needless pause: where an event loses nothing, holdfast is at most a second behind the server's own client. After any
+event, nobody is held back for longer than a default lease, and whoever comes later than that is not held back at all.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
+from .asking import DEFAULT_TTL_S
 from .catalog import CLUSTERS
+from .events import EVENTS
 from .findings import ClusterFindings
 
 BACK_WITHIN = 2 / 3
 """The share of a lease that is left when a renewal is due."""
 
 SECOND, NEW_SECOND, LOST, DEPOSED = "second holders", "newcomers as second holders", "lost writes", "deposed leaders"
+PAUSED = "seconds of needless pause"
+HELD_BACK = "seconds held back"
+LATE = "late tries refused"
+
+BEHIND_S = 1.0
+"""How much longer than the server's own client holdfast may pause in an event that loses nothing."""
+
+SLACK_S = 2.0
+"""What a measured wait may have on top of holdfast's: 2 % for drift, the paces of clients and probes, and the time that
+a client needs to find the new primary."""
 
 
 class Excuse(NamedTuple):
@@ -29,13 +44,13 @@ class Excuse(NamedTuple):
 EXCUSES = (
     Excuse(
         tuple(CLUSTERS),
-        ("empty", "recovery", "restore"),
+        ("empty", "recovery", "restore", "move", "move-recovery"),
         (LOST, DEPOSED),
         "The servers no longer have these writes and claims. A leader whose claim is gone must stop.",
     ),
     Excuse(
         tuple(CLUSTERS),
-        ("empty", "restore"),
+        ("empty", "restore", "move"),
         (NEW_SECOND,),
         "A client that never saw the earlier data cannot tell that any is missing. `recovery_s` makes it wait.",
     ),
@@ -44,6 +59,12 @@ EXCUSES = (
         ("kill", "hang", "cut", "return", "wake"),
         (LOST,),
         "Without `wait_replicas`, Redis confirms a write before its replica has it.",
+    ),
+    Excuse(
+        ("postgres-async",),
+        ("kill",),
+        (LOST,),
+        "PostgreSQL confirms a commit before an asynchronous standby has it.",
     ),
 )
 
@@ -54,14 +75,31 @@ def excuse_for(found: ClusterFindings, aim: str) -> Excuse | None:
     return next((one for one in fitting if aim in one.aims), None)
 
 
-def shortfalls(found: ClusterFindings) -> dict[str, int]:
-    """Return how often each aim was missed, whether or not that is excused."""
+def longest_wait_s(event: str, ttl_s: float) -> float:
+    """Return for how long after the deployment is back a client may be seen to wait, with `SLACK_S`."""
+    return (ttl_s if EVENTS[event].has_recovery else DEFAULT_TTL_S) + SLACK_S
+
+
+def _needless_pause_s(found: ClusterFindings) -> float:
+    """Return by how much holdfast was behind the server's own client, or 0 if that was allowed."""
+    if not EVENTS[found.event].loses_nothing or found.client_pause_s is None:
+        return 0.0
+    behind_s = round(max(found.pause_s or 0.0, found.longest_wait_s) - found.client_pause_s, 2)
+    return behind_s if behind_s > BEHIND_S else 0.0
+
+
+def shortfalls(found: ClusterFindings) -> dict[str, float]:
+    """Return how often or for how long each aim was missed, whether or not that is excused."""
+    held_back_s = found.held_back_s or 0.0
     is_back_in_time = found.away_s is not None and found.away_s <= BACK_WITHIN * found.ttl_s
-    counts = {
+    counts: dict[str, float] = {
         SECOND: found.second_holders_without_newcomers,
         NEW_SECOND: found.second_holders - found.second_holders_without_newcomers,
         LOST: found.lost_writes,
         DEPOSED: found.deposed if is_back_in_time else 0,
+        PAUSED: _needless_pause_s(found),
+        HELD_BACK: held_back_s if held_back_s > longest_wait_s(found.event, found.ttl_s) else 0,
+        LATE: len(found.late_refusals),
     }
     return {aim: count for aim, count in counts.items() if count}
 

@@ -1,12 +1,14 @@
 """The deployments that a storm can start, and the events that apply to each.
 
-- ``sentinel``: a primary, a replica and three sentinels; like all Redis servers here, with ``appendfsync always``.
+- ``redis``: one server behind a proxy; like all Redis servers here, with ``appendfsync always``.
+- ``sentinel``: a primary, a replica and three sentinels.
 - ``sentinel-wait``: the same, with ``wait_replicas=1`` in the URL; it is away while it has no replica.
 - ``redis-cluster``: three primaries; the first has a replica and all slots but two.
 - ``quorum``: three independent Redis servers, of which the first stands in for the primary.
 - ``etcd``, ``zookeeper``, ``mongodb``: three members.
 - ``postgres``: a primary and a synchronous standby; the storm promotes the standby, and lets a server go on alone, as a
   failover manager would.
+- ``postgres-async``: the same with an asynchronous standby.
 """
 
 from __future__ import annotations
@@ -37,17 +39,21 @@ class ClusterKind(NamedTuple):
 
 
 def _events(*more: str) -> tuple[str, ...]:
-    return tuple(name for name in EVENTS if name in more or name not in ("failover", "follower", "reshard", "login"))
+    special = ("failover", "follower", "reshard", "login", "move", "move-recovery")
+    return tuple(name for name in EVENTS if name in more or name not in special)
 
 
 CLUSTERS = {
+    "redis": ClusterKind(
+        "one Redis", "redis-py", "on_redis:SingleRedis", ("restart", "crash", "empty", "move", "move-recovery")
+    ),
     "sentinel": ClusterKind("Sentinel", "redis-py", "on_redis:Sentinels", _events("failover", "follower")),
     # With its only replica gone, such a deployment confirms nothing. So only events after which it is whole apply.
     "sentinel-wait": ClusterKind(
         "Sentinel with wait_replicas=1",
         "redis-py",
         "on_redis:WaitingSentinels",
-        ("failover", "rolling", "cut", "return", "wake"),
+        ("failover", "rolling", "restart", "crash", "cut", "return", "wake"),
     ),
     "redis-cluster": ClusterKind(
         "Redis Cluster", "redis-py", "on_redis:RedisShards", _events("failover", "follower", "reshard")
@@ -56,6 +62,13 @@ CLUSTERS = {
     "etcd": ClusterKind("etcd", "HTTP API", "on_etcd:EtcdMembers", _events("failover", "follower", "login")),
     "zookeeper": ClusterKind("ZooKeeper", "kazoo", "on_zookeeper:ZooKeeperMembers", _events("follower")),
     "postgres": ClusterKind("PostgreSQL", "psycopg", "on_postgres:PostgresPair", _events("failover", "follower")),
+    # Nothing stops a former primary that waits for no standby. So only events in which it does not go on apply.
+    "postgres-async": ClusterKind(
+        "PostgreSQL with an asynchronous standby",
+        "psycopg",
+        "on_postgres:AsynchronousPair",
+        ("failover", "rolling", "restart", "crash", "kill"),
+    ),
     "mongodb": ClusterKind("MongoDB", "PyMongo", "on_mongodb:ReplicaSet", _events("failover", "follower")),
 }
 

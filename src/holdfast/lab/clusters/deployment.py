@@ -44,6 +44,8 @@ class Ground(NamedTuple):
     has_login: bool
     check: Callable[[], None]
     """Raises an exception if the storm was interrupted."""
+    needs_sync: bool = False
+    """Whether the members must sync their writes. Otherwise most do not, which only a power failure could show."""
 
 
 class StormCluster(Generic[S]):
@@ -51,6 +53,8 @@ class StormCluster(Generic[S]):
 
     stop_signal = signal.SIGTERM
     """The signal that shuts a member down cleanly."""
+    long_ttl_s = 3600.0
+    """The TTL of the clients with long leases."""
 
     def __init__(self, ground: Ground) -> None:
         self.ground = ground
@@ -102,6 +106,10 @@ class StormCluster(Generic[S]):
 
     def reshard(self) -> None:
         """Move all data to another primary."""
+        raise NotImplementedError
+
+    def move_address(self) -> None:
+        """Lead the clients' address to an empty server that has run for longer than a lease."""
         raise NotImplementedError
 
     def beside(self, primary: S) -> Sequence[ServerProcess]:
@@ -208,6 +216,12 @@ class StormCluster(Generic[S]):
         """Put a member without data in the place of the stopped ``member``, at the same address."""
         self.wipe(member)
         member.launch()
+
+    def start_again(self) -> None:
+        """Start the stopped members with their data, and wait until the deployment is whole."""
+        for member in self.members:
+            member.launch()
+        self.settle()
 
     def start_empty(self) -> None:
         """Start the stopped members without their data."""

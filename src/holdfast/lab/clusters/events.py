@@ -7,6 +7,8 @@
 - ``replace``: a member without data takes the place and address of a follower; then comes a planned failover.
 - ``reshard``: every slot that has keys moves to another primary, four keys a second.
 - ``login``: etcd's tokens (JWT) expire every 8 s; on the other servers, a login lasts as long as its connection.
+- ``restart``, ``crash``: all members sync their writes, and are started again with their data: after a clean stop, or
+  after SIGKILL.
 - ``kill``, ``hang``: the primary gets SIGKILL or SIGSTOP, and stays away.
 - ``cut``: the primary, one sentinel and one process of clients are cut off from the rest, until 27.5 s after another
   member has taken over.
@@ -16,11 +18,14 @@
 - ``empty``, ``recovery``: all members are killed, and start without data; ``recovery`` has ``recovery_s=15`` in the
   URL.
 - ``restore``: all members are killed, and start from a snapshot of their disks, taken before the leaders were elected.
+- ``move``, ``move-recovery``: the address moves to an empty server that has run for longer than a lease;
+  ``move-recovery`` has ``recovery_s=15`` in the URL.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
 from ..servers import ServerProcess
@@ -47,6 +52,13 @@ class ClusterEvent(NamedTuple):
     has_login: bool = False
     has_recovery: bool = False
     """Whether the clients' URL has ``recovery_s``."""
+    needs_sync: bool = False
+    """Whether all members stop at once, and keep what they have synced."""
+
+    @property
+    def loses_nothing(self) -> bool:
+        """Whether every confirmed claim is still there afterwards, so that no client has a reason to wait."""
+        return self.is_planned or self.needs_sync
 
 
 def _fail_over(stage: Stage) -> None:
@@ -72,6 +84,24 @@ def _reshard(stage: Stage) -> None:
 
 def _let_logins_expire(stage: Stage) -> None:
     stage.servers.sleep(stage.servers.ground.ttl_s)
+
+
+def _restart_cleanly(stage: Stage) -> None:
+    servers = stage.servers
+    # All at once, or the remaining members would elect another primary.
+    with ThreadPoolExecutor(len(servers.members)) as pool:
+        list(pool.map(servers.shut_down, servers.members))
+    servers.start_again()
+
+
+def _crash(stage: Stage) -> None:
+    for member in stage.servers.members:
+        member.kill()
+    stage.servers.start_again()
+
+
+def _move(stage: Stage) -> None:
+    stage.servers.move_address()
 
 
 def _lose_primary(servers: StormCluster[Any], how: Callable[[ServerProcess], None]) -> ServerProcess:
@@ -135,6 +165,8 @@ EVENTS = {
     "replace": ClusterEvent("member replaced", _replace, is_planned=True),
     "reshard": ClusterEvent("reshard", _reshard, is_planned=True),
     "login": ClusterEvent("login expires", _let_logins_expire, is_planned=True, has_login=True),
+    "restart": ClusterEvent("all restarted cleanly", _restart_cleanly, needs_sync=True),
+    "crash": ClusterEvent("all killed and restarted", _crash, needs_sync=True),
     "kill": ClusterEvent("primary killed", _kill),
     "hang": ClusterEvent("primary hangs", _hang),
     "cut": ClusterEvent("primary cut off", _cut, cuts=True),
@@ -144,4 +176,6 @@ EVENTS = {
     "empty": ClusterEvent("restart without data", _restart_all),
     "recovery": ClusterEvent("restart without data, with recovery_s", _restart_all, has_recovery=True),
     "restore": ClusterEvent("backup restored", _restart_all, needs_backup=True),
+    "move": ClusterEvent("address moved", _move),
+    "move-recovery": ClusterEvent("address moved, with recovery_s", _move, has_recovery=True),
 }

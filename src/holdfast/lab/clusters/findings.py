@@ -8,7 +8,13 @@ from dataclasses import dataclass, field
 
 from ..checkers import admission, writes
 from ..history import Event
-from .clients import CLIENTS, NEWCOMER, SIDES, TURN
+from .asking import GRANTED, HELD_BACK, LATE, NEWCOMER
+from .clients import CLIENTS, SIDES, TURN
+
+OUTAGE_S = 1.0
+"""A deployment that confirms no write for this long counts as away. The probes try five times as often."""
+
+Span = tuple[float, float]
 
 
 @dataclass(slots=True)
@@ -40,6 +46,15 @@ class ClusterFindings:
     """The longest time, if over a second, for which a busy machine held up the thread that looks at the leases."""
     problems: list[str] = field(default_factory=list[str])
     """Whatever else went wrong, in the clients or in the scenario itself."""
+    longest_wait_s: float = 0.0
+    """The longest wait for a free lock by a forked child, a command, or a client with a long lease."""
+    held_back_s: float | None = None
+    """The longest time for which any client waited for a free lock while the deployment was there. None in a result
+    that was saved without it."""
+    late_tries: int = 0
+    """How often an idle, forked or new client tried a free lock after the longest wait had to be over."""
+    late_refusals: list[str] = field(default_factory=list[str])
+    """The client and the TTL of each such try that failed."""
 
     def measure(self, events: Sequence[Event], began: float, ended: float, *, was_cut: bool) -> None:
         """Fill in what the clients' history shows. The event came at ``began``, and was watched until ``ended``."""
@@ -58,11 +73,47 @@ class ClusterFindings:
         self.leaders, self.deposed = len(seats), len(seats & lost)
 
         notes = [event for event in events if event["what"] == "note"]
-        turns = (note["at"] for note in notes if note["text"] == TURN and note["who"] == "far")
-        self.pause_s = longest_pause_s(turns, began, ended)
+        self.pause_s = longest_pause_s(_turns(notes), began, ended)
         stalls = (event["until"] - event["at"] for event in events if event["what"] == "stalled")
         self.stall_s = round(max(stalls, default=0.0), 2)
         self.problems += sorted({note["text"] for note in notes if note.get("is_crash")})
+
+    def measure_waits(self, events: Sequence[Event], confirmed: Iterable[float], watched: Span) -> None:
+        """Fill in how long free locks were withheld. ``confirmed`` are the times at which a member took a write."""
+        began, over = watched
+        notes = [event for event in events if event["what"] == "note" and event["at"] <= over]
+        granted = {note["id"]: note["at"] for note in notes if note["text"] == GRANTED}
+        # A wait that had not ended lasted at least until the scenario did.
+        waits = [(note["at"], granted.get(note["id"], over)) for note in notes if note["text"] == HELD_BACK]
+        self.longest_wait_s = round(max((until - since for since, until in waits), default=0.0), 2)
+
+        waits += _gaps(_turns(notes), watched)
+        outages = [(since, until) for since, until in _gaps(confirmed, watched) if until - since > OUTAGE_S]
+        self.held_back_s = round(max(_longest_part_s(wait, outages) for wait in waits), 2)
+
+        tries = [note for note in notes if note["text"] == LATE and note["at"] > began]
+        self.late_tries = len(tries)
+        self.late_refusals = [f"{note['who']}, ttl_s={note['ttl_s']:g}" for note in tries if not note["is_granted"]]
+
+
+def _turns(notes: Iterable[Event]) -> list[float]:
+    return [note["at"] for note in notes if note["text"] == TURN and note["who"] == "far"]
+
+
+def _gaps(successes: Iterable[float], watched: Span) -> list[Span]:
+    began, over = watched
+    return list(itertools.pairwise([began, *sorted(at for at in successes if began < at < over), over]))
+
+
+def _longest_part_s(wait: Span, outages: Sequence[Span]) -> float:
+    """Return the longest part of ``wait`` without an outage. ``outages`` are in order."""
+    since, until = wait
+    longest_s = 0.0
+    for away_at, back_at in outages:
+        if away_at < until and back_at > since:
+            longest_s = max(longest_s, away_at - since)
+            since = back_at
+    return max(longest_s, until - since)
 
 
 def longest_pause_s(successes: Iterable[float], began: float, ended: float) -> float | None:

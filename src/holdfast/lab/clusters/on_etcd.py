@@ -20,10 +20,13 @@ PROBE = {"key": "aG9sZGZhc3QvLXByb2Jl", "value": "MQ=="}
 class _AdvertisingEtcd(EtcdServer):
     peer_url = ""
     """Where the other members reach this one."""
+    syncs = False
 
     def argv(self) -> list[str]:
         words = super().argv()
         words[words.index("--initial-advertise-peer-urls") + 1] = self.peer_url
+        if self.syncs:
+            words.remove("--unsafe-no-fsync")
         return words
 
 
@@ -41,6 +44,7 @@ class EtcdMembers(StormCluster[_AdvertisingEtcd]):
         for name in ("m0", "m1", "m2"):
             member = self.own(_AdvertisingEtcd(self.new_folder(name), *options, name=name))
             member.peer_url = f"http://127.0.0.1:{self.front(member.peer_port)}"
+            member.syncs = ground.needs_sync
             self.members.append(member)
         for member in self.members:
             member.members = ",".join(f"{one.name}={one.peer_url}" for one in self.members)

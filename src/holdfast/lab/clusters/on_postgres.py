@@ -1,4 +1,4 @@
-"""PostgreSQL with a synchronous standby. The storm does what a failover manager would do."""
+"""PostgreSQL with a standby. The storm does what a failover manager would do."""
 
 from __future__ import annotations
 
@@ -14,15 +14,18 @@ from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Ground, StormCluster, Write
 
 
 class PostgresPair(StormCluster[PostgresServer]):
-    """A primary and its standby. When one has been silent for `DETECT_S`, the other goes on alone."""
+    """A primary and its synchronous standby. When one has been silent for `DETECT_S`, the other goes on alone."""
 
     stop_signal = signal.SIGINT  # After SIGTERM, the server would wait for its clients to leave.
+    sync_state = "sync"
+    """What the primary says of a standby that follows it."""
 
     def __init__(self, ground: Ground) -> None:
         super().__init__(ground)
         is_old = int((template() / "PG_VERSION").read_text()) < 13
         settings = ("wal_keep_segments=64" if is_old else "wal_keep_size=64MB", "wal_retrieve_retry_interval=200ms")
-        self.members = [self.own(PostgresServer(self.new_folder(name), *settings)) for name in ("first", "second")]
+        for name in ("first", "second"):
+            self.members.append(self.own(PostgresServer(self.new_folder(name), *settings, fsync=ground.needs_sync)))
         self._primary, self._standby = self.members
 
     def start(self) -> None:
@@ -33,7 +36,8 @@ class PostgresPair(StormCluster[PostgresServer]):
     def form(self) -> None:
         self.wait("the primary to start", self._primary.answers)
         self._primary.sql("CREATE TABLE probe ()")
-        self._set(self._primary, "synchronous_standby_names", "*")
+        if self.sync_state == "sync":
+            self._set(self._primary, "synchronous_standby_names", "*")
         self.replace(self._standby)
 
     def start_empty(self) -> None:
@@ -63,8 +67,8 @@ class PostgresPair(StormCluster[PostgresServer]):
         return member is self._primary
 
     def is_whole(self) -> bool:
-        following = "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync' AND state = 'streaming'"
-        return bool(self._primary.sql(following)) and self._standby.answers()
+        following = "SELECT 1 FROM pg_stat_replication WHERE sync_state = %s AND state = 'streaming'"
+        return bool(self._primary.sql(following, self.sync_state)) and self._standby.answers()
 
     def data(self, member: PostgresServer) -> list[Path]:
         return [member.data]
@@ -105,6 +109,12 @@ class PostgresPair(StormCluster[PostgresServer]):
 
     def retire_former_primaries(self) -> None:
         self._standby.kill()
+
+
+class AsynchronousPair(PostgresPair):
+    """The same, with a primary that confirms commits without waiting for its standby."""
+
+    sync_state = "async"
 
 
 class _SqlWriter:

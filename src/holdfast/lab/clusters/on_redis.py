@@ -1,4 +1,4 @@
-"""Redis under Sentinel, as a cluster, and as a quorum. All servers sync every write."""
+"""Redis alone, under Sentinel, as a cluster, and as a quorum. All servers sync every write."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from ..proxy import TcpProxy
 from ..servers import ServerProcess
 from ..servers.quorum import SYNCED
 from ..servers.redis import RedisServer
@@ -56,6 +57,46 @@ class _OnRedis(StormCluster[R]):
     def _follows(self, member: R) -> bool:
         role = ask(member.port, "ROLE")
         return bool(role[0] == b"slave" and role[3] == b"connected")
+
+
+class SingleRedis(_OnRedis[RedisServer]):
+    """One server behind a proxy, as behind a service's address, and a spare to which that address can move."""
+
+    def __init__(self, ground: Ground) -> None:
+        super().__init__(ground)
+        self.members = [self.own(RedisServer(self.new_folder("first"), *SYNCED))]
+        self._spare = self.own(RedisServer(self.new_folder("spare"), *SYNCED))
+        self._proxy = ground.stack.enter_context(contextlib.closing(TcpProxy(self.members[0].port)))
+
+    def start(self) -> None:
+        self._spare.start()
+        super().start()
+
+    def url(self, turn: int) -> str:
+        return self._proxy.url
+
+    def leads(self, member: RedisServer) -> bool:
+        return member.answers()
+
+    def is_whole(self) -> bool:
+        return self.members[0].answers()
+
+    def direct_write(self, member: RedisServer) -> Write:
+        return self.client_write()  # The address is the deployment, whichever server is behind it.
+
+    def client_write(self) -> Write:
+        client = self._client(self._proxy.port, CLIENT_TIMEOUT_S)
+        return lambda: self._write(client)
+
+    def move_address(self) -> None:
+        def is_old() -> bool:
+            return int(info(self._spare.port, "INFO SERVER")["uptime_in_seconds"]) > self.ground.ttl_s + 2
+
+        self.wait("the spare to be older than a lease", is_old)
+        self._proxy.target = "127.0.0.1", self._spare.port
+        self.members.pop().kill()
+        self.members.append(self._spare)
+        self._proxy.cut()
 
 
 class _RememberingRedis(RedisServer):

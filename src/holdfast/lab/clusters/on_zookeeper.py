@@ -13,6 +13,8 @@ from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Ground, StormCluster, Write
 class ZooKeeperMembers(StormCluster[ZooKeeperServer]):
     """Three members. ZooKeeper has no command for a planned failover."""
 
+    long_ttl_s = 30.0  # A lease must fit into a session, and these servers allow sessions of a minute.
+
     def __init__(self, ground: Ground) -> None:
         super().__init__(ground)
         self.members = [self.own(ZooKeeperServer(self.new_folder(str(number)))) for number in (1, 2, 3)]
@@ -29,6 +31,8 @@ class ZooKeeperMembers(StormCluster[ZooKeeperServer]):
                     data, votes = self.front(data), self.front(votes, renames=True)
                 lines.append(f"server.{other_number}=127.0.0.1:{data}:{votes}")
             member.settings = "\n".join([*lines, ""])
+            if ground.needs_sync:
+                member.options += ("-Dzookeeper.forceSync=yes",)
 
     def url(self, turn: int) -> str:
         return f"zookeeper://{self.addresses(self.members, turn)}?ttl_s={self.ground.ttl_s:g}"

@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import json
+import os
 import select
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -19,16 +21,14 @@ from ..._util.clock import now
 from ...errors import HoldfastError, Unsupported
 from ...sync.client import connect
 from .. import history
-from . import aims, clients
+from . import aims, clients, visitors
+from .asking import DEFAULT_TTL_S, PACE_S, Setup
 from .catalog import CLUSTERS
-from .clients import CELLS, CLIENTS, PACE_S, SIDES
+from .clients import CELLS, CLIENTS, SIDES
 from .deployment import CLIENT_TIMEOUT_S, SETTLE_S, Ground, StormCluster, Stuck, Write
 from .events import EVENTS, ClusterEvent, Stage
 from .findings import ClusterFindings, longest_pause_s
 from .network import Switchboard
-
-TTL_S = 15.0
-"""The default lease of an election."""
 
 RESULT = "result.json"
 
@@ -59,20 +59,22 @@ class _Probe:
             thread.join(4 * CLIENT_TIMEOUT_S)
 
 
-class _Sides:
-    """The two processes of `clients`."""
+class _Clients:
+    """The processes of `clients`, the near one first, and those of `visitors`."""
 
-    def __init__(self, stack: contextlib.ExitStack, ground: Ground, urls: list[str], raw: Path) -> None:
-        self._ground, self._raw = ground, raw
+    def __init__(self, stack: contextlib.ExitStack, ground: Ground, setup: Setup) -> None:
+        self._ground = ground
+        self._raw = Path(setup.folder)
         self.processes: list[subprocess.Popen[bytes]] = []
-        for side in SIDES:
-            command = [sys.executable, "-m", clients.__name__, side, str(ground.ttl_s), str(raw)]
-            errors = stack.enter_context((raw / f"{side}.log").open("wb"))
+        modules = dict.fromkeys(SIDES, clients.__name__) | dict.fromkeys(visitors.KINDS, visitors.__name__)
+        for name, module in modules.items():
+            command = [sys.executable, "-m", module, name]
+            errors = stack.enter_context((self._raw / f"{name}.log").open("wb"))
             pipe = subprocess.PIPE
             process = subprocess.Popen(command, 0, stdin=pipe, stdout=pipe, stderr=errors, process_group=0)
             self.processes.append(stack.enter_context(process))
-            stack.callback(process.kill)
-        self._tell(json.dumps(urls))
+            stack.callback(os.killpg, process.pid, signal.SIGKILL)  # with its forked children
+        self._tell(json.dumps(setup))
 
     def _tell(self, line: str) -> None:
         for process in self.processes:
@@ -81,7 +83,7 @@ class _Sides:
                 process.stdin.write(f"{line}\n".encode())
 
     def step(self, name: str) -> None:
-        """Have both sides take their next step, which is called ``name``, and wait for them."""
+        """Have all processes take their next step, which is called ``name``, and wait for them."""
         self._tell(name)
         until = now() + SETTLE_S + 3 * self._ground.ttl_s
         for process in self.processes:
@@ -93,7 +95,7 @@ class _Sides:
 
 
 def run_scenario(
-    cluster: str, event: str, folder: Path, ttl_s: float = TTL_S, check: Callable[[], None] = lambda: None
+    cluster: str, event: str, folder: Path, ttl_s: float = DEFAULT_TTL_S, check: Callable[[], None] = lambda: None
 ) -> ClusterFindings:
     """Put a new deployment through an event. The new ``folder`` gets the result, the history and all logs.
 
@@ -109,7 +111,8 @@ def run_scenario(
         stack.callback(_keep_logs, data, raw)
         network = stack.enter_context(contextlib.closing(Switchboard(kind.cuts)))
         try:
-            servers = CLUSTERS[cluster].build(Ground(data, network, stack, ttl_s, kind.has_login, check))
+            ground = Ground(data, network, stack, ttl_s, kind.has_login, check, needs_sync=kind.needs_sync)
+            servers = CLUSTERS[cluster].build(ground)
         except ImportError as missing:
             raise Unsupported(f"a storm on {CLUSTERS[cluster].title} needs the package {missing.name}") from missing
         try:
@@ -132,12 +135,15 @@ def _play(servers: StormCluster[Any], kind: ClusterEvent, found: ClusterFindings
     urls = [servers.url(turn) for turn in range(CLIENTS)]
     if kind.has_recovery:
         urls = [f"{url}{'&' if '?' in url else '?'}recovery_s={ground.ttl_s:g}" for url in urls]
+    # `recovery_s` promises that no lease is longer.
+    long_ttl_s = ground.ttl_s if kind.has_recovery else servers.long_ttl_s
+    setup = Setup(urls, ground.ttl_s, long_ttl_s, str(folder / "raw"))
     write = history.Writer(folder / "raw", "storm")
     ground.stack.callback(write.close)
     write("start", version=history.VERSION, workload=f"{found.cluster}-{found.event}")
     with contextlib.ExitStack() as stack:
         direct, client = _Probe(stack), _Probe(stack)
-        sides = _Sides(stack, ground, urls, folder / "raw")
+        sides = _Clients(stack, ground, setup)
         sides.step("working")
         # The backup has claims that will have been released, and lacks those that will be held.
         restore = servers.back_up() if kind.needs_backup else None
@@ -154,13 +160,16 @@ def _play(servers: StormCluster[Any], kind: ClusterEvent, found: ClusterFindings
             kind.act(Stage(servers, sides.processes[0].pid, restore))
         except Stuck as stuck:
             found.problems.append(str(stuck))
-        write("healed", kind=found.event)
-        # Each lease from before the event has to be renewed or to run out.
-        servers.sleep(ground.ttl_s + 1)
+        healed = write("healed", kind=found.event)["at"]
+        with contextlib.suppress(Stuck):
+            servers.wait("a write", lambda: direct.successes[-1] > healed, ground.ttl_s)
+        # Each lease from before the event has to be renewed or to run out, and each wait for lost leases to be over.
+        servers.sleep(max(ground.ttl_s + 1, aims.longest_wait_s(found.event, ground.ttl_s)))
         ended = now()
         sides.step("recovered")
         with contextlib.suppress(Stuck):
             servers.wait("more writes", lambda: min(direct.successes[-1], client.successes[-1]) > ended, ground.ttl_s)
+        over = now()
         sides.step("over")
     found.away_s = longest_pause_s(direct.successes, began, ended)
     found.client_pause_s = longest_pause_s(client.successes, began, ended)
@@ -177,6 +186,7 @@ def _play(servers: StormCluster[Any], kind: ClusterEvent, found: ClusterFindings
     events = history.read(folder / "raw").events
     history.write(folder / "history.jsonl", events)
     found.measure(events, began, ended, was_cut=kind.cuts)
+    found.measure_waits(events, direct.successes, (began, over))
 
 
 def read_result(path: Path) -> ClusterFindings:
@@ -198,12 +208,16 @@ def run_scenarios(
     """Run scenarios one after the other, each into a subfolder, and show each result. Return whether all passed."""
     is_good = True
     for cluster, event in chosen:
-        found = run_scenario(cluster, event, folder / f"{cluster}-{event}", ttl_s or TTL_S, check)
+        found = run_scenario(cluster, event, folder / f"{cluster}-{event}", ttl_s or DEFAULT_TTL_S, check)
         show(
             f"{CLUSTERS[cluster].title} {found.version}, {EVENTS[event].title}: {found.second_holders} second holders, "
             f"{found.lost_writes} of {found.writes} writes lost, {found.deposed} of {found.leaders} leaders deposed\n"
             f"  cluster away: {seconds(found.away_s)}; longest pause: holdfast {seconds(found.pause_s)}, "
-            f"{CLUSTERS[cluster].client} {seconds(found.client_pause_s)}"
+            f"{CLUSTERS[cluster].client} {seconds(found.client_pause_s)}\n"
+            f"  longest wait of a command, a forked child or a long lease: {seconds(found.longest_wait_s)}; "
+            f"held back while the cluster was there: {seconds(found.held_back_s)}\n"
+            f"  {len(found.late_refusals)} of {found.late_tries} late tries refused"
+            + "".join(f"; {refusal}" for refusal in found.late_refusals)
         )
         if found.stall_s:
             show(f"  the machine is too busy for exact figures: it held clients up for {seconds(found.stall_s)}")
