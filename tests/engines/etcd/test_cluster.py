@@ -11,13 +11,17 @@ from unittest.mock import Mock
 import pytest
 
 from holdfast import Unavailable
+from holdfast._transport.operations import run
+from holdfast._util.clock import now
 from holdfast.continuity import Continuity
 from holdfast.engines import engine_for
 from holdfast.engines.etcd.cluster import JoinedCluster
 from holdfast.engines.etcd.connection import EtcdConnection
+from holdfast.engines.etcd.errors import RevisionMissing
 from holdfast.engines.etcd.members import ClusterMembers
 from holdfast.engines.etcd.replies import ResponseHeader
 from holdfast.engines.etcd.requests import KeyRange, keepalive
+from holdfast.engines.etcd.state import EtcdLease, LinkState
 from holdfast.engines.etcd.target import target_at
 from holdfast.engines.etcd.watches import KeyWatch
 from holdfast.hooks import Event
@@ -258,6 +262,22 @@ def test_a_lease_that_has_vanished_reveals_a_loss_of_data_though_the_revision_ha
     assert client.lock("x", ttl_s=KEPT_S).try_acquire() is None
 
 
+def test_a_vanished_lease_is_asked_about_until_etcd_can_tell() -> None:
+    continuity = Continuity()
+    state = LinkState(b"", JoinedCluster(1, continuity))
+    lease = state.leases[7] = EtcdLease(7, 1000, now(), 1)
+    lease.witness = b"claim", 5
+    state.forget_lease(lease)
+
+    with pytest.raises(Unavailable):
+        run(state.explain_vanished(), lambda _: [Unavailable("no reply")])
+    assert (state.vanished, continuity.pause()) == ({lease}, None)
+
+    run(state.explain_vanished(), lambda _: [RevisionMissing("a future revision")])
+    assert not state.vanished
+    assert continuity.pause() is not None
+
+
 def test_a_term_that_went_back_reveals_a_restore_that_raised_the_revision() -> None:
     cluster = JoinedCluster(1, Continuity())
     cluster.check(ResponseHeader(100, 5), cluster.latest, wrote=True)
@@ -283,6 +303,36 @@ def test_a_released_claim_that_a_restore_brings_back_goes_and_a_held_one_stays(
     assert look.holders("x") == [released.token]
     eventually(lambda: not look.claims("x"), 90)
     assert (kept.is_held, look.holders("kept")) == (True, [kept.token])
+
+
+@live
+@pytest.mark.slow
+@pytest.mark.parametrize("api_name", ["sync"])
+def test_a_released_claim_reveals_a_restore_though_revision_and_term_have_caught_up(
+    etcd_server: EtcdServer, connect: Connect, observer: Look, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(JoinedCluster, "check", lambda *_, **__: None)
+    client = connect(etcd_server.url, patience_s=30.0)
+    kept, released = (client.lock(name, ttl_s=20.0).acquire() for name in ("kept", "x"))
+    back_up(etcd_server)
+    released.release()
+    restore(etcd_server)
+    look = observer(etcd_server.url)
+    assert look.holders("x") == [released.token]
+    eventually(lambda: is_in_doubt(client))
+    assert look.holders("x") == [released.token], "a holder that etcd has forgotten may still be at work"
+    eventually(lambda: not look.claims("x"), 90)
+    assert (kept.is_held, look.holders("kept")) == (True, [kept.token])
+
+
+@live
+def test_a_ping_that_a_lagging_member_answers_is_no_loss(etcd_url: str, connect: Connect) -> None:
+    client = connect(etcd_url, patience_s=30.0)
+    client.lock("x").acquire().release()
+    cluster = client.session.runtime.link._members.cluster
+    cluster.latest = cluster.latest._replace(revision=10**9)  # as another member has confirmed it
+    client.ping()
+    assert not is_in_doubt(client)
 
 
 @live

@@ -380,9 +380,7 @@ def test_a_revoked_lease_is_lost_with_all_that_hung_on_it_and_the_next_enters_at
     renew_now(client)
     assert [lease.wait_lost(30) for lease in leases] == [True, True]
     waiter.lease.release()
-    # For all that its client knows, other leases have vanished too.
-    assert client.lock("y", ttl_s=KEPT_S).try_acquire() is None
-    client.lock("y", ttl_s=TTL_S).acquire(timeout_s=20).release()
+    assert client.lock("y", ttl_s=KEPT_S).try_acquire(), "a revocation is no loss of data"
 
 
 def test_a_full_server_takes_no_new_claims_while_leaving_and_renewing_work(

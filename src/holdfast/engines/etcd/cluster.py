@@ -44,21 +44,30 @@ class JoinedCluster:
         is_unopposed = set(ids) == {id} and turn - votes[member][1] >= self._addresses
         if id != self.id and (2 * ids.count(id) > self._addresses or (is_unopposed and 2 * size >= self._addresses)):
             if self.id is not None:
-                self._forgot("another etcd cluster has taken its place")
+                self.continuity.lost("another etcd cluster has taken its place", life=repr(id))
+                self._begin_life()
             self.continuity.saw(id)
             self.id = id
 
     def check(self, header: ResponseHeader, before: ResponseHeader, wrote: bool) -> None:
-        """Take in the header of a transaction that was sent when ``latest`` was ``before``."""
-        # Transactions are linearizable, so no revision falls. A member that has just caught up by a snapshot may give a
-        # read an old term, but not a write. A restore starts the terms again, even if it raises the revision.
+        """Take in the header of a linearizable transaction that was sent when ``latest`` was ``before``."""
+        # No revision falls, whichever member answers. One that has just caught up by a snapshot may give a read an
+        # old term, but not a write. A restore starts the terms again, even if it raises the revision.
         if header.revision < before.revision or (wrote and header.term < before.term):
-            self._forgot("etcd has lost its data or was restored from a snapshot")
+            self.forgot("etcd has lost its data or was restored from a snapshot")
         elif header.revision > self.latest.revision or header.term > self.latest.term:
             self.latest = header
 
-    def _forgot(self, why: str) -> None:
-        self.continuity.lost(why)
+    def forgot(self, why: str) -> None:
+        """Report that the cluster has gone back to an earlier state, and begin a new life."""
+        self.report_loss(why)
+        self._begin_life()
+
+    def report_loss(self, why: str) -> None:
+        # As `Continuity.saw` names it, so that clients share a loss however each has noticed it.
+        self.continuity.lost(why, life=repr(self.id))
+
+    def _begin_life(self) -> None:
         self.life += 1
         self.latest = ResponseHeader()
         self.on_forgotten()

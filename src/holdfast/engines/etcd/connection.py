@@ -33,6 +33,10 @@ def set_options(sock: socket.socket) -> None:
 def start_call(connection: Http2Connection, request: EtcdRequest, call: Http2Call, login: bytes) -> Http2Call:
     connection.start(call, request.path, login)
     last = len(request.messages) - 1
+    if request.is_stream:
+        # etcd's gRPC proxy drops the replies that it still owes as soon as the client closes its side.
+        call.awaited = len(request.messages)
+        last = -1
     for position, message in enumerate(request.messages):
         connection.send(call, message, last=position == last)
     return call

@@ -19,7 +19,7 @@ from .links import AsyncEtcdLink, EtcdLink
 from .listing import list_page, look
 from .queue import space_of
 from .replies import checked
-from .requests import txn
+from .requests import PING
 from .state import Operation
 from .target import target_at
 
@@ -106,7 +106,7 @@ class EtcdEngine:
 
 
 def _ping() -> Operation[None]:
-    (reply,) = yield [txn([], [], reads=True)]
+    (reply,) = yield [PING]
     checked(reply)
 
 

@@ -25,6 +25,10 @@ class EtcdLeaseExpired(Unavailable):
     """Raised if etcd refused a request because the etcd lease that it needs has expired. Nothing was changed."""
 
 
+class RevisionMissing(Unavailable):
+    """Raised if etcd was asked for a revision that it has compacted, or has never had."""
+
+
 class MemberRefused(Unavailable):
     """Raised if an etcd server could not execute a request. Another server may be able to."""
 
@@ -60,7 +64,7 @@ def reply_of(request: EtcdRequest, call: Http2Call, failure: Exception | None, t
             f"{where} does not speak gRPC; either it is not an etcd server, or it needs TLS, so try etcds:// "
             f"({failure})"
         )
-    if call.status == 0 and call.messages:
+    if call.messages and (call.status == 0 or 0 < call.awaited <= len(call.messages)):
         return request.parse(call.messages)
     if call.status > 0:
         return refused(call.status, call.text, target, where, wrote=not request.reads)
@@ -74,6 +78,7 @@ def reply_of(request: EtcdRequest, call: Http2Call, failure: Exception | None, t
 
 _REFUSALS: tuple[tuple[str, type[HoldfastError], str], ...] = (
     ("requested lease not found", EtcdLeaseExpired, "{where}: the etcd lease of a claim has expired"),
+    ("mvcc: required revision", RevisionMissing, "{where} no longer has the revision that was to be read"),
     ("no leader", MemberRefused, "{where} has no leader: a majority of the members is down or cut off"),
     ("not capable", MemberRefused, "{where} is still starting"),
     (

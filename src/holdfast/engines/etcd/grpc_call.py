@@ -13,12 +13,13 @@ class Http2Call:
     """A gRPC call on an HTTP/2 connection, and the messages that it has received.
 
     `status` is the gRPC status code, or -1 if the server has not sent it yet, and `text` is its message. `not_done`
-    says that the server certainly did not execute the call. `id` is 0 until the call has started.
+    says that the server certainly did not execute the call. `id` is 0 until the call has started. If `awaited` is set,
+    the client keeps its side of the stream open until so many messages have arrived.
     """
 
     __slots__ = (
-        "_missing", "_pieces", "ended", "id", "messages", "not_done", "on_end", "on_message", "received", "status",
-        "text", "unsent", "window",
+        "_missing", "_pieces", "awaited", "ended", "id", "messages", "not_done", "on_end", "on_message", "received",
+        "status", "text", "unsent", "window",
     )  # fmt: skip
 
     def __init__(
@@ -28,6 +29,7 @@ class Http2Call:
     ) -> None:
         self.id = 0
         self.messages: list[bytes] = []
+        self.awaited = 0
         self.status = -1
         self.text = ""
         self.ended = False

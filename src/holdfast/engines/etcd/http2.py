@@ -228,6 +228,10 @@ class Http2Connection:
         call.feed(payload[1 : size - payload[0]] if flags & _PADDED else payload)
         if flags & _END_STREAM:
             self._end(call)
+        elif call.awaited and len(call.messages) >= call.awaited and not call.ended:
+            # The caller need not wait for the status. The stream counts as open until that has arrived.
+            self._frame(_DATA, _END_STREAM, stream, b"")
+            call.end()
 
     def _on_headers(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         if kind == _HEADERS:

@@ -40,11 +40,11 @@ class EtcdLinkBase:
     def _start(self) -> None:
         """Start as a new client. A forked child process calls this too, to drop its parent's state."""
         self.inbox = secrets.token_hex(8)
-        self.state = LinkState(self._space, self._continuity)
+        self._members = ClusterMembers(self._target, self._continuity)
+        self.state = LinkState(self._space, self._members.cluster)
         self.turnstiles = TurnstileOperations(self.state)
         self.cells = CellOperations(self.state)
         self.watcher: ClaimWatcher | None = None
-        self._members = ClusterMembers(self._target, self._continuity)
         self._members.cluster.on_forgotten = self.state.forget_all
         self._closed = False
 

@@ -15,7 +15,7 @@ from ..common.cluster_url import address_of
 from .cluster import JoinedCluster
 from .errors import NO_REPLY, LoginExpired, MemberRefused, MemberUnsure, NotJoined, PermissionDenied, too_old
 from .replies import TxnResponse, checked
-from .requests import MEMBERS, VERSION, EtcdRequest, authenticate
+from .requests import MEMBERS, PING, VERSION, EtcdRequest, authenticate
 from .target import EtcdTarget
 
 log = get_logger("holdfast.etcd")
@@ -83,6 +83,9 @@ class ClusterMembers:
         if connection.cluster is None or connection.cluster != self.cluster.id:
             # This precedes the login, which a stray member would refuse as if the URL were wrong.
             id, voters = checked((yield from self._ask(MEMBERS)))
+            if not id:
+                # etcd's gRPC proxy lists the members itself, without an id, but passes a transaction on.
+                id = checked((yield from self._ask(PING))).header.cluster
             self.cluster.vote(connection.member, id, len(voters), self._turn)
             if id != self.cluster.id:
                 raise NotJoined(
@@ -191,7 +194,8 @@ class MemberAttempts:
                 if reply.header.cluster != cluster.id and reply.header.cluster and cluster.id:
                     connection.cluster = None
                     raise OutcomeUnknown(f"another cluster has answered for etcd at {members.names[connection.member]}")
-                cluster.check(reply.header, self._before, wrote=not request.reads)
+                if not request.is_local:
+                    cluster.check(reply.header, self._before, wrote=not request.reads)
                 members.stalled_at = math.inf
         if self.is_outdated:
             failure = OutcomeUnknown if replies and not all(request.reads for request in requests) else Unavailable

@@ -151,6 +151,15 @@ def parse_key(key: bytes, start: int) -> tuple[int, int, int, float, bool]:
     return int(slot), int(weight), int(capacity), float(ttl_s), announces == "a"
 
 
+def slot_of(key: bytes) -> tuple[bytes, int] | None:
+    """Return the quoted address and the slot in a claim's key, or None for any other key."""
+    match key.split(b"/"):
+        case [b"holdfast", _, b"t", address, b"c", _, name] if (slot := name.partition(b"!")[0]).isdigit():
+            return address, int(slot)
+        case _:
+            return None
+
+
 class ClaimQueue:
     """The claims of a turnstile at one revision, in token order.
 

@@ -148,13 +148,16 @@ def nested(operations: Sequence[bytes]) -> bytes:
 class EtcdRequest(NamedTuple):
     """A gRPC call to etcd: the method, the messages, and a function that parses the reply.
 
-    `reads` says that the call changes nothing, so that it can be repeated safely.
+    `reads` says that the call changes nothing, so that it can be repeated safely. `is_stream` says that each message
+    gets a reply of its own. `is_local` says that a member answers alone, however far it lags.
     """
 
     path: bytes
     messages: tuple[bytes, ...]
     parse: Callable[[list[bytes]], Any]
     reads: bool = False
+    is_stream: bool = False
+    is_local: bool = False
 
 
 def first_message(parse: Callable[[bytes], Any]) -> Callable[[list[bytes]], Any]:
@@ -187,10 +190,16 @@ def time_to_live(lease: int) -> EtcdRequest:
     return EtcdRequest(b"/etcdserverpb.Lease/LeaseTimeToLive", (number(1, lease),), _parse_lease, True)
 
 
+def attached_keys(lease: int) -> EtcdRequest:
+    """Return the request for the keys on an etcd lease. The reply may be stale."""
+    parse = first_message(lambda reply: [value for field, value in fields(reply) if field == 5])
+    return EtcdRequest(b"/etcdserverpb.Lease/LeaseTimeToLive", (number(1, lease) + number(2, 1),), parse, True)
+
+
 def keepalive(leases: Sequence[int]) -> EtcdRequest:
     """Return the request that renews several etcd leases."""
     messages = tuple(number(1, lease) for lease in leases)
-    return EtcdRequest(b"/etcdserverpb.Lease/LeaseKeepAlive", messages, _lease_responses, True)
+    return EtcdRequest(b"/etcdserverpb.Lease/LeaseKeepAlive", messages, _lease_responses, True, is_stream=True)
 
 
 def authenticate(user: str, password: str) -> EtcdRequest:
@@ -207,6 +216,9 @@ VERSION = EtcdRequest(
     True,
 )
 """The request for the version of a member; its reply is text such as 3.5.9."""
+
+PING = txn([], [], reads=True)._replace(is_local=True)
+"""An empty transaction. It needs no permission, and no majority."""
 
 MEMBERS = EtcdRequest(b"/etcdserverpb.Cluster/MemberList", (b"",), first_message(member_list), True)
 

@@ -1,7 +1,7 @@
 """A link's record of its claims, and of the etcd leases that keep them alive.
 
 All claims of a client with the same TTL share one etcd lease. Entering or leaving then takes a single request, and one
-request renews all claims. The sharing needs three rules:
+request renews all claims. The sharing needs four rules:
 
 - A new claim must last for its full TTL, so the etcd lease is extended first if too little of it remains. To make that
   rare in a busy process, the etcd lease is 25% longer than the TTL.
@@ -9,6 +9,8 @@ request renews all claims. The sharing needs three rules:
   deleted before each extension. Such a deletion may arrive late, so the claim cannot be renewed once it is sent. If
   nobody extends the etcd lease, all its keys expire with it.
 - A claim that is handed over has an etcd lease of its own meanwhile, and then moves to one of the new client.
+- A restored snapshot can bring back a claim that was released since. So before an extension, the keys on the etcd lease
+  are compared with the claims. If one is stray, the etcd lease is left to expire, and the claims move to another.
 """
 
 from __future__ import annotations
@@ -19,13 +21,15 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from ..._util.clock import now as now
-from ...continuity import Continuity
+from ..._util.interruptions import raise_interruption
 from ...contract import TOMBSTONE_S
 from ...core.claim_state import DRIFT_SHARE
 from ...errors import HoldfastError, Unavailable
 from ...model import CHECK, GONE, ClaimStatus, Signal, Turnstile
+from .cluster import JoinedCluster
 from .errors import EtcdLeaseExpired
-from .queue import QueuedClaim, TurnstileKeys
+from .history import Witness, has_stray_claim, was_revoked
+from .queue import QueuedClaim, TurnstileKeys, quoted, slot_of
 from .replies import checked
 from .requests import EtcdRequest, KeyRange, created_at, delete, grant, keepalive, on_lease, txn
 
@@ -50,7 +54,18 @@ _TOMBSTONE_LEASE_KEY = -1.0
 class EtcdLease:
     """An etcd lease, and the claims of this client that expire with it."""
 
-    __slots__ = ("_check_at", "claims", "end", "id", "length_s", "mutex", "term")
+    __slots__ = (
+        "_check_at",
+        "claims",
+        "compare_at",
+        "end",
+        "had_removal",
+        "id",
+        "length_s",
+        "mutex",
+        "term",
+        "witness",
+    )
 
     def __init__(self, id: int, length_s: int, sent: float, term: int) -> None:
         self.id = id
@@ -59,6 +74,9 @@ class EtcdLease:
         self.term = term  # the Raft term of the leader that granted or last extended the lease
         self.claims: dict[tuple[str, str], OwnClaim] = {}
         self.mutex = threading.RLock()  # decides between a claim's renewal and its expiry; a signal handler may need it
+        self.had_removal = False  # whether a claim has left it, which a restore could bring back
+        self.compare_at = 0.0  # the earliest time for the next comparison of its keys with its claims
+        self.witness: Witness | None = None
         self._check_at = 0.0  # the earliest time for the next scan for expired claims
 
     def is_fresh(self, ttl_s: float) -> bool:
@@ -132,11 +150,11 @@ class OwnClaim:
 class LinkState:
     """The claims and etcd leases of one link."""
 
-    def __init__(self, space: bytes, continuity: Continuity) -> None:
+    def __init__(self, space: bytes, cluster: JoinedCluster) -> None:
         # Threads share this object without a mutex. They only make simple updates, such as setting a dict item,
         # which are atomic in CPython.
         self.space = space
-        self._continuity = continuity
+        self.cluster = cluster
         # The keys are (address, claim id).
         self.claims: dict[tuple[str, str], OwnClaim] = {}
         # The slots of claims whose request got no reply and may have created a key. A retry uses the same slot.
@@ -144,6 +162,8 @@ class LinkState:
         self.leases: dict[int, EtcdLease] = {}
         # The etcd lease for new claims, by TTL.
         self._current: dict[float, EtcdLease] = {}
+        self.vanished: set[EtcdLease] = set()
+        """The etcd leases that have ended early. Nobody is admitted until they are explained."""
         self._keys: dict[Turnstile, TurnstileKeys] = {}
         self.stop_watching: Callable[[OwnClaim], None] = lambda claim: None
         self.deliver: Callable[[Signal], None] = lambda signal: None
@@ -171,6 +191,7 @@ class LinkState:
     def remove(self, own: OwnClaim) -> None:
         """Forget a claim, and cancel its watches."""
         name = own.keys.turnstile.address, own.id
+        own.lease.had_removal = True
         own.lease.claims.pop(name, None)
         if self.claims.get(name) is own:
             del self.claims[name]
@@ -219,19 +240,58 @@ class LinkState:
 
         Expired claims are deleted first, so that the renewal does not keep them alive.
         """
+        life = self.cluster.life
         yield from self._delete_overdue(leases)
+        for lease in leases:
+            if lease.had_removal and now() >= lease.compare_at:
+                yield from self._compare(lease)
+        self.check_life(life)
         sent = now()
         reply, *replies = yield [keepalive([lease.id for lease in leases]), *reads]
         extended = {response.id: response for response in checked(reply)}
         for lease in leases:
             response = extended.get(lease.id)
-            if response is None:
+            # If its own keep-alive fails, etcd's gRPC proxy answers with the time that is left.
+            if response is None or 0 < response.ttl_s < lease.length_s:
                 raise Unavailable("etcd did not confirm the renewal of every lease")
             if response.ttl_s > 0:
                 lease.end, lease.term = sent + response.ttl_s, response.header.term
             else:
                 self.forget_lease(lease)
         return replies
+
+    def _compare(self, lease: EtcdLease) -> Operation[None]:
+        """Report a restore if ``lease`` keeps a claim alive that this link has removed."""
+        # Set beforehand, since all batches of one round of renewals extend the same lease.
+        lease.compare_at = now() + lease.length_s / 10
+        try:
+            is_restored = yield from has_stray_claim(lease.id, lambda keys: self._unknown_claims(lease, keys))
+        except HoldfastError as error:
+            raise_interruption(error)
+            # The holders must not lose their renewal for this. The next extension asks again.
+            lease.compare_at = 0.0
+            return
+        if is_restored and lease.id in self.leases:
+            self.cluster.forgot("etcd has a claim again that this client had released")
+
+    def _unknown_claims(self, lease: EtcdLease, keys: Sequence[bytes]) -> list[bytes]:
+        """Return those of ``keys`` that are claims, and that this link neither has on ``lease`` nor is entering."""
+        # In this order, because a claim is recorded before it stops being unanswered.
+        entering = {(quoted(address), slot) for (address, _), slot in self.unanswered.copy().items()}
+        recorded = {own.key for own in list(lease.claims.values())}
+        return [key for key in keys if key not in recorded and (slot := slot_of(key)) and slot not in entering]
+
+    def check_life(self, life: int) -> None:
+        """Raise if all claims were forgotten since the cluster's ``life``. The caller would take them for gone."""
+        if life != self.cluster.life:
+            raise Unavailable("etcd was restored or replaced during a request")
+
+    def explain_vanished(self) -> Operation[None]:
+        """Report a loss for each vanished etcd lease that was not revoked. Raises `Unavailable` if etcd cannot say."""
+        for lease in self.vanished.copy():
+            if not (yield from was_revoked(lease.id, lease.witness)):
+                self.cluster.report_loss("an etcd lease has vanished before its time")
+            self.vanished.discard(lease)
 
     def _delete_overdue(self, leases: Sequence[EtcdLease]) -> Operation[None]:
         overdue = [claim for lease in leases for claim in lease.overdue()]
@@ -246,7 +306,8 @@ class LinkState:
         """Forget an etcd lease that has expired, and its claims."""
         if self.leases.pop(lease.id, None) and now() < lease.end - DRIFT_SHARE * lease.length_s:
             # After a loss of data, other clients may have raised the revision beyond the one that this client knows.
-            self._continuity.lost("an etcd lease has vanished before its time")
+            # But an operator may also have revoked this lease alone.
+            self.vanished.add(lease)
         for ttl_s in [ttl_s for ttl_s, current in list(self._current.items()) if current is lease]:
             self._current.pop(ttl_s, None)
         for claim in list(lease.claims.values()):

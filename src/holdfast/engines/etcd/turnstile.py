@@ -58,6 +58,8 @@ class TurnstileOperations:
         for _ in range(TRIES):
             sent = now()
             lease = yield from state.lease(claim.ttl_s)
+            if state.vanished:
+                yield from state.explain_vanished()
             slot = state.unanswered[name] = keys.take_slot(taken) if slot < 0 else slot
             key = keys.claim_key(slot, claim)
             (reply,) = yield [_enter(keys, key, claim, lease, seen if nowait else None)]
@@ -163,6 +165,8 @@ class TurnstileOperations:
 
     def _status(self, own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, renewed: bool = False) -> ClaimStatus:
         watcher = self.watcher  # another thread may set it meanwhile
+        if own.changed <= queue.revision:  # otherwise the key has moved to this etcd lease since
+            own.lease.witness = own.key, queue.revision
         if not queue.is_admitted(queued):
             own.waited = True
             if watcher is not None:
@@ -202,6 +206,7 @@ class TurnstileOperations:
             if not state.has_expired(own.lease, reply) and checked(reply).succeeded:
                 state.remove(own)
                 return True
+            yield from state.explain_vanished()
         if own is None and not tombstone and (yield from self._evict(keys, claim_id)):
             state.forget_unanswered(keys, claim_id)
             return True
@@ -252,6 +257,7 @@ class TurnstileOperations:
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Operation[dict[str, ClaimStatus]]:
         state, term = self.state, 0
+        life = state.cluster.life
         for turnstile, claim in items:
             if (own := state.own_claim(turnstile, claim.id)) and claim.inbox:
                 own.renew(now())
@@ -284,6 +290,9 @@ class TurnstileOperations:
                 break
         else:
             raise Unavailable(f"the leader of this etcd changed {TRIES} times during a renewal")
+        if state.vanished:
+            yield from state.explain_vanished()
+        state.check_life(life)
         if same and replies[0].succeeded:
             if self.watcher is not None:
                 self.watcher.follow_member()
@@ -304,6 +313,7 @@ class TurnstileOperations:
         own = same.own
         if own.leaving or own.expired or not self.state.has(own):
             return ClaimStatus(State.GONE)
+        own.lease.witness = own.key, revision
         if same.waiting is None and self.watcher is not None:
             self.watcher.watch_admitted(own, revision)
         if same.waiting is not None and not own.admitted:

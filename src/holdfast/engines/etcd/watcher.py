@@ -160,7 +160,9 @@ class ClaimWatcher:
         own.admitted = True
         self._end_watches(own)
         if self._state.has(own):
-            self._state.deliver(Signal(model.ADMITTED, own.id))
+            # A renewal finds out whether the vanished leases mean a loss, before it tells of the admission.
+            kind = model.CHECK if self._state.vanished else model.ADMITTED
+            self._state.deliver(Signal(kind, own.id))
 
     def _on_gone(self, own: OwnClaim) -> None:
         if self._state.has(own) and not own.leaving:

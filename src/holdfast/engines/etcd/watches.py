@@ -102,7 +102,7 @@ class KeyWatches:
     def __init__(self, calls: AsyncEtcdCalls, loop: asyncio.AbstractEventLoop) -> None:
         self._calls = calls
         self._loop = loop
-        self._ids = itertools.count(1)
+        self._ids = itertools.count()
         self._watches: dict[int, KeyWatch] = {}
         self._connection: SharedEtcdConnection | None = None
         self._call: Http2Call | None = None
@@ -122,7 +122,9 @@ class KeyWatches:
         return new
 
     def remove(self, watch: KeyWatch) -> None:
-        if self._watches.pop(watch.id, None):
+        # A watch that was removed before may have left its id to another.
+        if self._watches.get(watch.id) is watch:
+            del self._watches[watch.id]
             self._send(lambda: unwatch(watch.id))
 
     def _send(self, message: Callable[[], bytes]) -> None:
@@ -158,7 +160,11 @@ class KeyWatches:
         ended: asyncio.Future[Http2Call] = self._loop.create_future()
         ends: set[asyncio.Future[Any]] = {ended, connection.lost}
         call = connection.open_stream(WATCH, self._on_message, ended.set_result)
-        for each in self._watches.values():
+        # etcd's gRPC proxy ignores the ids that a client asks for, and counts the watches of each stream from 0.
+        self._watches = dict(enumerate(self._watches.values()))
+        self._ids = itertools.count(len(self._watches))
+        for id, each in self._watches.items():
+            each.id = id
             connection.send(call, each.start_request())
         self._connection, self._call = connection, call
         try:
@@ -203,9 +209,9 @@ class KeyWatches:
         # Use a new id, because etcd refuses to reuse the old one until it has finished canceling the old watch.
         watch.id, watch.revision = next(self._ids), 0
         self._watches[watch.id] = watch
+        # Before the callback, which may add or remove watches. They must start in the order of their ids.
+        self._send(watch.start_request)
         watch.callback(None)
-        if watch.id in self._watches:
-            self._send(watch.start_request)
 
     def _fail(self, reason: str) -> None:
         """Have all watches start again with a new login. The connection stays, since renewals may be using it."""
