@@ -19,6 +19,7 @@ from tests.support.waiting import hand_over
 pymongo = pytest.importorskip("pymongo")
 stores = pytest.importorskip("holdfast.engines.document.stores.mongodb")
 watches = pytest.importorskip("holdfast.engines.document.stores.mongodb_watch")
+gates = pytest.importorskip("holdfast.engines.document.stores.mongodb_gate")
 servers = pytest.importorskip("holdfast.lab.servers.mongodb")
 
 pytestmark = pytest.mark.live
@@ -48,6 +49,37 @@ def test_a_hung_server_is_given_up_within_seconds_unless_the_url_says_otherwise(
     with contextlib.closing(stores.MongoStore(mongodb_url + option)) as store:
         options = store._documents().database.client.options
         assert (options.heartbeat_frequency, options.pool_options.connect_timeout) == (heartbeat_s, 2)
+
+
+def test_while_writes_hang_only_a_few_calls_open_a_connection(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(gates, "PROBE_EVERY_S", 3600.0)
+    store = stores.MongoStore(client, "hung")
+    with mock.patch.object(pymongo.collection.Collection, "update_one") as update:
+        update.side_effect = pymongo.errors.NetworkTimeout("timed out")
+        for _ in range(2):
+            with pytest.raises(holdfast.OutcomeUnknown):
+                store.write("x", "text", None, 60)
+        assert store.read("x", 60) is None
+        with pytest.raises(holdfast.Unavailable, match="was not sent"):
+            store.write("x", "text", None, 0.01)
+    store._writes._probe_at = 0.0
+    assert store.write("x", "text", None, 60)
+    assert store.write("y", "text", None, 60), "one answer opens the gate for all"
+
+
+@pytest.mark.slow
+def test_the_first_read_after_an_election_waits_for_a_majority(tmp_path: Path) -> None:
+    """A new primary may show less than the old one had confirmed, which would look like a loss of data."""
+    listener = mock.Mock(pymongo.monitoring.CommandListener)
+    with servers.MongoServer(tmp_path) as server, pymongo.MongoClient(server.url, event_listeners=[listener]) as own:
+        store = stores.MongoStore(own)
+        version = store.write("x", "text", None, 60)
+        store.read("x", 60)
+        server.restart()
+        assert [store.read("x", 60), store.read("x", 60)] == [("text", version)] * 2
+    commands = [call.args[0].command for call in listener.started.call_args_list]
+    levels = [command["readConcern"]["level"] for command in commands if "find" in command]
+    assert (levels.count("linearizable"), levels[-1]) == (1, "majority")
 
 
 def test_the_server_deletes_documents_that_nobody_needs_any_more(client: Any) -> None:

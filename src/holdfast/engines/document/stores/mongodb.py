@@ -16,6 +16,7 @@ import pymongo
 from pymongo.errors import (
     ConfigurationError,
     DuplicateKeyError,
+    NetworkTimeout,
     OperationFailure,
     PyMongoError,
     ServerSelectionTimeoutError,
@@ -31,6 +32,7 @@ from ...common.facts import ServerAccess
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
 from ..store import Document, DocumentWatch, Throttled
+from .mongodb_gate import CallGate
 from .mongodb_watch import MongoWatch
 from .server_store import ServerStore, version_of
 
@@ -81,12 +83,27 @@ class MongoStore(ServerStore):
         self._identity = f"mongodb:{self._where}/{database}.{collection}"
         self._mutex = threading.RLock()
         self._is_closed = False
+        self._open_gates()
+        self._election_ids: set[Any] | None = None
+        """What names the primary that is known to show all confirmed writes. None before the first read."""
         self._inherited: list[Any] = []
         """The clients from before a fork. Collecting them would close the parent's connections."""
 
+    def _open_gates(self) -> None:
+        # Reads go on while a server cannot write, so they say nothing about writes.
+        self._reads = CallGate()
+        self._writes = CallGate()
+
     def read(self, key: str, timeout_s: float) -> Document | None:
         with self._call(timeout_s) as documents:
+            known_ids = self._election_ids
             found = documents.find_one({"_id": key})
+            election_ids = _election_ids(documents.database.client)
+            if known_ids not in (None, election_ids) and None not in election_ids:
+                # Until its own first write has a majority, a new primary may show less than the old one had confirmed.
+                # That would look like a loss of data. A linearizable read waits for such a write.
+                found = documents.with_options(read_concern=ReadConcern("linearizable")).find_one({"_id": key})
+            self._election_ids = election_ids
         return None if found is None else Document(found["text"], found["version"])
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
@@ -136,10 +153,14 @@ class MongoStore(ServerStore):
 
     @contextlib.contextmanager
     def _call(self, timeout_s: float, *, writes: bool = False) -> Generator[Any]:
+        gate = self._writes if writes else self._reads
         try:
-            with pymongo.timeout(timeout_s):
+            with pymongo.timeout(gate.wait(timeout_s)):
                 yield self._documents()
+            gate.answered()
         except PyMongoError as error:
+            if isinstance(error, NetworkTimeout):
+                gate.timed_out()
             if (client := self._client) is not None and client.topology_description.has_known_servers:
                 self.continuity.is_reached = True  # members answer, though none may be the primary
             raise _converted(error, writes) from error
@@ -171,10 +192,17 @@ class MongoStore(ServerStore):
             self._is_closed = True
 
     def abandon(self) -> None:
+        self._open_gates()
         # The user's own client stays in use in the child, which PyMongo allows with a warning.
         if self._url and self._client is not None:
             self._inherited.append(self._client)
             self._client = None
+
+
+def _election_ids(client: Any) -> set[Any]:
+    """Return the election ids of the servers that take writes. A server that is in no replica set has None."""
+    servers = client.topology_description.server_descriptions().values()
+    return {server.election_id for server in servers if server.is_writable}
 
 
 def _converted(error: PyMongoError, writes: bool) -> HoldfastError:

@@ -6,11 +6,12 @@ No other file uses PyMySQL's private names.
 from __future__ import annotations
 
 import contextlib
+import copy
 import os
 import socket
 import ssl
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import pymysql  # type: ignore[import-untyped]
@@ -96,6 +97,9 @@ class MySqlConnection:
 
     def __init__(self, settings: dict[str, Any], where: str, table: str, timeout_s: float) -> None:
         self.closed = self.is_reusable = False
+        self.on_demoted: Callable[[MySqlConnection], None] | None = None
+        """Is called before a connection to a read-only server is closed, and may take it by `handed_over`."""
+        self._is_handed_over = False
         self._where = where
         self._table = table
         self._pid = os.getpid()
@@ -129,6 +133,9 @@ class MySqlConnection:
                 found.get("server_uuid"),
             )
             """What the servers that have all of each other's confirmed writes have in common, except on Galera."""
+            self.is_mariadb = "server_uuid" not in found
+            self.origin = found.get("server_uuid") or found.get("server_id")
+            """The name of this one server, as GTIDs have it."""
             for variable in CLUSTERS.keys() & found.items():
                 self.is_cluster = True
                 self.send(CLUSTERS[variable], (), timeout_s)
@@ -162,7 +169,9 @@ class MySqlConnection:
     def failure(self, error: Exception) -> HoldfastError:
         """Return what a statement's ``error`` means. Close the connection if a new one may reach a better server."""
         refusal = self._refusal(error)
-        if refusal is None or number_of(error) in WRONG_SERVER:
+        if number_of(error) in WRONG_SERVER:
+            self.is_read_only = True
+        if refusal is None or self.is_read_only:
             self.close()
         # Proxies have error numbers of their own, and may have passed the statement on.
         return refusal or OutcomeUnknown(self._text(error))
@@ -196,15 +205,26 @@ class MySqlConnection:
             return not self.closed
         try:
             if self.is_read_only or self.send("SELECT @@read_only", (), self._check_s)[1][0][0] not in (0, "OFF"):
+                self.is_read_only = True
                 return False
         except pymysql.err.MySQLError:
             return False
         self._checked_at = monotonic()
         return True
 
+    def handed_over(self) -> MySqlConnection:
+        """Return a new owner of the socket. This object counts as closed from now on."""
+        heir = copy.copy(self)
+        heir.on_demoted = None
+        self.closed = self._is_handed_over = True
+        return heir
+
     def close(self) -> None:
         """Send the quit command, without which the server counts the connection as aborted, and close it."""
-        if self.is_reusable and not self.closed and self._pid == os.getpid():
+        is_usable = self.is_reusable and not self.closed and self._pid == os.getpid()
+        if is_usable and self.on_demoted is not None and self.is_read_only:
+            self.on_demoted(self)
+        if is_usable and not self._is_handed_over:
             self.closed, self._connection._write_timeout = True, 0.1
             with contextlib.suppress(pymysql.err.MySQLError, OSError):
                 self._connection.close()
@@ -213,6 +233,8 @@ class MySqlConnection:
     def abandon(self) -> None:
         """Close the socket without a word. After a fork, the parent may still be using the connection."""
         self.closed = True
+        if self._is_handed_over:
+            return
         # Closing the reader would wait for ever for a thread that was reading at the fork.
         sock, self._connection._sock, self._connection._rfile = self._connection._sock, None, None
         if sock is not None and (fd := sock.detach()) >= 0:

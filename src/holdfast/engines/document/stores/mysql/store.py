@@ -22,6 +22,7 @@ from .connection import REFUSED, MySqlConnection, number_of
 from .named_locks import NamedLocks
 from .pool import ShrinkingPool
 from .settings import parse_url, settings_of
+from .switchover import Primaries
 
 CREATE = """
 CREATE TABLE IF NOT EXISTS {table} (
@@ -64,7 +65,7 @@ class MySqlStore(ServerStore):
             self.access = ServerAccess((host,), has_login, has_tls, is_checked)
         self._pool = self._new_pool()
         self._is_cluster = False
-        self._server: object = None
+        self._primaries = Primaries(self.continuity, self.table)
 
     def _new_pool(self) -> ShrinkingPool:
         return ShrinkingPool(self._connect, f"MySQL at {self.where}")
@@ -115,7 +116,9 @@ class MySqlStore(ServerStore):
         until = monotonic() + timeout_s
 
         def send(connection: MySqlConnection) -> tuple[int, Sequence[tuple[Any, ...]]]:
-            if connection.is_read_only and not statement.startswith(("SELECT", "SHOW")):
+            is_write = not statement.startswith(("SELECT", "SHOW"))
+            # A stale read would look like a loss of data.
+            if connection.is_read_only and (is_write or self._primaries.may_lag(connection)):
                 connection.close()
                 raise Unavailable(f"MySQL at {self.where} is read-only; holdfast needs the primary, not a replica")
             for _ in range(2):
@@ -153,11 +156,13 @@ class MySqlStore(ServerStore):
         connection = MySqlConnection(self._settings, self.where, self.table, timeout_s)
         self._is_cluster |= connection.is_cluster
         self.continuity.is_reached = True
+        connection.on_demoted = self._primaries.keep_demoted
         if not connection.is_read_only and not connection.is_cluster:
-            # Even semi-synchronous replication turns asynchronous after a timeout.
-            if self._server not in (None, connection.server):
-                self.continuity.lost("another server has become the primary")
-            self._server = connection.server
+            try:
+                self._primaries.saw(connection, timeout_s)
+            except pymysql.err.MySQLError as error:
+                connection.close()
+                raise Unavailable(f"MySQL at {self.where} did not say which writes it has: {error}") from error
         return connection
 
     def advisory_locks(self, timeout_s: float) -> AdvisoryLocks:
@@ -165,9 +170,11 @@ class MySqlStore(ServerStore):
 
     def close(self) -> None:
         self._pool.close()
+        self._primaries.close()
         self._pool = self._new_pool()
 
     def abandon(self) -> None:
         for connection in self._pool:
             connection.abandon()
+        self._primaries.abandon()
         self._pool = self._new_pool()
