@@ -9,6 +9,7 @@ import pytest
 import holdfast
 from holdfast import AcquireTimeout, Adaptive, Backoff, Misuse, Poll, Queue, Unsupported
 from holdfast.continuity import Continuity
+from holdfast.core import recovery
 from holdfast.model import Turnstile
 from tests.support.apis import Api, go
 
@@ -145,6 +146,120 @@ def test_what_the_engine_has_kept_goes_on_and_what_guards_nothing_does_not_wait(
         assert hf.clock.now() - began < 1
         await go(hf.clock.advance(3 * TTL_S))
         assert kept.state == "HELD"
+
+    api.run(scenario)
+
+
+@pytest.mark.parametrize("options", [{}, {"timeout_s": 2}, {"sticky": True}, {"timeout_s": 2, "strategy": Poll()}])
+def test_a_job_waits_out_a_pause_and_is_skipped_only_if_somebody_holds_its_lock(api, options):
+    async def scenario(hf):
+        continuity = watched(hf)
+        taken = await go(hf.other().lock("taken", ttl_s=TTL_S).acquire())
+        continuity.saw("promoted")
+        began = hf.clock.now()
+        jobs = [
+            hf.lock(name, on_busy="skip", ttl_s=TTL_S, **options)(api.function(lambda: ""))
+            for name in ("taken", "free")
+        ]
+        assert await go(jobs[0]()) is None
+        assert hf.clock.now() - began < 3
+        assert await go(jobs[1]()) == ""
+        assert TTL_S <= hf.clock.now() - began < TTL_S + 1
+        assert taken.is_held
+
+    api.run(scenario)
+
+
+def test_a_timeout_says_that_the_lock_is_held_back_why_and_for_how_long(api):
+    async def scenario(hf):
+        watched(hf)
+        forget(hf)
+        with pytest.raises(AcquireTimeout, match=r"lock:x is held back for 13\.0 s more.*restarted, restored or"):
+            await go(hf.lock("x", ttl_s=3600).acquire(timeout_s=2))
+        with pytest.raises(AcquireTimeout, match="held back"):
+            await go(hf.lock("x", on_busy="raise")(api.function(lambda: ""))())
+
+    api.run(scenario)
+
+
+def with_own_continuity(hf):
+    """Return another client that notices losses by itself, as one in another process does."""
+    shared = hf.engine.continuity
+    continuity = watched(hf)
+    other = hf.other()
+    assert other.session.renewer.continuity is continuity
+    hf.engine.continuity = shared
+    return other, continuity
+
+
+def test_a_client_that_notices_a_loss_later_does_not_wait_anew_but_does_for_the_next_loss(api):
+    async def scenario(hf):
+        first = watched(hf)
+        late, lates = with_own_continuity(hf)
+        for client in (hf, late):
+            await go((await go(client.lock("x").acquire())).release())
+        await go(hf.clock.advance(1))
+        first.lost("gone")
+        assert await go(hf.lock("x").try_acquire()) is None
+        await go(hf.clock.advance(10))
+        lates.lost("gone")
+        assert await go(late.lock("x").try_acquire()) is None
+        await go(hf.clock.advance(5))
+        await go((await go(late.lock("x").try_acquire())).release())
+        await go(hf.clock.advance(1))
+        lates.lost("gone")
+        assert await go(late.lock("x").try_acquire()) is None
+        assert lates.pause().left_s == 15
+
+    api.run(scenario)
+
+
+def test_an_operator_sees_the_pause_of_others_and_ends_it():
+    async def scenario(hf):
+        continuity = watched(hf)
+        operator = with_own_continuity(hf)[0].session.renewer
+        await (await hf.lock("x").acquire()).release()
+        assert await recovery.current_pause(operator) is None
+        continuity.lost("it was restored")
+        waiter = asyncio.ensure_future(hf.lock("x").acquire())
+        await hf.clock.advance(3)
+        assert await recovery.current_pause(operator) == (12, "it was restored")
+        await recovery.end_pause(operator)
+        await hf.clock.advance(1.1)
+        assert waiter.result().is_held
+        assert await recovery.current_pause(operator) is None
+        await hf.clock.advance(10)
+        continuity.lost("it was restored again")
+        assert await hf.lock("y").try_acquire() is None
+
+    Api("aio").run(scenario)
+
+
+@pytest.mark.parametrize("renew", [True, False])
+@pytest.mark.parametrize("is_noticed", [True, False])
+def test_the_holder_of_a_long_lease_learns_of_its_loss_before_the_pause_is_over(api, renew, is_noticed):
+    async def scenario(hf):
+        watched(hf)
+        leases = [await go(hf.lock(f"x{number}", ttl_s=3600, renew=renew).acquire()) for number in range(5)]
+        before = hf.engine.calls
+        await go(hf.clock.advance(60))
+        assert all(lease.state == "HELD" for lease in leases)
+        assert hf.engine.calls - before <= 2 * 2 * 12  # two looks in 5 s, each of which the engine counts twice
+        forget(hf) if is_noticed else hf.engine.queues.clear()
+        await go(hf.clock.advance(6))
+        assert all(lease.state == "LOST" for lease in leases)
+
+    api.run(scenario)
+
+
+def test_a_look_that_gets_no_answer_changes_nothing_for_a_long_lease(api):
+    async def scenario(hf):
+        watched(hf)
+        lease = await go(hf.lock("x", ttl_s=3600, renew=False).acquire())
+        with hf.engine.unavailable():
+            await go(hf.clock.advance(60))
+        await go(hf.clock.advance(6))
+        assert lease.state == "HELD"
 
     api.run(scenario)
 

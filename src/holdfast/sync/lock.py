@@ -22,6 +22,7 @@ from ..core.locks.claimants import Claimant
 from ..core.locks.kept_lease import StickyUse
 from ..core.locks.names import call_namer, check_result, decorate_inside, is_method_object
 from ..core.locks.options import LockOptions, LockSpec
+from ..core.locks.waiting import held_back
 from ..core.session import Session
 from ..errors import AcquireTimeout, HoldfastError
 from .lease import Lease, StickyLease
@@ -93,10 +94,11 @@ class Lock(Acquired[Lease]):
                 is_held = sticky.reuse(use, spec) or drive(sticky.acquire(use, spec, waits_s, waits=waits))
             else:
                 lease = Lease(session, claim_state := leases.new_claim_state(session, spec), spec.on_unsure)
+                is_job = spec.on_busy == "skip"
                 if is_held := waits:
-                    drive(leases.acquire(session, claim_state, strategy, waits_s))
+                    drive(leases.acquire(session, claim_state, strategy, waits_s, is_job=is_job))
                 else:
-                    is_held = drive(leases.try_acquire(session, claim_state))
+                    is_held = drive(leases.try_acquire(session, claim_state, is_job=is_job))
             return self._record(session, lease, block, asker) if is_held else None
         except HoldfastError as error:
             if isinstance(error, AcquireTimeout) and (why := session.own_waits.own_reason(spec.turnstile, spec.weight)):
@@ -167,7 +169,8 @@ class Lock(Acquired[Lease]):
             if spec.timeout_s is not None and not self._client._held_leases.stuck(spec.key, for_ever=False):
                 return self._acquire(None, block)
             if (lease := self._acquire(None, block, waits=False)) is None:
-                raise AcquireTimeout(f"{spec.turnstile.address} is taken by another holder")
+                pause = held_back(self._client.session, spec.turnstile, spec.ttl_s)
+                raise AcquireTimeout(f"{spec.turnstile.address} {pause or 'is taken by another holder'}")
             return lease
         except AcquireTimeout:
             if spec.on_busy == "raise":

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 import shutil
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +14,11 @@ import pytest
 
 pytest.importorskip("redis")
 
+import holdfast
+from holdfast._runtime.threads import drive
 from holdfast._transport.redis.script import Script
 from holdfast.continuity import Continuity
+from holdfast.core import recovery
 from holdfast.engines.redis import marker
 from holdfast.engines.redis.keys import RedisKeys
 from holdfast.engines.redis.witness import Witness
@@ -21,7 +26,7 @@ from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import SYNCED
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.lab.servers.redis_deployments import RedisCluster, ask, info
+from holdfast.lab.servers.redis_deployments import BUS_ABOVE, ClusterNode, RedisCluster, ask, info
 from tests.engines.redis.test_cluster import Move, has_caught_up, name_on
 from tests.support.redis_live import LiveRedis, Waiter
 
@@ -94,6 +99,7 @@ def test_a_restart_of_a_server_that_syncs_each_write_delays_nobody_unless_its_fi
     synced.start()
     assert is_let_in(connect(synced.url))  # no client can know that has not seen the later state
     assert not is_let_in(client)
+    assert not is_let_in(connect(synced.url))  # until one of those has told it
 
 
 @pytest.mark.parametrize("may_ask", ["+info", "-info"])
@@ -157,11 +163,11 @@ def test_a_promotion_is_known_to_every_client_with_its_age_and_a_new_replica_del
             assert is_let_in(client)
             ask(replica.port, "REPLICAOF", "NO", "ONE")
             assert not is_let_in(connect(replica.url))
-            ask(replica.port, "HINCRBY", MARKER, "promoted", -300_000)
+            ask(replica.port, "HINCRBY", MARKER, "promoted", -3_000)
             proxy.target = ("127.0.0.1", replica.port)
             proxy.cut()
             for one in (client, connect(replica.url)):
-                assert is_let_in(one, ttl_s=200.0)
+                assert is_let_in(one, ttl_s=2.5)
                 assert not is_let_in(one, ttl_s=600.0)
     finally:
         proxy.close()
@@ -181,8 +187,148 @@ def test_an_address_that_leads_to_another_server_of_any_age_is_noticed(
         proxy.close()
 
 
+def age_marker(server: Any, seconds: float, *fields: str) -> None:
+    """Make it seem that so much time has passed on the server since these times of the marker."""
+    for field in fields:
+        ask(server.port, "HINCRBY", MARKER, field, -int(seconds * 1000))
+
+
+def test_no_wait_is_longer_than_a_default_lease_unless_recovery_s_says_so(server: LiveRedis, connect: Connect) -> None:
+    assert is_let_in(connect(server.url))
+    server.client.save()
+    server.restart()
+    assert not is_let_in(connect(server.url), ttl_s=3600)
+    age_marker(server, 15, "started")
+    assert is_let_in(connect(server.url), ttl_s=3600)
+    assert not is_let_in(connect(f"{server.url}?recovery_s=3600"), ttl_s=3600)
+
+
+@pytest.mark.parametrize("is_flushed", [False, True])
+def test_an_evicted_marker_is_no_loss_unless_the_server_was_also_flushed(
+    server: LiveRedis, connect: Connect, is_flushed: bool
+) -> None:
+    client = connect(server.url)
+    assert is_let_in(client)
+    server.client.config_set("maxmemory-policy", "volatile-ttl")
+    server.client.config_set("maxmemory-samples", 64)
+    server.client.config_set("maxmemory", server.client.info()["used_memory"] + (2 << 20))
+    for number in range(200):
+        server.client.set(f"page {number}", bytes(50_000), ex=3600)
+    assert not server.client.exists(MARKER)
+    server.client.config_set("maxmemory", 0)
+    if is_flushed:
+        server.client.flushdb()
+    assert is_let_in(client) is not is_flushed
+
+
+def test_a_flush_stops_no_new_client_without_recovery_s_but_shows_there(server: LiveRedis, connect: Connect) -> None:
+    client = connect(server.url)
+    assert is_let_in(client)
+    server.client.flushall()
+    assert not is_let_in(client)
+    with holdfast.connect(server.url) as new:
+        assert is_let_in(new)
+        assert drive(recovery.current_pause(new.session.renewer)).why == "Redis was flushed"
+
+
+def test_a_lost_reply_to_config_is_asked_again(synced: RedisServer, connect: Connect) -> None:
+    with closing(TcpProxy(synced.port)) as proxy:
+        client = connect(proxy.url, patience_s=4)
+        assert is_let_in(client)
+        synced.restart()
+        proxy.swallow_reply_to(b"CONFIG")
+        assert is_let_in(client)
+
+
+@pytest.mark.parametrize("has_log", [False, True])
+def test_where_config_is_forbidden_only_a_restart_without_a_log_is_a_loss(
+    tmp_path: Path, connect: Connect, has_log: bool
+) -> None:
+    (tmp_path / "managed").mkdir()
+    with RedisServer(tmp_path / "managed", "--rename-command", "CONFIG", "", *SYNCED * has_log) as server:
+        assert is_let_in(connect(server.url))
+        ask(server.port, "SAVE")
+        server.restart()
+        assert is_let_in(connect(server.url)) is has_log
+
+
+def test_without_info_the_marker_stays_and_gives_the_age_of_the_server(server: LiveRedis, connect: Connect) -> None:
+    server.client.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~*", "&*", "+@all", "-info")
+    url = server.url.replace("://", "://app:pw@") + "?recovery_s=600"
+    assert not is_let_in(connect(url))
+    assert server.client.ttl(MARKER) == -1
+    age_marker(server, 700, "born")
+    assert is_let_in(connect(url))
+
+
+def test_a_step_of_the_clock_costs_its_own_size(server: LiveRedis, monkeypatch: pytest.MonkeyPatch) -> None:
+    with holdfast.connect(server.url) as client:
+        assert is_let_in(client)
+        stepped = marker.MARK.source.decode().replace("call('TIME')", "call('TIME') time[1] = time[1] + 5")
+        monkeypatch.setattr(marker, "MARK", Script(stepped))
+        assert not is_let_in(client)
+        assert 5000 <= int(server.client.hget(MARKER, "jump")) < 14_000
+        assert client.session.renewer.continuity.pause().left_s <= int(server.client.hget(MARKER, "jump")) / 1000
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_an_empty_server_counts_from_its_start_only_if_it_has_the_place_of_the_former(
+    server: LiveRedis, connect: Connect, tmp_path: Path, has_moved: bool
+) -> None:
+    (tmp_path / "next").mkdir()
+    with closing(TcpProxy(server.port)) as proxy:
+        client = connect(proxy.url if has_moved else server.url)
+        assert is_let_in(client)
+        server.restart()
+        with RedisServer(tmp_path / "next") as following:
+            eventually(lambda: int(info(following.port, "INFO SERVER")["uptime_in_seconds"]) >= 2)
+            proxy.target = ("127.0.0.1", following.port)
+            proxy.cut()
+            assert not is_let_in(client)
+            born, lost = map(int, ask((following if has_moved else server).port, "HMGET", MARKER, "born", "lost"))
+            assert lost == born if has_moved else lost <= born - 1000
+
+
+def test_a_client_that_notices_a_loss_later_counts_from_the_first(
+    server: LiveRedis, synced: RedisServer, connect: Connect
+) -> None:
+    with closing(TcpProxy(server.port)) as proxy:
+        assert is_let_in(connect(synced.url))
+        first, late = connect(proxy.url), connect(proxy.url)
+        assert is_let_in(first)
+        assert is_let_in(late)
+        proxy.target = ("127.0.0.1", synced.port)
+        proxy.cut()
+        assert first.lock("x", ttl_s=0.5).acquire(timeout_s=30).release() is None
+        assert is_let_in(late, ttl_s=0.5)
+
+
+def test_an_operator_ends_the_pause_for_waiters_and_for_later_clients(server: LiveRedis, connect: Connect) -> None:
+    url = f"{server.url}?recovery_s=3600"
+    with holdfast.connect(url) as waiter, holdfast.connect(server.url) as operator, ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(waiter.lock("x").acquire, 60)
+        eventually(lambda: server.claims("x"))
+        assert not waiting.done()
+        drive(recovery.end_pause(operator.session.renewer))
+        assert waiting.result().is_held
+    assert is_let_in(connect(url), "y")
+
+
+def test_the_variable_switches_the_pause_off_also_for_a_client_object(
+    server: LiveRedis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOLDFAST_RECOVERY_S", "0")
+    with holdfast.connect(server.client) as client, holdfast.connect("memory://"):
+        assert is_let_in(client)
+        server.client.flushall()
+        assert is_let_in(client)
+    monkeypatch.setenv("HOLDFAST_RECOVERY_S", "off")
+    with pytest.raises(holdfast.Misuse, match="HOLDFAST_RECOVERY_S"):
+        holdfast.connect(server.url)
+
+
 @pytest.mark.slow
-def test_in_a_cluster_only_the_promoted_primary_lets_wait_and_a_moved_slot_is_no_loss(
+def test_in_a_cluster_only_the_primary_that_replaces_a_dead_one_lets_wait_and_a_moved_slot_is_no_loss(
     tmp_path: Path, connect: Connect
 ) -> None:
     with RedisCluster(tmp_path) as cluster:
@@ -191,17 +337,70 @@ def test_in_a_cluster_only_the_promoted_primary_lets_wait_and_a_moved_slot_is_no
         assert all(is_let_in(client, name) for name in names)
         old, new = cluster.servers[1], cluster.servers[4]
         eventually(lambda: has_caught_up(old))
-        new.ask("CLUSTER", "FAILOVER")
-        eventually(lambda: all(new.port in [s[2][1] for s in one.ask("CLUSTER", "SLOTS")] for one in cluster.servers))
+        old.kill()
+        new.ask("CLUSTER", "FAILOVER", "TAKEOVER")
+        living = [server for server in cluster.servers if server is not old]
+        eventually(lambda: all(new.port in [s[2][1] for s in one.ask("CLUSTER", "SLOTS")] for one in living))
         for one in (client, connect(cluster.url, patience_s=30)):
             eventually(lambda one=one: not is_let_in(one, names[1]))
             assert is_let_in(one, names[0])
             assert is_let_in(one, names[2])
+        old.start()
         # The marker of the third primary moves to the first, which then has its own too.
         Move(cluster, 2 * 16384 // 3).end()
         for one in (client, connect(cluster.url, patience_s=30)):
             assert is_let_in(one, names[0])
             assert is_let_in(one, names[2])
+
+
+@pytest.mark.slow
+def test_a_planned_failover_in_a_cluster_delays_nobody_and_the_operator_reaches_every_primary(
+    tmp_path: Path, connect: Connect
+) -> None:
+    with RedisCluster(tmp_path) as cluster:
+        client = connect(cluster.url, patience_s=30)
+        names = [name_on(cluster, node) for node in cluster.servers[:3]]
+        old, new = cluster.servers[1], cluster.servers[4]
+        eventually(lambda: has_caught_up(old))
+        assert all(is_let_in(client, name) for name in names)
+        new.ask("CLUSTER", "FAILOVER")
+        eventually(lambda: [len(s) for s in new.ask("CLUSTER", "SLOTS") if s[2][1] == new.port] == [4])
+        assert is_let_in(connect(cluster.url, patience_s=30), names[1])
+        assert is_let_in(client, names[1])
+        careful = connect(f"{cluster.url}?recovery_s=3600", patience_s=30)
+        assert not any(is_let_in(careful, name) for name in names)
+        with holdfast.connect(cluster.url) as operator:
+            drive(recovery.end_pause(operator.session.renewer))
+        assert all(is_let_in(careful, name) for name in names)
+
+
+@pytest.mark.slow
+def test_the_only_primary_of_a_cluster_grants_nothing_once_its_replica_has_taken_over(
+    tmp_path: Path, connect: Connect
+) -> None:
+    with ExitStack() as stack:
+        nodes, buses = [], []
+        for name in ("primary", "replica"):
+            (tmp_path / name).mkdir()
+            nodes.append(node := ClusterNode(tmp_path / name, 2000))
+            buses.append(bus := stack.enter_context(closing(TcpProxy(node.port + BUS_ABOVE))))
+            node.arguments += ("--cluster-announce-bus-port", str(bus.port))
+            stack.enter_context(node)
+        primary, replica = nodes
+        primary.ask("CLUSTER", "ADDSLOTS", *range(16384))
+        primary.ask("CLUSTER", "MEET", "127.0.0.1", replica.port, buses[1].port)
+        eventually(lambda: len([line for line in replica.lines if "handshake" not in line[2]]) == 2)
+        replica.ask("CLUSTER", "REPLICATE", primary.id)
+        eventually(lambda: info(primary.port, "CLUSTER INFO")["cluster_state"] == "ok")
+        eventually(lambda: primary.ask("SET", "a", "b") and len(primary.ask("CLUSTER", "SLOTS")[0]) == 4, 30)
+        client = connect(f"redis+cluster://127.0.0.1:{primary.port}", patience_s=30)
+        assert is_let_in(client)
+        for bus in buses:
+            bus.silence()
+        replica.ask("CLUSTER", "FAILOVER", "TAKEOVER")
+        other = connect(f"redis+cluster://127.0.0.1:{replica.port}?recovery_s=0")
+        with other.lock("x"):
+            assert client.lock("x").try_acquire() is None
 
 
 @pytest.mark.slow

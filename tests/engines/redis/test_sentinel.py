@@ -19,6 +19,7 @@ import holdfast  # noqa: E402
 from holdfast import LeaseLost, Misuse, OutcomeUnknown, Unavailable, aio  # noqa: E402
 from holdfast.doctor import examine  # noqa: E402
 from holdfast.engines import engine_for  # noqa: E402
+from holdfast.engines.redis import marker_scripts  # noqa: E402
 from holdfast.lab.servers import eventually, free_port  # noqa: E402
 from holdfast.lab.servers.redis import RedisServer  # noqa: E402
 from holdfast.lab.servers.redis_deployments import SERVICE, SentinelDeployment  # noqa: E402
@@ -153,6 +154,54 @@ def test_after_a_failover_that_lost_a_claim_even_a_new_client_waits_until_its_le
     fail_over(patient, old)
     connect(patient.url).lock("x", ttl_s=10).acquire(timeout_s=60).release()
     assert not lease.is_held
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("was_behind", [False, True])
+def test_after_a_planned_failover_that_lost_nothing_nobody_waits(
+    patient: SentinelDeployment, connect: Connect, was_behind: bool
+) -> None:
+    client = connect(patient.url, patience_s=30)
+    if was_behind:
+        cut_off(patient)
+    held = client.lock("x", ttl_s=60).acquire()
+    patient.ask(patient.replica, "CONFIG", "SET", "masterauth", "")
+    eventually(patient.has_caught_up, 30)
+    client.cell("x").read()
+    eventually(patient.has_caught_up)
+    fail_over(patient, patient.primary)
+    for asking in (connect(patient.url), client):
+        asking.cell("y").read()
+        assert asking.lock("y", ttl_s=60).try_acquire().release() is None
+        assert asking.lock("x").try_acquire() is None
+    assert held.is_held
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("query", ["", "?wait_replicas=0"])
+def test_a_planned_failover_to_a_replica_that_lacks_a_grant_is_a_loss(
+    patient: SentinelDeployment, connect: Connect, query: str
+) -> None:
+    client = connect(patient.url + query)
+    client.lock("earlier").acquire().release()
+    eventually(patient.has_caught_up)
+    cut_off(patient)
+    lease = client.lock("x", ttl_s=15, renew=False).acquire()
+    fail_over(patient, patient.primary)
+    connect(patient.url).lock("x", ttl_s=15).acquire(timeout_s=60).release()
+    assert not lease.is_held
+
+
+def test_a_primary_that_its_successor_has_sealed_grants_nothing_without_its_replica(
+    patient: SentinelDeployment, connect: Connect
+) -> None:
+    client = connect(patient.url, patience_s=1)
+    cut_off(patient)
+    client.lock("x").acquire().release()
+    assert int(patient.ask(patient.primary, "HGET", "holdfast:{:}:marker", "vouched")) > 0
+    patient.ask(patient.primary, "EVAL", marker_scripts.SEAL.source, 1, "holdfast:{:}:marker")
+    with pytest.raises(Unavailable, match="another server has taken its place"):
+        client.lock("x").acquire()
 
 
 @pytest.mark.slow

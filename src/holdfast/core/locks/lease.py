@@ -14,7 +14,7 @@ from ..listeners import nudge
 from ..session import Session
 from .claimants import report_wait
 from .options import LockSpec, check_timeout, deadline
-from .waiting import Strategy, timeout_of
+from .waiting import Strategy, outwait_pause, timeout_of
 
 L = TypeVar("L", bound="LeaseBase")
 
@@ -29,17 +29,26 @@ def new_claim_state(session: Session, spec: LockSpec) -> ClaimState:
     return session.new_claim_state(spec.turnstile, spec.weight, spec.ttl_s, spec.renew, spec.max_hold_s, spec.payload)
 
 
-async def acquire(session: Session, claim_state: ClaimState, strategy: Strategy, timeout_s: float | None) -> None:
-    """Wait until the claim is admitted, or withdraw it and raise `AcquireTimeout`, `Unavailable` or `Misuse`."""
+async def acquire(
+    session: Session, claim_state: ClaimState, strategy: Strategy, timeout_s: float | None, *, is_job: bool = False
+) -> None:
+    """Wait until the claim is admitted, or withdraw it and raise `AcquireTimeout`, `Unavailable` or `Misuse`.
+
+    A caller that ``is_job`` would skip its work if the lock were busy. It waits out a pause even beyond its timeout.
+    """
     give_up_at = NEVER_S if timeout_s is None else deadline(session.runtime, timeout_s)
     try:
-        await strategy.take(session, claim_state, give_up_at)
+        try:
+            await strategy.take(session, claim_state, give_up_at)
+        except AcquireTimeout:
+            if not (is_job and await outwait_pause(session, claim_state)):
+                raise
         while not session.stands(claim_state):
             # The claim was admitted, but has ended since or soon will: the caller was paused, or its strategy was slow.
             if (await session.renew_one(claim_state, give_up_at)).state is State.ADMITTED:
                 break
             if session.runtime.now() >= give_up_at:
-                raise timeout_of(claim_state)
+                raise timeout_of(session, claim_state)
             await strategy.take(session, claim_state, give_up_at)
     except BaseException as error:
         await session.undo_after(claim_state, error)
@@ -49,14 +58,16 @@ async def acquire(session: Session, claim_state: ClaimState, strategy: Strategy,
         report_wait(session, claim_state)
 
 
-async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
-    """Acquire a lock without waiting. Return False if the lock is taken."""
+async def try_acquire(session: Session, claim_state: ClaimState, *, is_job: bool = False) -> bool:
+    """Acquire a lock without waiting, and return False if it is taken. ``is_job`` is as in `acquire`."""
     try:
-        status = await session.enter(claim_state, nowait=True)
+        is_admitted = (await session.enter(claim_state, nowait=True)).state is State.ADMITTED
+        if is_job and not is_admitted:
+            is_admitted = await outwait_pause(session, claim_state)
     except BaseException as error:
         await session.undo_after(claim_state, error)
         raise
-    if status.state is not State.ADMITTED:
+    if not is_admitted:
         claim_state.handle = None
         claim_state.report("refused")
         if claim_state.first_sent is not None:

@@ -70,12 +70,12 @@ class StickyLeases:
                 is_held = True
             if is_held and not await self._take_kept(use, spec, until):
                 claim_state = await self._new_claim_state(use, spec, until)
+                is_job = spec.on_busy == "skip"
                 if waits:
-                    await leases.acquire(
-                        self.session, claim_state, spec.strategy, timeout_until(self.session.runtime, until)
-                    )
+                    left_s = timeout_until(self.session.runtime, until)
+                    await leases.acquire(self.session, claim_state, spec.strategy, left_s, is_job=is_job)
                 else:
-                    is_held = await leases.try_acquire(self.session, claim_state)
+                    is_held = await leases.try_acquire(self.session, claim_state, is_job=is_job)
         except BaseException:
             await self._cancel(use, spec, "gave_up")
             raise

@@ -13,7 +13,7 @@ from typing import Protocol
 
 from ... import model
 from ...errors import AcquireTimeout, Misuse, shown
-from ...model import NEVER_S, State
+from ...model import NEVER_S, State, Turnstile
 from ..claim_state import ClaimState
 from ..session import Session
 
@@ -49,7 +49,7 @@ class Queue:
             # With no time to wait, the claim is not queued.
             if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is State.ADMITTED:
                 return
-            raise timeout_of(claim_state)
+            raise timeout_of(session, claim_state)
         if len(session.claim_states) >= CROWD and not session.listening:
             await session.listen(deadline)
         listened, is_new = session.listening, claim_state.deadline == NEVER_S
@@ -71,7 +71,7 @@ class Queue:
                 claim_state.turnstile, claim_state.claim.weight, claim_state.mailbox, deadline
             )
             if signal is None:
-                raise timeout_of(claim_state)
+                raise timeout_of(session, claim_state)
             left_s = claim_state.deadline - session.runtime.now()
             if signal.kind == model.ADMITTED and trusts and left_s > claim_state.claim.ttl_s / 3:
                 return
@@ -87,7 +87,7 @@ class _Retrying:
         while (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
             left_s = deadline - session.runtime.now()
             if left_s <= 0:
-                raise timeout_of(claim_state)
+                raise timeout_of(session, claim_state)
             claim_state.report("waiting")
             if warn_at < NEVER_S and session.runtime.now() >= warn_at:
                 warn_at = NEVER_S
@@ -199,12 +199,38 @@ class Adaptive:
             if runtime.now() >= spin_until:
                 break
         if runtime.now() >= deadline:
-            raise timeout_of(claim_state)
+            raise timeout_of(session, claim_state)
         await Queue().take(session, claim_state, deadline)
 
 
-def timeout_of(claim_state: ClaimState) -> AcquireTimeout:
+async def outwait_pause(session: Session, claim_state: ClaimState) -> bool:
+    """Wait on if the lock is free, and only the pause after a loss keeps the claim out. Return whether it is admitted.
+
+    The claim keeps its place meanwhile. So of several processes that want to run one job, the others find it busy.
+    """
+    renewer = session.renewer
+    if claim_state.first_sent is None or renewer.continuity.noticed_at == -NEVER_S:
+        return False
+    queue = await session.call(session.engine.look(claim_state.turnstile))
+    if all(view.id != claim_state.claim.id for view in queue.admitted):
+        return False
+    while True:
+        wait_s = renewer.doubt_s(claim_state)
+        state = (await session.renew_one(claim_state)).state
+        if state is not State.WAITING or not wait_s:
+            return state is State.ADMITTED
+        await session.runtime.wait_signal(claim_state.mailbox, session.runtime.now() + renewer.doubt_s(claim_state))
+
+
+def held_back(session: Session, turnstile: Turnstile, ttl_s: float) -> str:
+    """Return a clause that says why a lock is held back and for how long, or nothing if it is not."""
+    wait_s, why = session.renewer.continuity.doubt(turnstile, ttl_s)
+    return f"is held back for {wait_s:.1f} s more, since a lost lease may still be in use ({why})" if wait_s else ""
+
+
+def timeout_of(session: Session, claim_state: ClaimState) -> AcquireTimeout:
     """Return the error for a claim that was not admitted in time."""
+    pause = held_back(session, claim_state.turnstile, claim_state.claim.ttl_s) if claim_state.guards else ""
     return AcquireTimeout(
-        f"{claim_state.turnstile.address} was not free in time; this client has left the lock's queue"
+        f"{claim_state.turnstile.address} {pause or 'was not free in time'}; this client has left the lock's queue"
     )

@@ -18,8 +18,9 @@ from ...errors import OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from ..common.connector import Connector
 from .async_calls import AsyncRedisCalls
-from .links import ServerLink
-from .witness import Query, Witness
+from .links import ServerLink, peer_of
+from .queries import Query
+from .witness import Witness
 
 T = TypeVar("T")
 
@@ -121,7 +122,8 @@ class AsyncRedisLink(ServerLink["AsyncRedisLink", AsyncSubscriber[str]], AsyncRe
         connection = await self.reach(timeout_s)
         try:
             if self._witness is not None:
-                await self._inquire(self._witness.greet(connection.where), until, connection)
+                peer = peer_of(connection.transport.get_extra_info("socket"))
+                await self._inquire(self._witness.greet(connection.where, peer), until, connection)
         except BaseException:
             connection.close()
             raise

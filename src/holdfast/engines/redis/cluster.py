@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 from ..._transport.operations import run
 from ..._transport.redis.connections import RedisConnection
 from ..._transport.redis.nodes.subscribers import Subscriber
-from ..._transport.redis.protocol import ErrorReply
+from ..._transport.redis.protocol import ErrorReply, pack
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
 from ..._util.thread_queue import ThreadQueue
@@ -28,11 +28,15 @@ from ...model import Signal, Turnstile
 from .deployments import Address, ClusterAddresses
 from .links import L, RedisLink, S, ServerLink
 from .marker import Markers
+from .queries import Query
 from .signals import Channels, Deduplicator
 from .slots import CLUSTER_SLOTS, NodeBatch, SlotMap, load_slots, route, slot_of_channel
-from .witness import Query, Replaced, Witness
+from .witness import Group, Replaced, Witness
 
 T = TypeVar("T")
+
+SILENT_S = 2.0
+"""For this long, a replica that did not answer is not asked whether it has taken over."""
 
 
 class NodeWitness(Witness):
@@ -40,6 +44,7 @@ class NodeWitness(Witness):
 
     def __init__(self, markers: Markers, slots: SlotMap, node: Address, confirms: bool) -> None:
         self._map, self._node = slots, node
+        self._silent_until: dict[Address, float] = {}
         super().__init__(markers, self if confirms else None)
 
     def slots(self) -> frozenset[int]:
@@ -67,8 +72,39 @@ class NodeWitness(Witness):
             if self._node in slots.replicas:
                 slots.replicas[self._node] = shards.get(self._node, 0)
             return None
+        if not others:
+            return (yield from self._ask_replicas(where))
         why = f"Redis at {where} has replied, but neither its replicas nor another primary confirm that it still leads"
-        return OutcomeUnknown(why) if others else None
+        return OutcomeUnknown(why)
+
+    def _ask_replicas(self, where: str) -> Generator[Query, list[Any], OutcomeUnknown | None]:
+        """Stand in for `vouch` in a cluster of one shard, where only a replica knows that it has taken over.
+
+        A replica that does not answer is taken to have failed. Otherwise its failure would stop all locks.
+        """
+        slots = self._map
+        now = monotonic()
+        for replica in slots.discovered:
+            if replica == self._node or now < self._silent_until.get(replica, 0.0):
+                continue
+            (reply,) = yield Query(slots.cluster.node.at(*replica), [CLUSTER_SLOTS], 1 / 8)
+            if isinstance(reply, (ErrorReply, Exception)):
+                self._silent_until[replica] = monotonic() + SILENT_S
+            elif any(nodes[0] == replica for _, nodes in slots.ranges(reply, replica)):
+                slots.load(reply, replica)
+                return Replaced(f"Redis at {where} has replied, but its replica has taken its place")
+        return None
+
+    def group(self, where: str) -> Generator[Query, list[Any], Group]:
+        ranges, nodes = yield Query(None, [CLUSTER_SLOTS, pack("CLUSTER", "NODES")], 1 / 3)
+        if not isinstance(ranges, list) or type(nodes) is not bytes:
+            return Group(None)
+        # A failed primary without slots may have led this shard in between. A node's line has slots after 8 fields.
+        lines = [line.split() for line in nodes.splitlines()]
+        if any(b"master" in line[2] and b"fail" in line[2] and len(line) == 8 for line in lines):
+            return Group(None)
+        shards = (shard for _, shard in self._map.ranges(ranges, self._node) if shard[0] == self._node)
+        return Group([self._map.cluster.node.at(*replica) for replica in next(shards, [])[1:]])
 
 
 class ClusterNodes(ServerLink[L, S]):

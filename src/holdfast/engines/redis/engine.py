@@ -121,6 +121,7 @@ class RedisEngine:
         # Nothing confirms a signal, and a cluster forwards it from a node whose marker was not checked.
         self.continuity.signals_admit = not (self.acks or self._is_overseen or clustered)
         self._markers = Markers(self._keys, self.continuity)
+        self.continuity.board = self._markers
         self._enter_arguments = lru_cache(maxsize=1 << 10)(self._pack_enter_arguments)
         self._inbox = lru_cache(maxsize=1 << 10)(pack_inbox)
         self._listing = TurnstileListing(self._keys)

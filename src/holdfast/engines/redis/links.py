@@ -31,8 +31,9 @@ from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
 from ..common.own_thread import in_own_thread
+from .queries import Query
 from .signals import Channels
-from .witness import Query, Replaced, Witness
+from .witness import Replaced, Witness
 
 if TYPE_CHECKING:
     from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
@@ -173,7 +174,7 @@ class RedisLink(ServerLink["RedisLink", Subscriber[str]]):
         connection = self.reach(timeout_s)
         try:
             if self._witness is not None:
-                self._inquire(self._witness.greet(connection.where), until, connection)
+                self._inquire(self._witness.greet(connection.where, peer_of(connection.sock)), until, connection)
         except BaseException:
             connection.close()
             raise
@@ -220,7 +221,9 @@ class RedisLink(ServerLink["RedisLink", Subscriber[str]]):
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not any(callable(one.body) for one in requests):
-            return self._results(requests, self.exchange([one.body for one in requests], timeout_s, waits=False))
+            # Any thread may send a batch, but the renewer limits how many of its own are under way.
+            waits = all(request.op != "renew" for request in requests)
+            return self._results(requests, self.exchange([one.body for one in requests], timeout_s, waits=waits))
         until = monotonic() + timeout_s
         operations = ParallelOperations(map(as_operation, requests))
         while operations.requests:
@@ -318,6 +321,16 @@ class _PeerLink(RedisLink):
     """A link that only asks who leads. When a replica fails, all threads of all clients do that at once."""
 
     _pool_size = PEER_CONNECTIONS
+
+
+def peer_of(sock: Any) -> str:
+    """Return the address at the other end of a socket, as Redis would write its own, or nothing if it is not known."""
+    try:
+        peer = sock.getpeername()
+    except OSError as error:
+        raise_interruption(error)
+        return ""
+    return f"{peer}:0" if isinstance(peer, str) else f"{peer[0]}:{peer[1]}"
 
 
 def _exchange(connection: RedisConnection, bodies: list[Any], timeout_s: float) -> list[Any]:

@@ -3,90 +3,90 @@
 The marker is a hash that is saved, replicated and flushed with the claims. It names the process and the replication
 history in which it was last written. So the first client that comes after a restart or a promotion finds another
 server around it, and notes the time for all others. A client that remembers the marker also notices if it is gone or
-older than it was, and if the server's clock has run ahead of its own.
+older than it was, and if the server's clock has run ahead of its own. It notes that in the marker too.
 
-INFO's count of evicted keys is not used. On a cache it rises all the time, and nobody would ever be admitted.
+That a server evicts keys is no loss. On a cache it does so all the time, and nobody would ever be admitted.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator, Iterator
+import math
+from collections.abc import Collection, Generator
 from functools import partial
 from typing import Any, NamedTuple
 
+from ..._transport.operations import as_operation
 from ..._transport.redis.nodes.handshake import GET_SYNCING, is_synced
-from ..._transport.redis.protocol import ScriptCall, bulk
+from ..._transport.redis.protocol import ErrorReply, ScriptCall, bulk, pack
 from ..._transport.redis.script import Script
 from ..._util import clock
-from ...continuity import DRIFT, Continuity
+from ...continuity import DRIFT, LONGEST_PAUSE_S, Continuity, Covers
+from ...contract import Request
 from ...model import Turnstile
 from .keys import RedisKeys
-
-KEPT_S = 900
-"""How long an unused marker lasts. Otherwise a nightly job would wait because of a promotion many hours ago."""
+from .marker_scripts import KEPT_S, LIFT, MARK, NOTE, TOUCH
+from .one_endpoint import all_results
+from .slots import FIRST_SLOTS
 
 JUMP_S = 0.1
 """A step of the server's clock that is smaller than this is not reported."""
 
-# ARGV[1] is '1' to ask INFO, and ARGV[2] is '1' in a cluster. The reply has the fields of `Sighting`.
-MARK = Script(
-    f"local KEPT_S = {KEPT_S}",
-    r"""
-local call = redis.call
-local time = call('TIME')
-local now = time[1] * 1000 + math.floor(time[2] / 1000)
-local function section(name)
-  local text = ARGV[1] == '1' and redis.pcall('INFO', name)
-  return type(text) == 'string' and text or ''
-end
-local server, replication = section('server'), section('replication')
-local run, id = server:match('run_id:(%x+)') or '', replication:match('master_replid:0*(%x*)') or ''
--- A promoted replica keeps the id of its former primary's history. Other servers have zeros there.
-local former = replication:match('master_replid2:0*(%x*)') or ''
--- The uptime is a difference of whole seconds, so it can be nearly one too high.
-local uptime = math.max(0, (server:match('uptime_in_seconds:(%d+)') or 0) - 1) * 1000
-local was = call('HMGET', KEYS[1], 'born', 'seen', 'promoted', 'started', 'ended', 'run', 'id', 'former')
-local born, seen = tonumber(was[1]) or now, tonumber(was[2]) or 0
-local promoted, started, ended = tonumber(was[3]) or 0, tonumber(was[4]) or 0, tonumber(was[5]) or 0
-if run ~= '' and was[6] then
-  -- In a cluster, the marker may also have come with a hash slot, to a node that was promoted long ago.
-  if former ~= '' and former ~= was[8] and (ARGV[2] ~= '1' or former == was[7]) then
-    promoted = now
-  elseif run ~= was[6] then
-    started, ended = math.max(started, now - uptime), seen
-  end
-end
-call('HDEL', KEYS[1], '')  -- after a write that needs no memory, even a full server allows the others
--- `seen` never falls, or a clock that was set back would look like a restored copy.
-call('HSET', KEYS[1], 'born', born, 'seen', math.max(seen, now), 'promoted', promoted, 'started', started,
-  'ended', ended)
-if run ~= '' then call('HSET', KEYS[1], 'run', run, 'id', id, 'former', former) end
-call('EXPIRE', KEYS[1], KEPT_S)
-local replicas = tonumber(replication:match('connected_slaves:(%d+)')) or -1
-return {now, born, seen, promoted, started, ended, uptime, replicas, run, former}
-""",
-)
+PROMOTED = "a replica of Redis took over, and may lack the last writes"
+RESTARTED = "Redis was restarted, and may lack its last writes"
+FLUSHED = "Redis was flushed"
+JUMPED = "the clock of Redis jumped forward"
+
+Commands = Generator[Any, Any, Any]
+"""Yields commands for the connection that is being checked, and receives their replies."""
 
 
 class Sighting(NamedTuple):
-    """The marker as one call found it. Times are by the server's clock, in ms, and 0 stands for never."""
+    """The marker as one call found it. `marker_scripts` explains the fields that are stored."""
 
     now: int
     born: int
-    seen: int  # when it was written before this call
-    promoted: int  # when a client noticed the latest promotion
-    started: int  # when the server started, if the marker is from an earlier process
-    ended: int  # when the marker was last written in that process
+    seen: int  # before this call
+    promoted: int
+    started: int
+    ended: int
     uptime: int
     replicas: int  # how many are connected, or -1 if INFO is refused
-    run: bytes  # the id of the process, or empty if INFO is refused
+    run: bytes  # empty if INFO is refused
     former: bytes
+    evicted: int  # how many keys the process has evicted
+    flushes: int  # how often it was told to empty a database
+    heir: bytes
+    intact: int
+    lost: int
+    why: bytes
+    binds: int
+    jumped: int
+    jump: int
+    lifted: int
     sent: float
     """When the call was sent, by the client's clock."""
+    received: float
+    peer: str
+    """The address at the other end of the connection, or empty if that is not known."""
+
+    def age_s(self, at: int) -> float:
+        return max(0, self.now - at) / 1000
+
+
+class Place(NamedTuple):
+    """The server whose marker is checked. In a cluster, it has ``slots``, and the marker is in the slot ``part``."""
+
+    where: str
+    peer: str = ""
+    slots: Collection[int] | None = None
+    part: int | None = None
 
 
 class Markers:
-    """What one client remembers of the markers of its namespace. A cluster has one on each primary."""
+    """What one client remembers of the markers of its namespace. A cluster has one on each primary.
+
+    This is also the engine's `LossBoard`.
+    """
 
     def __init__(self, keys: RedisKeys, continuity: Continuity) -> None:
         self.continuity = continuity
@@ -94,62 +94,202 @@ class Markers:
         self._known: dict[int | None, Sighting] = {}
         self._lives: dict[str, tuple[bytes, bytes]] = {}  # by node, since its marker's slot may move away
 
-    def check(
-        self, where: str, slots: Collection[int] | None, part: int | None
-    ) -> Generator[Any, Any, Sighting | None]:
-        """Yield commands, receive their replies, and report any loss. Return None if the script has not run.
+    def call(self, script: Script, part: int | None, *arguments: str | int) -> ScriptCall:
+        """Return the call of a script on the marker in the slot ``part``."""
+        packed = b"".join(bulk(str(argument)) for argument in arguments)
+        return ScriptCall(script, 2 + len(arguments), bulk("1") + bulk(self._keys.marker(part)) + packed)
 
-        In a cluster, the primary at ``where`` has ``slots``, and the marker is in the slot ``part``.
+    def share(self) -> Request[None]:
+        # A client that has claims asks only the primaries that it has used, or it would connect to all.
+        has_claims = self.continuity.heard_at > -math.inf
+        return Request("look", partial(self._on_each, TOUCH, [*self._known] if has_claims else []))
+
+    def end_pause(self) -> Request[None]:
+        return Request("put", partial(self._on_each, LIFT, []))
+
+    def _on_each(self, script: Script, parts: list[int | None]) -> Commands:
+        if not parts:
+            parts = (yield from as_operation(Request("look", FIRST_SLOTS))) if self._keys.clustered else [None]
+        yield from all_results([Request[int]("look", self.call(script, part)) for part in parts])
+
+    def check(self, place: Place, *, is_careless: bool) -> Generator[Any, Any, Sighting | Exception | None]:
+        """Yield commands, receive their replies, and report any loss.
+
+        Return None if the script has not run. Return an error if a question got no answer: nothing is known then, and
+        the next check asks again. A client ``is_careless`` if it may count a grant that no replica has.
         """
         # This is read before the call, since a concurrent call may find a later marker, which looks like a rollback.
-        known, sent = self._known.get(part), clock.now()
-        # Each refused INFO would make an entry in the server's ACL log.
-        flags = bulk("1" if known is None or known.run else "0") + bulk("0" if slots is None else "1")
-        reply = yield ScriptCall(MARK, 4, bulk("1") + bulk(self._keys.marker(part)) + flags)
+        known = self._known.get(place.part)
+        sent = clock.now()
+        asks_info = known is None or bool(known.run)  # each refused INFO would make an entry in the server's ACL log
+        reply = yield self.call(MARK, place.part, int(asks_info), int(place.slots is not None), int(is_careless))
         if not isinstance(reply, list):
             return None
-        found = Sighting._make([*reply, sent])  # pyright: ignore[reportUnknownArgumentType]
-        covers = None if slots is None else partial(self._is_in, slots)
+        found = Sighting._make([*reply, sent, clock.now(), place.peer])  # pyright: ignore[reportUnknownArgumentType]
+        if found.lifted and found.lifted != (known and known.lifted):
+            self.continuity.end(sent - found.age_s(found.lifted), part=place.part)
+        if (error := (yield from self._judge_restart(place, known, found))) is not None:
+            return error
+        self._report_noted(place, known, found)
         if known is None:
-            self.continuity.saw(None, max(found.uptime, found.now - found.born) / 1000, part=part, covers=covers)
-        losses = list(_losses(known, found, is_cluster=slots is not None))
-        run, former = self._lives.get(where, (found.run, found.former))
-        if known is None and (found.run != run or found.former not in (b"", former)):
-            losses.append(("a node of Redis was restarted or promoted", 0 if found.former else found.uptime))
-        if found.started != (known.started if known else 0):
-            # A server that syncs every write may still have started from a copy, which lacks a write that we saw.
-            is_older = known is not None and found.ended < known.now
-            if is_older or not is_synced((yield GET_SYNCING)):
-                losses.append(("Redis was restarted, and may lack its last writes", found.now - found.started))
-        for why, age_ms in losses:
-            self.continuity.lost(why, max(0, age_ms) / 1000, part=part, covers=covers)
-        # This comes after the report, since a concurrent check that knows this sighting finds no loss, and hands on its
-        # replies.
-        self._known[part], self._lives[where] = found, (found.run, found.former)
+            self._report_first(place, found)
+        else:
+            yield from self._judge_clock(place, known, found)
+            yield from self._judge_memory(place, known, found)
+        # This comes after the reports, since a concurrent check that knows this sighting finds no loss, and hands on
+        # its replies.
+        self._known[place.part] = found
+        self._lives[place.where] = found.run, found.former
         return found
+
+    def date_promotion(self, place: Place, found: Sighting, age_s: float) -> None:
+        """Learn that the promotion in ``found`` was at least ``age_s`` ago, and so before anybody noticed it."""
+        if age_s > found.age_s(found.promoted):
+            name = PROMOTED, found.promoted, "dated"
+            self.continuity.lost(PROMOTED, age_s, part=place.part, covers=self._covers(place), name=name)
+            self.continuity.refute((PROMOTED, found.promoted), part=place.part)
+
+    def clear_promotion(self, place: Place, promoted: int) -> None:
+        """Learn that the promotion which was noticed at this time has lost nothing."""
+        self.continuity.refute((PROMOTED, promoted), part=place.part)
+        self.continuity.refute((PROMOTED, promoted, "dated"), part=place.part)
+
+    # -- What every client can see
+
+    def _report_noted(self, place: Place, known: Sighting | None, found: Sighting) -> None:
+        """Report the losses that the marker has got since ``known``."""
+        if found.promoted == found.intact:
+            self.clear_promotion(place, found.promoted)
+        elif found.promoted != (known and known.promoted):
+            self._report(place, found, PROMOTED, found.promoted)
+        if found.binds and found.lost != (known and known.lost):
+            why = found.why.decode(errors="replace")
+            if why == FLUSHED and self.continuity.recovery_s is None:
+                # A test suite flushes its server, and then makes new clients. They only show the pause of the others.
+                self.continuity.lost(why, found.age_s(found.lost), part=place.part, covers=_nothing, name=found.lost)
+            else:
+                self._report(place, found, why, found.lost)
+        if found.jumped and found.jumped != (known and known.jumped):
+            self._report(place, found, JUMPED, found.jumped, most_s=found.jump / 1000)
+
+    def _report_first(self, place: Place, found: Sighting) -> None:
+        age_s = max(found.uptime / 1000, found.age_s(found.born))
+        self.continuity.saw(None, age_s, part=place.part, covers=self._covers(place))
+        run, former = self._lives.get(place.where, (found.run, found.former))
+        is_promoted = found.former not in (b"", former)
+        if found.run != run or (is_promoted and not found.promoted):
+            at = found.now if found.former else found.now - found.uptime
+            self._report(place, found, "a node of Redis was restarted or promoted", at)
+
+    def _judge_restart(
+        self, place: Place, known: Sighting | None, found: Sighting
+    ) -> Generator[Any, Any, Exception | None]:
+        """Report a restart, unless the server syncs its writes. Return the error of a question without an answer."""
+        is_new = found.started not in (0, known and known.started)
+        if not is_new or found.age_s(found.started) >= self.continuity.longest_pause_s:
+            return None
+        reply = yield GET_SYNCING
+        if type(reply) is ErrorReply and self.continuity.recovery_s is None:
+            # Managed services forbid CONFIG. That the server may not sync its log is no evidence of a loss, but that
+            # it has no log is.
+            reply = yield pack("INFO", "persistence")
+            may_lack_writes = type(reply) is bytes and b"aof_enabled:0" in reply
+        else:
+            may_lack_writes = not is_synced(reply)
+        if isinstance(reply, Exception):
+            return reply
+        if may_lack_writes:
+            self._report(place, found, RESTARTED, found.started)
+        return None
+
+    # -- What only a client from before can see
+
+    def _judge_clock(self, place: Place, known: Sighting, found: Sighting) -> Commands:
+        passed_ms = _passed_ms(known)
+        if found.now - known.now <= passed_ms * DRIFT + JUMP_S * 1000:
+            return
+        if found.jumped != known.jumped and found.jumped >= found.now - passed_ms:
+            return  # another client has noticed it
+        # At least the time from the earlier reply to this call has really passed.
+        jump_ms = math.ceil(found.now - known.now - (found.sent - known.received) * 1000)
+        self._report(place, found, JUMPED, found.now, most_s=jump_ms / 1000)
+        if _is_recent(known) and self.continuity.recovery_s != 0:
+            yield self.call(NOTE, place.part, "jumped", found.now, "jump", jump_ms)
+
+    def _judge_memory(self, place: Place, known: Sighting, found: Sighting) -> Commands:
+        """Report a marker that is gone or has gone back, and tell the other clients."""
+        if not (why := _why_forgotten(known, found, is_cluster=place.slots is not None)):
+            return
+        since = found.now - _passed_ms(known)
+        if found.lost != known.lost and found.lost >= since:
+            self._report(place, found, found.why.decode(errors="replace"), found.lost)  # another has noticed it first
+            return
+        if found.lifted >= since and found.age_s(found.lifted) < self.continuity.longest_pause_s:
+            return
+        if _is_restarted(known, found) and not found.former and (yield from _is_same_place(place, known)):
+            at = found.now - found.uptime
+        else:
+            # A server that has taken another's address cannot say when. A new marker says when a client first came.
+            at = found.born if found.born != known.born and found.born >= since else found.now
+        self._report(place, found, why, at)
+        if self.continuity.recovery_s != 0:
+            # A client that was idle may be late by hours. Its note must not stop those that have noticed nothing.
+            yield self.call(NOTE, place.part, "lost", at, "why", why, "binds", int(_is_recent(known) or at < found.now))
+
+    def _report(self, place: Place, found: Sighting, why: str, at: int, most_s: float = math.inf) -> None:
+        covers = self._covers(place)
+        self.continuity.lost(why, found.age_s(at), part=place.part, covers=covers, most_s=most_s, name=(why, at))
+
+    def _covers(self, place: Place) -> Covers | None:
+        return None if place.slots is None else partial(self._is_in, place.slots)
 
     def _is_in(self, slots: Collection[int], turnstile: Turnstile) -> bool:
         return self._keys.slot(turnstile.address) in slots
 
 
-def _losses(known: Sighting | None, found: Sighting, *, is_cluster: bool) -> Iterator[tuple[str, int]]:
-    """Yield each reason to think that claims were lost since ``known``, with its least age in ms."""
-    is_promoted = found.promoted not in (0, known.promoted if known else 0)
-    if is_promoted:
-        yield "a replica of Redis took over, and may lack the last writes", found.now - found.promoted
-    if known is None:
-        return
-    # This counts from before the earlier call to after this one, so a slow reply never looks like a jump.
-    passed = (clock.now() - known.sent) * 1000
+def _nothing(_: Turnstile) -> bool:
+    return False
+
+
+def _passed_ms(known: Sighting) -> float:
+    """Return the time from before the earlier call to now. So a slow reply never looks like a jump of the clock."""
+    return (clock.now() - known.sent) * 1000
+
+
+def _is_recent(known: Sighting) -> bool:
+    return _passed_ms(known) < 2 * LONGEST_PAUSE_S * 1000
+
+
+def _is_restarted(known: Sighting, found: Sighting) -> bool:
+    """Return whether the process has started since ``known``. One that has run for longer has taken another's place."""
+    return found.run != known.run and found.uptime <= _passed_ms(known)
+
+
+def _why_forgotten(known: Sighting, found: Sighting, *, is_cluster: bool) -> str:
+    """Return why the marker shows that claims were lost since ``known``, or nothing."""
     is_other = found.run != known.run
-    # A server that has run for longer was not restarted. When it took the other's place, it cannot say.
-    is_restarted = is_other and found.uptime <= passed
-    if found.now - known.now > passed * DRIFT + JUMP_S * 1000:
-        yield "the clock of Redis jumped forward", 0
     if found.born != known.born:
-        if is_restarted and not found.former:
-            yield "Redis was restarted without its data", found.uptime
-        elif is_other or found.former not in (b"", known.former) or passed < KEPT_S * 1000:
-            yield "Redis was flushed or replaced, or evicts keys", found.now - found.born
-    elif not is_promoted and (found.seen < known.now or (is_other and not is_restarted and not is_cluster)):
-        yield "Redis was restored from a copy", found.uptime if is_restarted else 0
+        if _is_restarted(known, found) and not found.former:
+            return "Redis was restarted without its data"
+        if is_other or found.former not in (b"", known.former):
+            return "Redis was replaced by a server without its data"
+        has_expired = _passed_ms(known) >= KEPT_S * 1000
+        was_evicted = found.evicted > known.evicted and found.flushes == known.flushes
+        return "" if has_expired or was_evicted else FLUSHED
+    if found.promoted != known.promoted:
+        return ""  # a replica may well lack the last check, and the promotion is judged by itself
+    # A server that syncs every write may still have started from a copy, which lacks a write that this client saw.
+    is_older = found.seen < known.now or (found.started != known.started and found.ended < known.now)
+    has_moved = is_other and not _is_restarted(known, found) and not is_cluster
+    return "Redis was restored from a copy" if is_older or has_moved else ""
+
+
+def _is_same_place(place: Place, known: Sighting) -> Generator[Any, Any, bool]:
+    """Return whether the server listens where the former one did. That one had then ended before this one started."""
+    if place.slots is not None or _passed_ms(known) >= KEPT_S * 1000:
+        return True  # the nodes of a cluster have their own addresses; and after so long, the start is all that counts
+    if not place.peer or place.peer != known.peer:
+        return False
+    # A proxy or a service's address stays the same while the servers behind it change.
+    reply = yield pack("CLIENT", "INFO")
+    return type(reply) is bytes and f" laddr={place.peer} ".encode() in reply.replace(b"[", b"").replace(b"]", b"")

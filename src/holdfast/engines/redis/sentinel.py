@@ -31,7 +31,8 @@ from ...model import Turnstile
 from .async_links import AsyncRedisLink
 from .deployments import SentinelAddresses
 from .links import MAX_CONNECTIONS, L, RedisLink, S, ServerLink
-from .witness import Query, Replaced, Witness
+from .queries import Query
+from .witness import Group, Replaced, Witness
 
 ROLE_AND_PING = pack("ROLE"), pack("PING")
 """ROLE shows whether a server is a replica, and PING fails while it loads its data.
@@ -139,6 +140,27 @@ class PrimarySearch:
             )
         self.replicas = max(self.replicas if by_any else 0, *(one.replicas for one in ours))
         return None
+
+    def group(self, where: str) -> Generator[Query, list[Any], Group]:
+        """Return the servers of the service beside the primary at ``where``, and how long ago that was promoted."""
+        commands = [pack("SENTINEL", verb, self._addresses.service) for verb in ("MASTER", "SLAVES")]
+        servers: dict[tuple[str, int], bool] = {}  # whether each is down
+        ages_s: list[float] = []
+        for sentinel in self._sentinels:
+            if self._silent_until.get(sentinel.where, 0.0) > monotonic():
+                continue
+            primary, replicas = yield from self._ask(sentinel, commands, 0.1)
+            if isinstance(primary, Exception) or isinstance(replicas, Exception):
+                continue
+            states = [dict(zip(state[::2], state[1::2], strict=True)) for state in (primary, *replicas)]
+            addresses = [(state[b"ip"].decode(), int(state[b"port"])) for state in states]
+            for address, state in zip(addresses, states, strict=True):
+                servers[address] = servers.get(address, False) or b"s_down" in state[b"flags"]
+            # A Sentinel forgets what it knew of the primary when it learns of a failover. Until then it may vouch.
+            has_switched = "{}:{}".format(*addresses[0]) == where
+            ages_s.append(int(states[0].get(b"role-reported-time", 0)) / 1000 if has_switched else 0.0)
+        others = [self._addresses.primary.at(host, port) for host, port in servers if f"{host}:{port}" != where]
+        return Group(None if any(servers.values()) else others, min(ages_s, default=0.0))
 
     def _opinion(self, sentinel: RedisTarget, share: float) -> Generator[Query, list[Any], Opinion | Exception | None]:
         """Ask one Sentinel. Return None if it does not know the service."""

@@ -53,6 +53,9 @@ class NodeCommand(NamedTuple):
     command: bytes
 
 
+FIRST_SLOTS = object()
+"""A body that asks `route` for the first slot of each primary, which has that primary's marker."""
+
 PRIMARIES = object()
 """A body that asks `route` for the addresses of all primaries."""
 
@@ -95,6 +98,11 @@ class SlotMap:
     @property
     def primaries(self) -> list[Address]:
         return sorted(set(self._owners.values()))
+
+    @property
+    def discovered(self) -> tuple[Address, ...]:
+        """The primaries and replicas that the cluster has named."""
+        return self._nodes
 
     def slots_of(self, node: Address) -> frozenset[int]:
         known = self._slots_of  # if the map changes meanwhile, the result is kept in a dictionary that was dropped
@@ -213,7 +221,7 @@ def route(slots: SlotMap, bodies: Sequence[Any]) -> Generator[list[NodeBatch], l
     for _ in range(MAX_ATTEMPTS):
         if not pending:
             break
-        if slots.stale or any(bodies[i] is PRIMARIES for i in pending):
+        if slots.stale or any(bodies[i] is PRIMARIES or bodies[i] is FIRST_SLOTS for i in pending):
             try:
                 yield from load_slots(slots)
             except HoldfastError as error:
@@ -266,6 +274,9 @@ def _group_by_node(
         try:
             if body is PRIMARIES:
                 replies[i] = slots.primaries
+                continue
+            if body is FIRST_SLOTS:
+                replies[i] = [min(slots.slots_of(primary)) for primary in slots.primaries]
                 continue
             if type(body) is NodeCommand:
                 node, body = body.node, body.command

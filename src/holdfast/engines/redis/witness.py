@@ -3,7 +3,7 @@
 A primary does not know that it was replaced. But a replica stops listening to it in the very step that promotes it. So
 if all replicas acknowledge a write, none of them had taken over by then, and each has the write if it does so later.
 If some do not, a third party has to say, after the write, that the server still leads: the sentinels, or another
-primary of the cluster.
+primary of the cluster. The successor may lack such a write, which `succession` finds out after a failover.
 """
 
 from __future__ import annotations
@@ -15,8 +15,11 @@ from typing import Any, NamedTuple, Protocol
 from ..._transport.redis.protocol import ASKING, ErrorReply, ScriptCall, exception_for, wait_command
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
+from ...continuity import LONGEST_PAUSE_S
 from ...errors import OutcomeUnknown, Unavailable
-from .marker import Markers
+from . import cell_scripts, lock_scripts, marker_scripts, scripts, succession
+from .marker import Markers, Place, Sighting
+from .queries import Query
 
 CHECK_S = 1.0
 """How often a busy client checks the marker. Others do so with each request."""
@@ -25,13 +28,20 @@ ACK_S = 0.1
 """How long the replicas have to acknowledge a write before the third party is asked."""
 
 
-class Query(NamedTuple):
-    """Commands for another ``server``, or with None for the connection in question. The answer is a list of replies."""
+GRANT_NOTHING = (
+    *(scripts.LOOK, scripts.COUNT_CLAIMS, lock_scripts.LOOK_LOCK, lock_scripts.COUNT_IN_LOCKS),
+    *(cell_scripts.READ, marker_scripts.TOUCH),
+)
+"""The scripts that only read. Their replies count also where the server refuses writes."""
 
-    server: RedisTarget | None
-    bodies: Sequence[Any]
-    share: float = 1.0
-    """The timeout, as a fraction of the time that is left."""
+
+class Group(NamedTuple):
+    """What an overseer knows of a primary and its replicas."""
+
+    others: Sequence[RedisTarget] | None
+    """All its servers but the primary, or None if one of them is unknown or down."""
+    promoted_s: float = 0.0
+    """For at least how long the primary has led."""
 
 
 class Replaced(OutcomeUnknown):
@@ -50,6 +60,10 @@ class Overseer(Protocol):
         """Return None if the server at ``where`` still leads, and otherwise the error for its replies."""
         ...
 
+    def group(self, where: str) -> Generator[Query, list[Any], Group]:
+        """Return what is known of the servers beside the primary at ``where``."""
+        ...
+
 
 class Witness:
     """What a link adds to its requests to one primary. Without an ``overseer``, that is only the marker's check."""
@@ -59,6 +73,7 @@ class Witness:
         self.due_at = -math.inf
         """Until this time, a request needs nothing added."""
         self._markers = markers
+        self._peer = ""  # the address that the newest connection leads to
         self._check_at = -math.inf
         self._connected = 0  # the replicas at the last check
         self._most_connected = 0  # since the overseer was last asked, which may not have known of all
@@ -74,8 +89,9 @@ class Witness:
     def is_needed(self, bodies: Sequence[Any]) -> bool:
         return monotonic() >= self.due_at and any(map(_must_count, bodies))
 
-    def greet(self, where: str) -> Generator[Query, list[Any], None]:
-        """Check the marker on a new connection, which may lead to another server. Raises `Unavailable`."""
+    def greet(self, where: str, peer: str = "") -> Generator[Query, list[Any], None]:
+        """Check the marker on a new connection to ``peer``, which may be another server. Raises `Unavailable`."""
+        self._peer = peer
         self._check_again_at(-math.inf)
         if self.slots() is None:  # a cluster's links check with their first request, when they know the slots
             (reply,) = yield from self._check(where, None, None)
@@ -99,12 +115,25 @@ class Witness:
             if acknowledged < awaited:
                 self._awaited = acknowledged  # so a silent replica delays only one request after each check
             if acknowledged < max(overseer.replicas, self._most_connected):
-                error = yield from overseer.vouch(where)
+                error = (yield from overseer.vouch(where)) or (yield from self._count_vouched(where, bodies))
                 if error is None:
                     self._most_connected = self._connected
         if error is None:
             return replies
         return [error if answered else reply for reply, answered in zip(replies, is_answer, strict=True)]
+
+    def _count_vouched(self, where: str, bodies: Sequence[Any]) -> Generator[Query, list[Any], OutcomeUnknown | None]:
+        """Note on the primary that a replica may lack a grant. Return None, or else why the grant does not count."""
+        may_grant = any(isinstance(body, ScriptCall) and body.script not in GRANT_NOTHING for body in bodies)
+        if not may_grant or self.slots() is not None:
+            return None
+        (reply,) = yield Query(None, [self._markers.call(marker_scripts.COUNT_VOUCHED, None)])
+        if reply == 0:
+            return Replaced(f"Redis at {where} has replied, but another server has taken its place")
+        if reply != 1:
+            why = reply.text if type(reply) is ErrorReply else reply
+            return OutcomeUnknown(f"Redis at {where} has replied, but not noted that a replica is behind: {why}")
+        return None
 
     def _send(
         self, where: str, bodies: Sequence[Any], waits: Sequence[bytes]
@@ -132,7 +161,11 @@ class Witness:
         before: Sequence[Any] = (),
         after: Sequence[bytes] = (),
     ) -> Generator[Query, list[Any], list[Any]]:
-        now, size, check = monotonic(), len(before), self._markers.check(where, slots, part)
+        now = monotonic()
+        size = len(before)
+        place = Place(where, self._peer, slots, part)
+        # A client that knows of no replica asks no overseer, and so notes nothing.
+        check = self._markers.check(place, is_careless=self.overseer is None or not self.overseer.replicas)
         replies = yield Query(None, [*before, next(check), *after])
         reply = replies[size]
         try:
@@ -140,6 +173,9 @@ class Witness:
                 (reply,) = yield Query(None, [check.send(reply)])
         except StopIteration as end:
             found = end.value
+        if isinstance(found, Exception):
+            replies[size] = found
+            found = None
         if not isinstance(replies[size], Exception):
             self._markers.continuity.is_reached = True
         self._check_again_at(-math.inf if found is None else now + CHECK_S)
@@ -147,7 +183,19 @@ class Witness:
             connected = -1 if found is None else found.replicas
             self._awaited = self._connected = self.overseer.replicas if connected < 0 else connected
             self._most_connected = max(self._most_connected, self._connected)
+            if found is not None:
+                yield from self._judge_promotion(self.overseer, place, found)
         return replies
+
+    def _judge_promotion(self, overseer: Overseer, place: Place, found: Sighting) -> Generator[Query, list[Any], None]:
+        """End the pause after a promotion that has lost nothing. Without a proof, the next check asks again."""
+        if found.promoted == found.intact or found.age_s(found.promoted) >= LONGEST_PAUSE_S:
+            return
+        group = yield from overseer.group(place.where)
+        self._markers.date_promotion(place, found, group.promoted_s)
+        if group.others and (yield from succession.has_lost_nothing(self._markers, place, found, group.others)):
+            self._markers.clear_promotion(place, found.promoted)
+            yield Query(None, [self._markers.call(marker_scripts.NOTE, place.part, "intact", found.promoted)])
 
     def _check_again_at(self, at: float) -> None:
         self._check_at = at

@@ -1,0 +1,105 @@
+"""Finding out whether a promoted replica has every grant that has counted on its former primary. No I/O.
+
+A grant counts if all replicas confirm it, and then the successor has it. Otherwise it counts by the word of a third
+party (see `witness`), and only the former primary can tell. After a planned failover, that server is still there.
+
+- If it has become a replica, the offsets of replication show whether it ever had more than its successor.
+- If it still takes itself for the primary, as it does for some seconds under Sentinel, its marker counts the grants
+  that a replica had not confirmed. The count is replicated behind each such grant, so a successor with that count has
+  them all. Reading the count also seals it, so that no further grant of that kind counts.
+
+Whatever else is found, or not answered, is no proof. The promotion then stays a loss.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Sequence
+from typing import Any, NamedTuple
+
+from ..._transport.redis.protocol import pack
+from ..._transport.redis.target import RedisTarget
+from .marker import Markers, Place, Sighting
+from .marker_scripts import SEAL
+from .queries import Query
+
+INFO = pack("INFO", "server"), pack("INFO", "replication")
+
+SHARE = 0.2
+"""The share of a call's time for one server. One that does not answer proves nothing, and the caller has to go on."""
+
+CHECK_GAP_MS = 2000
+"""A client sends a request at most this long after it has checked the marker."""
+
+
+class Node(NamedTuple):
+    """What INFO says about one server. Ids have no leading zeros, as in the marker."""
+
+    run: bytes
+    is_primary: bool
+    history: bytes
+    offset: int
+    former_history: bytes
+    former_offset: int
+    """The first offset that is not a part of ``former_history``."""
+
+
+def has_lost_nothing(
+    markers: Markers, place: Place, found: Sighting, others: Sequence[RedisTarget]
+) -> Generator[Query, list[Any], bool]:
+    """Return whether the promotion in ``found`` is proven harmless. ``others`` are all other servers of its group."""
+    noticed, run, history, vouched = found.heir.split(b" ") if found.heir else (b"",) * 4
+    # A client with the marker's layout 1 notes no heir. And the successor may be that of a primary in between.
+    if noticed != b"%d" % found.promoted or history != found.former or (successor := (yield from _ask(None))) is None:
+        return False
+    predecessor: tuple[RedisTarget, Node] | None = None
+    for server in others:
+        node = yield from _ask(server)
+        if node is not None and node.run == run:
+            predecessor = server, node
+        elif node is None or node.is_primary or node.history not in (history, successor.history):
+            return False  # it may have been the primary in between
+    if predecessor is None or successor.former_history != history:
+        return False
+    server, node = predecessor
+    if not node.is_primary and _has_had_no_more(node, successor):
+        return True
+    if place.slots is not None or node.history != history:
+        return False  # in a cluster, grants are not counted, since a former primary steps down at once
+    sealed, *info = yield Query(server, [markers.call(SEAL, place.part), *INFO], SHARE)
+    after = _parse(info)
+    # The server may have loaded its successor's data meanwhile. INFO comes last, and would show that.
+    if not isinstance(sealed, list) or after is None or (after.run, after.history) != (run, history):
+        return False
+    now, born, count, careless = map(int, sealed)  # pyright: ignore[reportUnknownArgumentType]
+    pause_ms = markers.continuity.longest_pause_s * 1000 + (found.now - found.promoted) + CHECK_GAP_MS
+    return born == found.born and count <= int(vouched) and careless < now - pause_ms
+
+
+def _has_had_no_more(replica: Node, successor: Node) -> bool:
+    """Return whether a former primary has never written anything that its successor lacks."""
+    if replica.history == successor.former_history:  # it has not connected to its successor yet
+        return replica.offset < successor.former_offset
+    # It has gone on from its own data. A replica that had to load a copy has no former history.
+    is_continued = (replica.history, replica.former_history) == (successor.history, successor.former_history)
+    return is_continued and replica.former_offset <= successor.former_offset
+
+
+def _ask(server: RedisTarget | None) -> Generator[Query, list[Any], Node | None]:
+    return _parse((yield Query(server, INFO, SHARE)))
+
+
+def _parse(replies: Sequence[Any]) -> Node | None:
+    if not all(type(reply) is bytes for reply in replies):
+        return None
+    fields = dict(line.split(b":", 1) for line in b"".join(replies).splitlines() if b":" in line)
+    try:
+        return Node(
+            run=fields[b"run_id"],
+            is_primary=fields[b"role"] == b"master",
+            history=fields[b"master_replid"].lstrip(b"0"),
+            offset=int(fields[b"master_repl_offset"]),
+            former_history=fields[b"master_replid2"].lstrip(b"0"),
+            former_offset=int(fields[b"second_repl_offset"]),
+        )
+    except KeyError:
+        return None
