@@ -10,6 +10,7 @@ from typing import NamedTuple
 from .backends.base import Backend
 from .backends.documents import Documents
 from .backends.memory import Memory
+from .backends.memory_lives import MemoryWithLives
 from .backends.postgres import Postgres, PostgresWithTurns, TiedPostgres
 from .backends.quorum import Quorum
 from .backends.redis import Redis, RedisLayout1
@@ -42,6 +43,7 @@ from .workloads.migrations import Migration
 from .workloads.mistakes import Mistakes
 from .workloads.once import Once, OncePer, QueuedOnce
 from .workloads.partitions import Partitions
+from .workloads.pauses import Pauses
 from .workloads.rate_limits import RateLimit
 from .workloads.rings import Ring
 from .workloads.routers import Routing
@@ -128,6 +130,7 @@ KINDS: dict[str, Kind] = {
 } | {kind.workload.protocol: kind for kind in STORES}
 KINDS |= {f"{one.protocol}@{RedisNodes.name}": Kind(one, RedisNodes) for one in (Store, StoreHours, StoreDays)}
 KINDS["router"] = Kind(Routing, Memory)  # it uses no engine
+KINDS["pauses"] = Kind(Pauses, MemoryWithLives)
 KINDS["contention@postgres"] = Kind(Contention, PostgresWithTurns)
 KINDS |= {f"{one.protocol}@{TiedPostgres.name}": Kind(one, TiedPostgres) for one in (Lock, Semaphore, Election, Group)}
 

@@ -1,6 +1,7 @@
 """The servers that simulated clients talk to. Each kind of engine has a file, listed in ``protocols``.
 
-- ``memory`` runs the reference engine, as a server. Simulated: the link.
+- ``memory`` runs the reference engine, as a server. Simulated: the link. For the workload ``pauses``, that link also
+  tells its client when the server has forgotten its claims.
 - ``redis`` and ``redis-1`` run requests, resending and Lua, with locks in layout 1.1 and in layout 1. Simulated:
   connections, and the subscription to signals.
 - ``quorum`` runs the link for asyncio and the Lua, on three or five nodes with a clock each. Simulated: sockets.

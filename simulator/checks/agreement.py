@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from holdfast.core import recovery
 from holdfast.core.claim_state import ClaimState
 from holdfast.model import NEVER_S, ClaimView, Snapshot
 
@@ -32,6 +33,9 @@ MESSAGES = 8
 """How many messages one after the other may be needed to pass on news: a signal, two calls, and a script's source."""
 
 FITS = "fits, but is not admitted"
+
+MARKS = (recovery.LOSS.address, recovery.ENDED.address)
+"""The turnstiles in which a client leaves a claim on purpose, to tell later clients of a loss."""
 
 Queues = Mapping[str, Snapshot]
 
@@ -139,7 +143,7 @@ class Agreement:
         prefix, kept = f"{host.runtime.inbox}.", host.session.claim_states
         for address, claim in claims:
             is_forgotten = claim.id.startswith(prefix) and claim.id not in kept and claim.id not in host.session.let_go
-            if is_forgotten and claim.remaining_s > self.environment.plan.ttl_s / 5:
+            if is_forgotten and address not in MARKS and claim.remaining_s > self.environment.plan.ttl_s / 5:
                 kind = "has ended, but the engine keeps it"
                 # An engine learns of a step back from a waiter's request, and only then counts the TTL anew.
                 expires_s = self.environment.plan.ttl_s * self._stepped_back(address)

@@ -48,6 +48,7 @@ The following belong to the promises themselves, so the checks accept them witho
 - the API's promises: ``Misuse`` after a close, and after a failed second acquire in a block (the API says so).
 - ``agreement``: a claim that its client gave up, for a fifth of the longest TTL; a detached one until it expires (a
   client ends a lease earlier than the engine does).
+- ``agreement``: the marks ``loss`` and ``loss-ended`` (they tell later clients of a pause, so they outlive their own).
 - ``agreement``: after a step back, such a claim while no live client waits in its queue (a lease that the step made
   longer is cut when it is next touched).
 - ``agreement``: on PostgreSQL, a fault that lasts two pings beyond the last lost message (only its ping tells a

@@ -7,6 +7,7 @@ Each workload's class says what its hosts do. Besides the common checks, these a
 - ``lock-uses``, ``rwlock-uses``, ``threads``, ``extend``, ``claimants``, ``detach``: the API's promises; the order of
   hooks; whose work may reenter; how long leases last.
 - ``mistakes``: each is refused with its reason, and changes nothing.
+- ``pauses``: a free lock is withheld only after a loss, and until one deadline for all; a forgotten holder stops first.
 - ``several``, ``both``: no deadlock; all or none.
 - ``rate``: no period has too many calls.
 - ``once``, ``once-per``, ``queued-once``: no second run while a record lasts; no tick is dropped; results are the
