@@ -106,7 +106,7 @@ class EventLoop:
         return handle
 
     def call_later(self, delay_s: float, callback: Callable[..., Any], *args: Any, context: Any = None) -> _Handle:
-        return self.call_at(self.time() + delay_s, callback, *args, context=context)
+        return self.call_at(self.time() + self._threads.stretched(delay_s), callback, *args, context=context)
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)  # type: ignore[arg-type]

@@ -67,11 +67,13 @@ class Threads:
 
         Task(self.scheduler, self.process, until_killed())
 
+    def stretched(self, timeout_s: float) -> float:
+        """Return how long a timeout lasts, which is longer while nothing will happen."""
+        return max(timeout_s, self._quiet_s() / 2) if timeout_s > 0 else timeout_s
+
     def wait(self, ready: Callable[[], object], timeout_s: float | None) -> bool:
         """Block the running thread until ``ready()`` is true, or return False after the timeout."""
-        if timeout_s is not None and timeout_s > 0:
-            timeout_s = max(timeout_s, self._quiet_s() / 2)
-        until = math.inf if timeout_s is None else self.clock.now() + timeout_s
+        until = math.inf if timeout_s is None else self.clock.now() + self.stretched(timeout_s)
         while not ready():
             if self.clock.now() >= until:
                 return False
@@ -178,6 +180,10 @@ class Queue:
         if not self._threads.wait(self._items.__len__, timeout_s):
             raise queue.Empty
         return self._items.popleft()
+
+    def wait(self, timeout_s: float) -> None:
+        if self._threads.wait(self._items.__len__, timeout_s):
+            self._items.popleft()
 
 
 class Local:

@@ -70,18 +70,22 @@ class Postgres(SingleServer):
     asyncio_shares: ClassVar[tuple[float, ...]] = (0.0, 0.0, 0.3, 1.0)
     constants: ClassVar = {
         "_transport.connection_pool.IDLE_S": (0.0, 0.1),
+        "engines.postgres.async_pool.QUEUED_S": (0.0,),
         "engines.postgres.cleanup.AGAIN_S": (0.01,),
         "engines.postgres.cleanup.BATCH": (1, 2),
         "engines.postgres.cleanup.EVERY_S": (0.05, 1.0),
         "engines.postgres.engine.PAGE": (1, 2),
         "engines.postgres.engine.RENEW_BATCH": (1, 2),
+        "engines.postgres.growth.REVIEW_S": (0.005,),
+        "engines.postgres.growth.SPARE_S": (0.2,),
         "engines.postgres.listener.CONNECT_S": (1.0,),
         "engines.postgres.listener.PING_S": (1.0, 2.0),
         "engines.postgres.pool.AHEAD_S": (0.01,),
+        "engines.postgres.pool.BUSY_CALLS": (1, 2),
         "engines.postgres.pool.UNLOCK_S": (0.1,),
         "engines.postgres.replies.ATTEMPTS": (1, 2),
         "engines.postgres.signals.POLL_S": (0.1,),
-        "engines.postgres.target.MAX_CONNECTIONS": (3, 9),
+        "engines.postgres.target.MAX_CONNECTIONS": (2, 3),
         "engines.postgres.turn_locks.SHARED_S": (0.0,),
         "engines.postgres.turn_locks.WAIT_S": (0.05, 0.3),
     }

@@ -207,6 +207,8 @@ class Libpq:
 
 
 class _WakeSocket:
+    is_closed = False
+
     def __init__(self, system: SimulatedSystem) -> None:
         self.fileno = system.add_socket(self)
         self.is_readable = False

@@ -133,6 +133,8 @@ class Session:
 
     def _transaction(self, commands: Sequence[Command], timed_out: bool) -> list[Any] | None:
         """Execute the commands of a pipeline. Return None if they have to wait for a lock."""
+        if commands[0].text.startswith((b"LISTEN ", b"UNLISTEN ", b"SELECT 1")):
+            return [*(self._query(commands[0].text)[:-1] or [self._server.real.once(b"SELECT 1")]), None, _Synced]
         server = self._server
         deadlocks = server.deadlocks and len(commands) == 1 and server.random.random() < server.deadlocks
         *results, last = self._execute([*commands, _DEADLOCK if deadlocks else _SETTINGS], timed_out).results

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from .._util.numbers import duration
 from ..engines.common.facts import EngineFacts, NodeFacts
 from .findings import Finding, fine, note, number, of_nodes, risky, run, unknown, unsafe
@@ -22,13 +24,15 @@ FORGOTTEN_S = 600.0
 """A transaction that has been idle for longer was probably forgotten."""
 
 FULL = 0.8
-MAX_CONNECTIONS = 2
-"""How many connections one process with holdfast uses at most: 8 for calls and one for notifications."""
+
+_STANDBY_LIST = re.compile(r"\s*(?:FIRST|ANY)?\s*(\d+)\s*\((.*)\)\s*", re.IGNORECASE | re.DOTALL)
+_STANDBY_NAME = re.compile(r'"((?:[^"]|"")*)"|([^\s,]+)')
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
     """Check whether the settings of a PostgreSQL server are safe for locks."""
     found = of_nodes(facts.nodes, version, primary, fsync, full_page_writes, synchronous_commit, standbys)
+    found += of_nodes(facts.nodes, spare_standbys)
     found += of_nodes(facts.nodes, pooler, rights, connections, timeouts, idle, idle_in_transaction, autovacuum)
     return found + run(clock, facts.nodes, CLOCK_WHY)
 
@@ -143,6 +147,27 @@ def standbys(node: NodeFacts) -> Finding:
     return fine(f"{synchronous or hidden} of {count} standbys are synchronous")
 
 
+def spare_standbys(node: NodeFacts) -> Finding | None:
+    setting = node.says["synchronous_standby_names"]
+    listed = _STANDBY_LIST.fullmatch(setting)
+    needed = int(listed[1]) if listed else 1
+    names = {(quoted or plain).lower() for quoted, plain in _STANDBY_NAME.findall(listed[2] if listed else setting)}
+    connected = node.says.get("standby_applications", "").lower().splitlines()
+    matching = int(number(node, "standbys")) if "*" in names else sum(name in names for name in connected)
+    # A named standby counts even while it is away, and several standbys may have one name.
+    candidates = max(matching, len(names - {"*"}))
+    if candidates <= needed:
+        return None
+    return risky(
+        f"{candidates} standbys may confirm a commit, but it needs only {needed} "
+        f"(synchronous_standby_names is '{setting}')",
+        "if one standby is promoted while the former primary still runs, the others go on confirming that primary's "
+        "commits. Both servers then grant and renew the same locks, and no client can tell",
+        "have your failover tool stop the former primary before it promotes a standby, and then pass "
+        "--accept spare_standbys; or name only as many standbys as must confirm",
+    )
+
+
 def pooler(node: NodeFacts) -> Finding:
     kind = node.says["pooler"]
     if kind == "statement":
@@ -205,7 +230,7 @@ def connections(node: NodeFacts) -> Finding:
         return risky(
             f"{used} of the server's {available} connections are in use",
             "a process that gets no connection can neither acquire a lock nor renew a lease. Each process with "
-            f"holdfast uses {MAX_CONNECTIONS} connections by default",
+            "holdfast needs one connection, or two with ends_with_connection",
             "raise max_connections, or use a connection pooler",
         )
     return fine(f"{used} of the server's {available} connections are in use")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import signal
 from collections.abc import Callable, Iterator
@@ -14,8 +15,8 @@ import psycopg
 import pytest
 
 import holdfast
-from holdfast import Misuse, Unavailable
-from holdfast.engines.postgres import connecting
+from holdfast import Misuse, Unavailable, continuity
+from holdfast.engines.postgres import connecting, history
 from holdfast.engines.postgres.target import Postgres
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PgBouncer, binary, new_folder, prepare
@@ -149,6 +150,82 @@ def test_a_promotion_keeps_others_out_unless_commits_waited_for_a_standby(
     assert is_let_in(client, "another") is is_synchronous
 
 
+def shut_down(server: LivePostgres) -> None:
+    assert server.process is not None
+    server.process.send_signal(signal.SIGINT)
+    server.process.wait()
+    server.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+@pytest.mark.parametrize("option", ["", "?ends_with_connection=true"])
+def test_idle_and_forked_clients_do_not_wait_anew_after_a_switchover(
+    server: LivePostgres, standby: LivePostgres, connect: Connect, option: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(continuity, "LONGEST_PAUSE_S", 2.0)
+    url = both(server, standby) + option
+    idle = connect(url, patience_s=30.0)
+    with holdfast.connect(url, patience_s=30.0) as parent:
+        with holdfast.connect(url, patience_s=30.0) as first:
+            assert all(map(is_let_in, (first, idle, parent)))
+            shut_down(server)
+            promote(standby)
+            first.lock("first", ttl_s=300).acquire(timeout_s=60).release()
+        assert standby.sql(
+            "SELECT 1 FROM holdfast.turnstile WHERE address = ':once:loss' AND admitted = 1 AND NOT tied"
+        )
+        if (child := os.fork()) == 0:
+            try:
+                os._exit(0 if is_let_in(parent, "forked") else 1)
+            finally:
+                os._exit(2)
+        assert os.waitpid(child, 0)[1] == 0
+        assert is_let_in(idle, "idle")
+
+
+@pytest.mark.slow
+def test_a_standby_that_has_received_a_clean_shutdown_may_still_lack_a_lease(
+    server: LivePostgres, standby: LivePostgres, connect: Connect
+) -> None:
+    client = connect(both(server, standby), patience_s=30.0)
+    assert is_let_in(client)
+    shut_down(server)
+    standby.sql("ALTER SYSTEM SET primary_conninfo = ''")
+    shut_down(standby)
+    server.start()
+    with holdfast.connect(server.url) as other:
+        other.lock("x", ttl_s=300).acquire().detach()
+    shut_down(server)
+    standby.start()
+    promote(standby)
+    assert not is_let_in(client, "x")
+
+
+def test_a_function_that_becomes_forbidden_is_no_loss_and_hides_no_promotion(
+    server: LivePostgres, standby: LivePostgres, connect: Connect
+) -> None:
+    server.sql("CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app")
+    client = connect(both(server, standby).replace("postgres@", "app@") + "?schema=own", patience_s=30.0)
+    assert is_let_in(client)
+    server.sql("REVOKE EXECUTE ON FUNCTION pg_control_system() FROM PUBLIC")
+    server.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")
+    assert is_let_in(client)
+    promote(standby, server)
+    server.kill()
+    assert not is_let_in(client)
+
+
+def test_a_server_whose_timeline_was_not_read_in_time_is_asked_again(
+    server: LivePostgres, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        history, "LINEAGE", (history.LINEAGE[0], "SELECT pg_cancel_backend(pg_backend_pid()), pg_sleep(9)")
+    )
+    with holdfast.connect(server.url, patience_s=1.0) as client, pytest.raises(Unavailable):
+        client.ping()
+
+
 @pytest.mark.slow
 def test_a_former_primary_that_returns_is_refused(
     server: LivePostgres, standby: LivePostgres, connect: Connect
@@ -199,7 +276,7 @@ def test_an_admission_that_no_standby_has_does_not_count(server: LivePostgres, s
         client.lock("x", ttl_s=300).acquire().detach()
         waiter = thread.submit(lambda: client.lock("x", ttl_s=300).acquire())
         eventually(lambda: server.waiters("x") == 1)
-        eventually(lambda: server.sql("SELECT 1 FROM pg_stat_activity WHERE query ~ '^LISTEN'"))
+        eventually(lambda: client.session.listening)
         eventually(lambda: server.sql("SELECT 1 FROM holdfast.claim WHERE ends - since > ttl AND inbox <> ''"))
         promote(standby, server)
         with psycopg.connect(server.url, options="-c synchronous_commit=local") as direct:

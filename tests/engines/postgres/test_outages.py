@@ -104,23 +104,6 @@ def test_neither_a_cancelled_wait_for_the_standby_nor_its_retry_is_acknowledged(
                     call.result()
 
 
-@pytest.mark.parametrize(("option", "most"), [("", 2), ("&max_connections=4", 4)])
-def test_many_threads_share_the_connections_of_their_client(
-    server: LivePostgres, option: str, most: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def work(number: int) -> None:
-        for _ in range(10):
-            with client.lock(f"own {number}", ttl_s=300), client.lock("shared", ttl_s=300):
-                pass
-
-    name = f"crowd{most}"
-    with holdfast.connect(f"{server.url}?application_name={name}{option}", patience_s=60) as client:
-        with ThreadPoolExecutor(12) as threads:
-            list(threads.map(work, range(12)))
-        assert server.sql("SELECT count(*) FROM pg_stat_activity WHERE application_name = %s", name) == [(most,)]
-    assert (server.folder / "log").read_text().count(f"application_name={name}") == most
-
-
 @pytest.mark.parametrize("value", ["1", "two", "", "2.5"])
 def test_too_few_connections_are_refused(value: str) -> None:
     with pytest.raises(Misuse, match="max_connections"):

@@ -13,6 +13,7 @@ import pytest
 
 import holdfast
 from holdfast._runtime.threads import ThreadMailbox
+from holdfast.engines.postgres import growth, pool
 from holdfast.engines.postgres import turn_locks as turns
 from holdfast.engines.postgres.connecting import ready_sockets
 from holdfast.engines.postgres.system import REAL, System
@@ -92,6 +93,9 @@ def queue(
     monkeypatch: pytest.MonkeyPatch,
 ) -> Iterator[Queue]:
     monkeypatch.setattr(turns, "WAIT_S", 40.0)  # a busy machine may need more than the usual time
+    # Only a busy client has a connection for turn locks. These clients count as busy, however slow the machine is.
+    monkeypatch.setattr(pool, "BUSY_CALLS", 1)
+    monkeypatch.setattr(growth, "SPARE_S", TTL_S)
     queue = Queue(postgres_session, observer(postgres_url))
     yield queue
     for client in queue.clients:
@@ -163,15 +167,14 @@ def test_a_signal_handler_wakes_the_waiting_thread_that_it_runs_in(monkeypatch: 
     assert woken == [True]
 
 
-def test_another_thread_gets_the_only_connection_from_a_waiter_which_keeps_its_place(queue: Queue) -> None:
+def test_another_thread_gets_the_connection_from_a_waiter_which_keeps_its_place(queue: Queue) -> None:
     leases = queue.join()
     blocked = "SELECT pid FROM pg_stat_activity WHERE application_name = 'fourth' AND wait_event = 'advisory'"
     eventually(lambda: queue.server.sql(blocked), PATIENCE_S)
     ((pid,),) = queue.server.sql(blocked)
     queue.clients[-1].client.ping()
     eventually(lambda: queue.turn_locks() == [False, False, True, False], PATIENCE_S)
-    sessions = "SELECT pid FROM pg_stat_activity WHERE application_name = 'fourth' AND query !~ 'LISTEN|SELECT 1'"
-    assert queue.server.sql(sessions) == [(pid,)]
+    assert queue.server.sql("SELECT 1 FROM pg_stat_activity WHERE pid = %s AND query ~ 'now_us|renew'", pid)
     pass_through(leases)
 
 

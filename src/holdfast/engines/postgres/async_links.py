@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import TypeVar
 
 from ..._runtime.threads import refuse_subinterpreter
@@ -12,26 +13,32 @@ from ..._transport.operations import run_async, unwrap
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
-from ..common.connector import Connector
+from .async_pool import AsyncPostgresPool
 from .cleanup import TIMEOUT_S
 from .connection import Call, abandon
-from .links import PostgresLinkBase, connect_for_calls
+from .links import PostgresLinkBase
+from .loop_listener import LoopListener
 from .replies import ATTEMPTS
 from .schema import NOTIFY
 from .shared_connection import SharedPostgresConnection
+from .signals import SignalSource
 
 T = TypeVar("T")
 
 
 class AsyncPostgresLink(PostgresLinkBase):
-    """A link on which all tasks share one connection. A thread receives signals on a second one."""
+    """A link whose tasks pipeline their calls, usually on one connection, which also receives the signals.
+
+    Where signals need a connection of their own or cannot arrive, a `SignalSource` with its thread takes over.
+    """
 
     def _start(self) -> None:
         refuse_subinterpreter()
         super()._start()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._connection: SharedPostgresConnection | None = None
-        self._connector = Connector[SharedPostgresConnection]("PostgreSQL")
+        self._signals = SignalSource(self._target, self._system, self.inbox, self._probe, None)
+        self._pool = AsyncPostgresPool(self._target, self._system, self._signals.follow_calls)
+        self._listener = LoopListener(self._pool.first, self._system, self.inbox)
         self._cleaning: asyncio.Task[None] | None = None
         # Only one task at a time opens the connection for signals, because each attempt occupies a thread.
         self._connecting_signals = asyncio.Lock()
@@ -43,9 +50,7 @@ class AsyncPostgresLink(PostgresLinkBase):
         if self._signals.must_tie(request):
             await self._connect_signals(self._signals.tie, timeout_s)
         for attempt in range(ATTEMPTS):
-            shared = self._connection
-            if shared is None or shared.closed:
-                shared = await self._connected(until - loop.time())
+            shared = self._pool.choose(request.body) or await self._connected(until - loop.time())
             (reply,) = await shared.exchange([request.body], max(0.001, until - loop.time()), self._replies.begins)
             if attempt < ATTEMPTS - 1 and self._replies.must_resend(reply):
                 await asyncio.sleep(0.002 * self._system.random())
@@ -64,7 +69,7 @@ class AsyncPostgresLink(PostgresLinkBase):
         try:
             if any(map(self._signals.must_tie, requests)):
                 await self._connect_signals(self._signals.tie, timeout_s)
-            shared = await self._connected(until - loop.time())
+            shared = self._pool.choose(requests[0].body) or await self._connected(until - loop.time())
         except HoldfastError as error:
             return [error] * len(requests)
         outcomes = await run_async(
@@ -86,26 +91,8 @@ class AsyncPostgresLink(PostgresLinkBase):
         self._cleanup.note(reply)
 
     async def _connected(self, timeout_s: float) -> SharedPostgresConnection:
-        if self._connection is not None and not self._connection.closed:
-            return self._connection
-        if self._closed:
-            raise Misuse("this client is closed")
         self._loop = asyncio.get_running_loop()
-        return await self._connector.connect(self._connect, self._target.where, timeout_s)
-
-    async def _connect(self, timeout_s: float) -> SharedPostgresConnection:
-        until = self._system.monotonic() + timeout_s
-        if self._connection is not None:
-            await self._connection.close()
-        made = None
-        if self._target.is_asynchronous:
-            assert self._target.make is not None
-            made = await self._target.make()
-        # If this task is cancelled, the thread goes on, and ends by its own timeout.
-        connection = await asyncio.to_thread(connect_for_calls, self._target, self._system, until, made)
-        self._connection = SharedPostgresConnection(connection)
-        self._signals.follow_calls()
-        return self._connection
+        return await self._pool.first(timeout_s)
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._closed:
@@ -113,11 +100,29 @@ class AsyncPostgresLink(PostgresLinkBase):
         self._loop = asyncio.get_running_loop()
         if self._signals.replace_callbacks(deliver, resync):
             return False
-        return await self._connect_signals(functools.partial(self._signals.listen, deliver, resync), timeout_s)
+        until = self._system.monotonic() + timeout_s
+        listener = self._listener
+        listener.deliver, listener.resync = deliver, resync
+        if listener.shared is not None:
+            return False
+        if not self._target.listens_with_calls or (await self._connected(timeout_s)).connection.pooled:
+            listen = functools.partial(self._signals.listen, deliver, resync)
+            return await self._connect_signals(listen, self._left_s(until))
+        async with self._alone(self._left_s(until)):
+            is_new = listener.shared is None
+            if is_new:
+                await listener.subscribe(self._left_s(until))
+        return is_new
 
     async def _connect_signals(self, connect: Callable[[float], T], timeout_s: float) -> T:
-        """Run ``connect`` in a thread. Raises `Unavailable` if another task is still doing so after ``timeout_s``."""
+        """Run ``connect`` in a thread."""
         until = self._system.monotonic() + timeout_s
+        async with self._alone(timeout_s):
+            return await asyncio.to_thread(connect, self._left_s(until))
+
+    @contextlib.asynccontextmanager
+    async def _alone(self, timeout_s: float) -> AsyncGenerator[None]:
+        """Let one task at a time subscribe. Raises `Unavailable` if another is still doing so after ``timeout_s``."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._connecting_signals.acquire()
@@ -128,19 +133,24 @@ class AsyncPostgresLink(PostgresLinkBase):
             )
             raise Unavailable(why) from None
         try:
-            return await asyncio.to_thread(connect, self._left_s(until))
+            yield
         finally:
             self._connecting_signals.release()
 
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         channel = self._channel_of(turnstile)
-        await asyncio.to_thread(self._signals.watch, channel, turnstile.address, timeout_s)
+        if self._listener.shared is not None:
+            await self._listener.add(channel, turnstile.address, timeout_s)
+        else:
+            await asyncio.to_thread(self._signals.watch, channel, turnstile.address, timeout_s)
 
     async def unwatch(self, turnstile: Turnstile) -> None:
-        self._signals.unwatch(self._channel_of(turnstile))
+        channel = self._channel_of(turnstile)
+        self._listener.remove(channel)
+        self._signals.unwatch(channel)
 
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
-        """This waits for the event loop, so do not call it from the loop's thread."""
+        """Implement `listener.Probe`. This waits for the event loop, so do not call it from the loop's thread."""
 
         async def probe() -> bool:
             shared = await self._connected(timeout_s)
@@ -161,15 +171,16 @@ class AsyncPostgresLink(PostgresLinkBase):
 
     async def close(self) -> None:
         self._closed = True
-        self._connector.close()
+        self._listener.close()
         if self._cleaning is not None:
             self._cleaning.cancel()
+        self._pool.stop_opening()
         await asyncio.to_thread(self._signals.close)
-        if self._connection is not None:
-            await self._connection.close()
+        await self._pool.close()
 
     def abandon(self) -> None:
-        if self._connection is not None and not self._connection.closed:
-            abandon(self._connection.connection)
+        for shared in self._pool.connections:
+            if not shared.closed:
+                abandon(shared.connection)
         self._signals.abandon()
         self._start()

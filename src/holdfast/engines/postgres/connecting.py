@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 import select
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Collection, Generator
 from typing import Any
 
 import psycopg
 from psycopg import pq
 
 from ..._util.clock import monotonic
+from ..._util.interruptions import raise_interruption
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable
 from . import errors
@@ -36,6 +37,37 @@ def connect(target: Postgres, timeout_s: float) -> Any:
 
     While one host hangs, those that have refused are asked again, since one of them may be promoted meanwhile.
     """
+    with as_unavailable(target):
+        return _connect_to_any(target, timeout_s)
+
+
+def make(target: Postgres) -> Any:
+    """Return a connection from the user's function, or None if ``target`` has none."""
+    with as_unavailable(target):
+        return None if target.make is None else target.make()
+
+
+async def make_async(target: Postgres) -> Any:
+    """Return a connection from the user's coroutine function."""
+    with as_unavailable(target):
+        return await make(target)
+
+
+@contextlib.contextmanager
+def as_unavailable(target: Postgres) -> Generator[None]:
+    """Raise holdfast's own exception for an error of psycopg or of a socket, while a connection is being opened."""
+    started = monotonic()
+    try:
+        yield
+    except (psycopg.Error, OSError) as error:
+        raise_interruption(error)
+        if isinstance(error, HoldfastError):
+            raise
+        raise _refusal(target, str(error), monotonic() - started) from None
+
+
+@hide_variables
+def _connect_to_any(target: Postgres, timeout_s: float) -> Any:
     started = next_at = monotonic()
     until = started + max(0.05, timeout_s)
     hosts = deque(target.attempts())

@@ -9,7 +9,7 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import psycopg
 from psycopg import pq
@@ -19,7 +19,7 @@ from ..._util.interruptions import raise_interruption
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from . import errors, history
-from .connecting import CAN_CANCEL, libpq_connection
+from .connecting import CAN_CANCEL, as_unavailable, libpq_connection
 from .schema import (
     LOCK_KEY,
     OLDEST_SERVER,
@@ -60,6 +60,14 @@ class TurnLock(NamedTuple):
     token: bytes
 
 
+class CallRelay(Protocol):
+    """The way to the thread that owns a connection. See relay.py."""
+
+    def exchange(self, calls: Sequence[Call], timeout_s: float, begins: bool) -> list[Any]: ...
+
+    def wake(self) -> None: ...
+
+
 class PostgresConnection:
     """A connection to PostgreSQL.
 
@@ -84,6 +92,8 @@ class PostgresConnection:
         """Whether to release `turn` when the connection goes back to the pool."""
         self.life = b""
         """The server's life, as in `ServerHistory`."""
+        self.relay: CallRelay | None = None
+        """Set for good once the listener's thread owns this connection. No other thread may then touch `pg`."""
         self._unreplicated: list[bool] = []
         self.waiters: deque[Any] = deque()
         """The ``waiter`` given to `send` for each unanswered call, oldest first."""
@@ -105,8 +115,9 @@ class PostgresConnection:
                 raise Unsupported(
                     f"holdfast needs PostgreSQL {OLDEST_SERVER} or newer; {self.where} is {self.pg.server_version}"
                 )
-            self.fileno: int = self.pg.socket
-            self._check_server(started + timeout_s)
+            with as_unavailable(target):
+                self.fileno: int = self.pg.socket
+                self._check_server(started + timeout_s)
         except BaseException:
             self.close()
             raise
@@ -147,7 +158,8 @@ class PostgresConnection:
         state = self._row(history.STATE.replace("@schema@", f'"{schema}"'), until)
         if (layout := state[0].decode() or "unknown") != str(LAYOUT):
             raise other_layout(f'the PostgreSQL schema "{schema}"', layout, LAYOUT)
-        self.life = self.target.history.meet(self._place, state, self._lineage(until))
+        lineage = [self._value_if_allowed(text, until) for text in history.LINEAGE]
+        self.life = self.target.history.meet(self._place, state, lineage)
         if exists == b"t" and current != b"t":
             self.query(extension(schema), until)
             self.has_turns &= self._row(f"SELECT {has_turns(schema)}", until) == [b"t"]
@@ -164,14 +176,18 @@ class PostgresConnection:
             return False
         return True
 
-    def _lineage(self, until: float) -> list[bytes]:
+    def _value_if_allowed(self, text: str, until: float) -> bytes:
+        """Return a query's value, or b"" if the server forbids its functions, as some managed services do."""
         try:
-            return self._row(history.LINEAGE, until)
-        except HoldfastError:
-            # Some managed services refuse these functions. The connection is idle only after such a refusal.
-            if self.closed or self.pg.transaction_status != pq.TransactionStatus.IDLE:
+            return self._row(text, until)[0]
+        except HoldfastError as error:
+            raise_interruption(error)
+            # The connection is idle only after an error from the server.
+            is_refused = not self.closed and self.pg.transaction_status == pq.TransactionStatus.IDLE
+            # A timeout must not hide a promotion. The next connection asks again.
+            if not is_refused or isinstance(error, errors.Cancelled):
                 raise
-            return [b"", b""]
+            return b""
 
     def _row(self, text: str, until: float) -> list[bytes]:
         (found,) = self.query(text, until)
@@ -232,7 +248,10 @@ class PostgresConnection:
             raise_interruption(error)
             self._system.cancel(pg, self._system.monotonic() + self._cancel_s)
             raise Unavailable(f"PostgreSQL at {self.where} did not answer in time") from None
-        except psycopg.Error as error:
+        except HoldfastError:  # some of these are an OSError too
+            raise
+        except (psycopg.Error, OSError) as error:
+            raise_interruption(error)
             raise errors.not_connected(str(error), self.where, 0.0) from None
 
     def _wait_until_ready(self, socket: int, until: float, writes: bool = False) -> None:
@@ -308,9 +327,12 @@ class PostgresConnection:
         return results[max(0, len(results) - 2)] if results else self.unknown_outcome("it sent no result")
 
     def _roll_back(self) -> None:
-        self.pg.send_query_params(b"ROLLBACK", None)
-        self.waiters.append(None)
-        self.pg.pipeline_sync()
+        try:
+            self.pg.send_query_params(b"ROLLBACK", None)
+            self.waiters.append(None)
+            self.pg.pipeline_sync()
+        except psycopg.Error:
+            self.closed = True  # which ends the transaction too
 
     def unknown_outcome(self, reason: object) -> OutcomeUnknown:
         return OutcomeUnknown(
@@ -331,13 +353,19 @@ class PostgresConnection:
         timeout_s: float,
         begins: bool = False,
         last: tuple[Call, Callable[[Any], None]] | None = None,
+        *,
+        is_owner: bool = False,
     ) -> list[Any]:
         """Pipeline ``calls``, and return their results, with an `OutcomeUnknown` for each that is missing.
 
         For ``begins``, see `send`. ``last`` is a call that may block, and a function for its result. It is sent at the
         end without waiting. `collect` reads its result, or else the next exchange, which cancels it if need be.
         With ``last``, it is the caller that makes the connection reusable.
+
+        On a connection with a `relay`, the owner's thread passes ``is_owner``, and makes the calls of all others.
         """
+        if self.relay is not None and not is_owner:
+            return self.relay.exchange(calls, timeout_s, begins)
         self.is_reusable = False  # if this is interrupted, its results would be taken for those of the next calls
         replies: list[Any] = [None] * len(calls)
         missing = len(calls)
@@ -361,12 +389,11 @@ class PostgresConnection:
                 if self.closed and missing:
                     raise self.unknown_outcome("the server closed the connection")
                 flushed = flushed or self.flush()
-        except (OutcomeUnknown, TimeoutError) as error:
-            self.close()
+        except (OutcomeUnknown, OSError, psycopg.Error) as error:
+            self.finish()
             raise_interruption(error)  # a time limit's TimeoutError must reach the caller, and not be retried
-            unknown = error
-            if not isinstance(unknown, OutcomeUnknown):
-                unknown = self.unknown_outcome(f"no reply within {timeout_s:.1f} s")
+            reason = f"no reply within {timeout_s:.1f} s" if isinstance(error, TimeoutError) else error
+            unknown = error if isinstance(error, OutcomeUnknown) else self.unknown_outcome(reason)
             return [unknown if reply is None else reply for reply in replies]
         self.is_reusable = last is None
         return replies
@@ -412,11 +439,22 @@ class PostgresConnection:
 
     def is_fresh(self) -> bool:
         """Return whether an idle connection is usable. If there is data to read, the server has closed it."""
+        if self.relay is not None:
+            return not self.closed  # its owner watches it
         if self.waiters:
             self.collect()
         return not self.closed and not self._system.ready_sockets(0.0, self.fileno)
 
     def close(self) -> None:
+        """Close the connection, or have its owner do so."""
+        if self.relay is None:
+            self.finish()
+        else:
+            self.closed = True
+            self.relay.wake()
+
+    def finish(self) -> None:
+        """Close the connection in this thread, after cancelling its unanswered calls."""
         self.closed = True
         descriptors.check()
         if getattr(self, "pg", None) is not None and not self._is_leaked:

@@ -19,6 +19,7 @@ from urllib.parse import quote
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request, with_all_features
 from ...core import turnstile as rule
 from ...model import (
+    MARK,
     NEVER_S,
     CellReply,
     CellSnapshot,
@@ -112,7 +113,7 @@ class PostgresEngine:
             b"%d" % turnstile.capacity,
             self._channel(turnstile).encode() if turnstile.announces else b"",
             claim.inbox.encode(),
-            self._tied,
+            _FALSE if turnstile.kind == MARK else self._tied,  # a mark has to outlive its client
             claim.owner.encode(),
             claim.payload,
         )

@@ -20,6 +20,10 @@ CONNECTION_ENDED = ("57P01", "57P02", "57P03", "57P05")
 """A shutdown, a crash, a startup in progress, and an idle session's timeout."""
 
 
+class Cancelled(Unavailable):
+    """Raised if the server has cancelled a statement, for a timeout or by request."""
+
+
 def grants(schema: str, role: str) -> str:
     """Return the SQL that allows ``role`` to use another role's holdfast schema."""
     return (
@@ -63,7 +67,7 @@ def server_error(state: str, text: str, where: str, grant_commands: str) -> Hold
     if state in CONNECTION_ENDED:
         return OutcomeUnknown(f"PostgreSQL at {where} closed the connection during a call: {text}")
     if state in ("57014", "55P03"):
-        return Unavailable(
+        return Cancelled(
             f"PostgreSQL at {where} cancelled this call: {text}; increase this role's statement_timeout or lock_timeout"
         )
     return Unavailable(f"PostgreSQL at {where} refused this call: {text} (SQLSTATE {state or 'unknown'})")

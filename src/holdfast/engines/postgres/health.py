@@ -8,6 +8,7 @@ from ..._transport.operations import unwrap
 from ..._util.clock import monotonic
 from ...errors import Misuse
 from ..common.facts import ClockOffset, EngineFacts, NodeFacts, ServerAccess, clock_offset, measure
+from .connecting import make
 from .connection import ERROR, PostgresConnection
 from .engine import PostgresEngine
 from .system import REAL
@@ -29,10 +30,11 @@ STATE = (
     " (SELECT count(*) FROM pg_catalog.pg_stat_replication),"
     " (SELECT count(*) FROM pg_catalog.pg_stat_replication WHERE sync_state IN ('sync', 'quorum')),"
     " (SELECT count(*) FROM pg_catalog.pg_stat_replication WHERE sync_state IS NULL),"
+    " (SELECT pg_catalog.string_agg(application_name, E'\\n') FROM pg_catalog.pg_stat_replication),"
     " current_user, pg_catalog.pg_backend_pid()"
 )
 STATE_NAMES = ("in_recovery", "connections", "idle_in_transaction_s", "standbys", "sync_standbys", "hidden_standbys",
-               "user")  # fmt: skip
+               "standby_applications", "user")  # fmt: skip
 
 
 class _UncheckedConnection(PostgresConnection):
@@ -45,7 +47,7 @@ class _UncheckedConnection(PostgresConnection):
 class _HealthQueries:
     def __init__(self, target: Postgres, timeout_s: float) -> None:
         self._timeout_s = timeout_s
-        self.connection = _UncheckedConnection(target, REAL, timeout_s, None if target.make is None else target.make())
+        self.connection = _UncheckedConnection(target, REAL, timeout_s, make(target))
 
     def rows(self, text: str) -> list[list[str]]:
         """Run a query and return its rows. All values are text."""

@@ -19,17 +19,31 @@ FROM (
 """The schema's layout, and what `ServerHistory.meet` reads. An older release's table lacks the column ``created``."""
 
 LINEAGE = (
-    "SELECT system_identifier, pg_catalog.left(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 8)"
-    " FROM pg_catalog.pg_control_system()"
+    "SELECT system_identifier FROM pg_catalog.pg_control_system()",
+    "SELECT pg_catalog.left(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 8)",
 )
-"""The system identifier and the timeline. The control file's own timeline lags behind a promotion."""
+"""The system identifier and the timeline. The control file's own timeline lags behind a promotion.
+
+They are two queries, because a server may forbid the functions of either.
+"""
 
 
 class _Primary(NamedTuple):
+    """What a connection has read about its server. An empty field is not known, which proves no change."""
+
     place: tuple[str, str]
-    database: tuple[bytes, bytes]
+    system: bytes
+    schema: bytes
     timeline: bytes  # eight hexadecimal digits; each promotion and each recovery to a point in time raises it
     recovered: bytes  # when the statistics were reset, as each crash does; only known if commits are asynchronous
+
+
+def _differ(new: bytes, last: bytes) -> bool:
+    return bool(new and last) and new != last
+
+
+def _is_replaced(new: _Primary, last: _Primary) -> bool:
+    return new.schema != last.schema or _differ(new.system, last.system)
 
 
 class ServerHistory:
@@ -44,38 +58,55 @@ class ServerHistory:
         self._transaction = 0  # the highest id of a transaction that granted or renewed something
 
     def meet(self, place: tuple[str, str], state: list[bytes], lineage: list[bytes]) -> bytes:
-        """Judge the primary at ``place`` by its rows of `STATE` and `LINEAGE`, and return its life.
+        """Judge the primary at ``place`` by the results of `STATE` and `LINEAGE`, and return its life.
 
         Raises `Unavailable` if one at another place has succeeded it. At the same place, it has been restored.
         """
         _, life, commits, _, next_transaction, schema, recovered, age_s = state
         last = self._server
-        new = _Primary(place, (lineage[0], schema), lineage[1], recovered)
+        system, timeline = lineage
+        new = _Primary(place, system, schema, timeline, recovered)
         if last is None:
             self.continuity.saw(None, max(0.0, float(age_s)))
-        elif new.database != last.database:
-            self._lost("its database or schema was replaced")
-        elif new.timeline < last.timeline and new.place != last.place:
-            raise Unavailable(
-                f"PostgreSQL at {':'.join(place)} is a former primary, which {':'.join(last.place)} has succeeded: "
-                "make it a standby; if it is meant to replace its successor, restart this process"
-            )
-        elif new.timeline < last.timeline or (life != self.life and int(next_transaction) <= self._transaction):
-            self._lost("it has gone back to an earlier state")
-        elif new.timeline != last.timeline and not self._is_replicated:
-            self._lost("a standby was promoted that was not synchronous, or a backup was restored")
-        elif recovered and last.recovered and recovered != last.recovered:
-            self._lost("it crashed while synchronous_commit was off")
+        else:
+            lacks_commits = life != self.life and int(next_transaction) <= self._transaction
+            self._compare(new, last, life, lacks_commits)
         if life != self.life:
             self._note_commits(commits)
-        # With listen_url=, the connection for signals may have other settings than those for calls.
-        self._server = new._replace(recovered=recovered or last.recovered) if last else new
+        if last is not None and not _is_replaced(new, last):
+            # With listen_url=, the connection for signals may have other settings and rights than those for calls.
+            new = new._replace(
+                system=system or last.system, timeline=timeline or last.timeline, recovered=recovered or last.recovered
+            )
+        self._server = new
         self.life = life
         return life
 
-    def _lost(self, why: str) -> None:
+    def _compare(self, new: _Primary, last: _Primary, life: bytes, lacks_commits: bool) -> None:
+        """Report a loss if ``new`` may lack claims of ``last``. With ``lacks_commits``, it lacks some for certain."""
+        has_other_timeline = _differ(new.timeline, last.timeline)
+        has_earlier_timeline = has_other_timeline and new.timeline < last.timeline
+        # Clients share the time of a loss if they give it the same name, whichever sign of it each has seen.
+        branch = (new.system, new.schema, new.timeline)
+        if _is_replaced(new, last):
+            self._lost("its database or schema was replaced", *branch)
+        elif has_earlier_timeline and new.place != last.place:
+            raise Unavailable(
+                f"PostgreSQL at {':'.join(new.place)} is a former primary, which {':'.join(last.place)} has "
+                "succeeded: make it a standby; if it is meant to replace its successor, restart this process"
+            )
+        elif has_other_timeline and not has_earlier_timeline and (lacks_commits or not self._is_replicated):
+            # Even a standby that has received a clean shutdown cannot tell whether its primary ran again after that.
+            self._lost("a standby was promoted that was not synchronous, or a backup was restored", *branch)
+        elif _differ(new.recovered, last.recovered):
+            self._lost("it crashed while synchronous_commit was off", *branch, life, new.recovered)
+        elif has_earlier_timeline or lacks_commits:
+            # A restored copy may hold the mark of an earlier loss on the same branch.
+            self._lost("it has gone back to an earlier state", *branch, life)
+
+    def _lost(self, why: str, *name: bytes) -> None:
         # The server's own age says nothing: another may have granted leases until just now.
-        self.continuity.lost(why)
+        self.continuity.lost(why, life=b" ".join(name).decode())
         self._transaction = 0
 
     def _note_commits(self, level: bytes) -> None:

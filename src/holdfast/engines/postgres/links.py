@@ -12,6 +12,7 @@ from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse
 from ...model import Turnstile
 from .cleanup import TIMEOUT_S, RowCleanup
+from .connecting import as_unavailable, make
 from .connection import Call, PostgresConnection, abandon
 from .pool import PostgresPool
 from .replies import ATTEMPTS, PostgresReplies
@@ -39,24 +40,20 @@ class PostgresLinkBase:
         """Start as a new client. A forked child process calls this too."""
         self.inbox = self._system.new_inbox()
         self._replies = PostgresReplies()
-        self._signals = SignalSource(self._target, self._system, self.inbox, self._probe)
         self._cleanup = RowCleanup(self._system)
-
-    def _probe(self, channel: str | None, timeout_s: float) -> bool:
-        """Implement `listener.Probe`."""
-        raise NotImplementedError
 
     def _left_s(self, until: float) -> float:
         return max(0.001, until - self._system.monotonic())
 
 
 class PostgresLink(PostgresLinkBase):
-    """A link with a pool of connections for requests, and one connection for signals."""
+    """A link with a pool of connections for requests. A thread receives signals, usually on one of these."""
 
     def _start(self) -> None:
         super()._start()
-        server = f"PostgreSQL at {self._target.where}"
-        self._pool = PostgresPool(self._target.max_connections - 1, self._connect, server, self._system)
+        self._pool = PostgresPool(self._target, self._connect, self._system)
+        borrow = self._pool.borrow_to_listen if self._target.listens_with_calls else None
+        self._signals = SignalSource(self._target, self._system, self.inbox, self._probe, borrow)
         self._turns = self.reading = TurnWaits(self._pool, self._system)
 
     def _connect(self, timeout_s: float) -> PostgresConnection:
@@ -155,6 +152,7 @@ class PostgresLink(PostgresLinkBase):
         self._signals.unwatch(self._channel_of(turnstile))
 
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
+        """Implement `listener.Probe`."""
         until = self._system.monotonic() + timeout_s
         if channel is None and (known := next(iter(self._pool), None)) is not None:
             return known.pooled
@@ -190,10 +188,11 @@ def connect_for_calls(target: Postgres, system: System, until: float, made: Any 
                 "the given function returns connections for asyncio, which a blocking client cannot use: "
                 "pass the function to holdfast.aio.connect() instead"
             )
-        made = target.make()
+        made = make(target)
     connection = PostgresConnection(target, system, max(0.05, until - system.monotonic()), made)
     try:
-        connection.prepare(until)
+        with as_unavailable(target):
+            connection.prepare(until)
     except BaseException:
         connection.close()
         raise

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import psycopg
@@ -12,7 +13,10 @@ from ..._util.messages import get_logger
 from ...contract import Deliver
 from ...errors import HoldfastError, Misuse, Unavailable, Unsupported
 from ...model import Signal
-from .connection import PostgresConnection, abandon
+from .connecting import as_unavailable, make
+from .connection import ERROR, Call, PostgresConnection, abandon
+from .relay import Relay
+from .schema import Statement
 from .system import System
 from .target import Postgres
 
@@ -30,6 +34,9 @@ Probe = Callable[[str | None, float], bool]
 If ``channel`` is given, it also sends a test notification there.
 """
 
+Borrow = Callable[[Callable[[PostgresConnection], PostgresConnection], float], PostgresConnection]
+"""``borrow(work, timeout_s)`` runs ``work`` on one of the connections for calls."""
+
 _KINDS = {"a": (model.ADMITTED,), "b": (model.WANTED, model.ADMITTED), "c": (model.CHECK,), "w": (model.WANTED,)}
 
 
@@ -44,10 +51,29 @@ def signals_of(payload: str, address: str | None) -> list[Signal]:
     return [Signal(kind, key) for kind in _KINDS.get(payload[:1], ())]
 
 
-class PostgresListener:
-    """A thread that receives a client's signals on a connection of its own."""
+def command(text: str) -> Call:
+    """Return the call for an SQL command without arguments."""
+    return Statement("command", (), sql=text), ()
 
-    def __init__(self, target: Postgres, system: System, inbox: str) -> None:
+
+def check_replies(connection: PostgresConnection, replies: Sequence[Any]) -> None:
+    """Raise the first error among the replies to some commands."""
+    for reply in replies:
+        if isinstance(reply, Exception):
+            raise reply
+        if reply.status == ERROR:
+            raise connection.error_of(reply)
+
+
+class PostgresListener:
+    """A thread that receives a client's signals.
+
+    With ``borrow``, it takes over a connection for calls, and makes the calls that come to it. Otherwise it opens one.
+    """
+
+    def __init__(self, target: Postgres, system: System, inbox: str, borrow: Borrow | None = None) -> None:
+        self._borrow = borrow
+        self._relay: Relay | None = None
         self._system = system
         self.target = target
         self.deliver: Deliver | None = None
@@ -63,7 +89,8 @@ class PostgresListener:
         self._changed = system.condition()
         self._notified = system.event()
         self._closing = system.event()
-        self._wake = system.wake_socket()
+        with as_unavailable(target):
+            self._wake = system.wake_socket()
         self._thread = system.thread(self._run, "holdfast-postgres-signals")
 
     def start(self, probe: Probe, timeout_s: float) -> None:
@@ -113,13 +140,41 @@ class PostgresListener:
         self._wake.close()
 
     def _connect(self, until: float) -> None:
+        with self._changed:
+            self._confirmed.clear()
+        if self._borrow is None:
+            connection = self._open_own(until)
+        else:
+            connection = self._borrow(partial(self._take_over, until=until), self._left_s(until))
+        former, self._connection = self._connection, connection
+        if former is not None:
+            former.finish()
+        self.connected.set()
+
+    def _take_over(self, connection: PostgresConnection, until: float) -> PostgresConnection:
+        """Listen on a connection for calls, and become its owner."""
+        if connection.closed:  # the listener's last one, which a call has given back just as it was lost
+            raise Unavailable(f"the connection to PostgreSQL at {self.target.where} was lost")
+        try:
+            if connection.turn is not None:
+                # This is safe, since a turn lock only serves as a signal.
+                check_replies(connection, connection.exchange([connection.release_turn()], self._left_s(until)))
+            self._update_channels(connection, until)
+        except BaseException:
+            connection.close()
+            raise
+        connection.has_turns = False  # the server holds back notifications while a query waits for its turn
+        connection.relay = self._relay = Relay(connection, self._system, self.wake)
+        return connection
+
+    def _open_own(self, until: float) -> PostgresConnection:
         target = self.target.listener
         if target.is_asynchronous:
             raise Unsupported(
                 "holdfast cannot receive PostgreSQL notifications through an async connection function: also "
                 "pass the server's URL as listen_url=, or connect with a URL, a pool or a non-async function"
             )
-        made = None if target.make is None else target.make()
+        made = make(target)
         connection = PostgresConnection(target, self._system, max(0.05, until - self._system.monotonic()), made)
         try:
             if self.target.ends_with_connection:
@@ -129,23 +184,28 @@ class PostgresListener:
                         "one goes through a connection pooler: give the server's own URL as listen_url="
                     )
                 connection.query(f"SELECT \"{self.target.schema}\".tie('{self._inbox}')", until)
-            with self._changed:
-                self._confirmed.clear()
             self._update_channels(connection, until)
         except BaseException:
             connection.close()
             raise
-        former, self._connection = self._connection, connection
-        if former is not None:
-            former.close()
-        self.connected.set()
+        return connection
+
+    def _left_s(self, until: float) -> float:
+        return max(0.001, until - self._system.monotonic())
+
+    def _execute(self, connection: PostgresConnection, commands: Sequence[str], until: float) -> None:
+        if self._borrow is None:
+            connection.query("; ".join(commands), until)
+        else:
+            replies = connection.exchange([*map(command, commands)], self._left_s(until), is_owner=True)
+            check_replies(connection, replies)
 
     def _update_channels(self, connection: PostgresConnection, until: float) -> None:
         with self._changed:
             new, old = self._channels.keys() - self._confirmed, self._confirmed - self._channels.keys()
         if new or old:
             commands = [*(f'LISTEN "{one}"' for one in new), *(f'UNLISTEN "{one}"' for one in old)]
-            connection.query("; ".join(commands), until)
+            self._execute(connection, commands, until)
             with self._changed:
                 self._confirmed = (self._confirmed | new) - old
                 self._changed.notify_all()
@@ -161,11 +221,13 @@ class PostgresListener:
                 break
             self.connected.clear()
             # The server may only be slow. Closing a connection that leases are tied to would tell it that we are dead.
-            if self._connection is not None and not self.target.ends_with_connection:
-                self._connection.close()
+            if not self.target.ends_with_connection:
+                self._close_connection()
             self.on_disconnect()
             while not self._closing.is_set():
                 try:
+                    if self._wake.is_closed:  # other code has closed all descriptors
+                        self._wake = self._system.wake_socket()
                     self._connect(self._system.monotonic() + CONNECT_S)
                     pause_s = 0.02
                     self.resync()
@@ -180,31 +242,52 @@ class PostgresListener:
         """Receive signals until the listener is closed. Raises if the connection is lost."""
         connection = self._connection
         assert connection is not None
-        pg = connection.pg
+        pg, relay = connection.pg, self._relay
         while not self._closing.is_set():
+            if connection.closed:
+                raise Unavailable("a call has found it unusable")
             if connection.life != self.target.history.life:
                 raise Unavailable("the server or the schema has changed")
             for notification in iter(pg.notifies, None):
                 self._deliver(notification)
-            readable = self._system.ready_sockets(
-                self._system.monotonic() + PING_S, connection.fileno, self._wake.fileno
-            )
-            if self._wake.fileno in readable:
-                self._wake.clear()
-                self._update_channels(connection, self._system.monotonic() + CONNECT_S)
-            if connection.fileno in readable:
-                pg.consume_input()
-            elif not readable:
-                connection.query("SELECT 1", self._system.monotonic() + PING_S)
+            if relay is not None and relay.has_jobs:
+                relay.serve()
+                self._follow_channels(connection)  # a stream of calls must not hold up a subscription
+            else:
+                self._await_work(connection)
+
+    def _await_work(self, connection: PostgresConnection) -> None:
+        """Wait for data or for a wake-up. Ping the server if neither comes."""
+        readable = self._system.ready_sockets(self._system.monotonic() + PING_S, connection.fileno, self._wake.fileno)
+        if connection.closed:
+            return
+        if self._wake.fileno in readable:
+            self._wake.clear()
+            self._follow_channels(connection)
+        if connection.fileno in readable:
+            connection.pg.consume_input()
+        elif not readable:
+            self._execute(connection, ["SELECT 1"], self._system.monotonic() + PING_S)
+
+    def _follow_channels(self, connection: PostgresConnection) -> None:
+        if not connection.closed:
+            self._update_channels(connection, self._system.monotonic() + CONNECT_S)
 
     def _deliver(self, notification: Any) -> None:
         self._notified.set()
         if self.deliver is not None:
             address = self._channels.get(notification.relname.decode())
-            for signal in signals_of(notification.extra.decode(), address):
+            for signal in signals_of(notification.extra.decode(errors="replace"), address):
                 self.deliver(signal)
 
+    def _close_connection(self) -> None:
+        if self._connection is None:
+            return
+        self._connection.closed = True  # first, so that no call is relayed after the last has been refused
+        if self._relay is not None:
+            self._relay.refuse_jobs()
+        self._connection.finish()
+
     def _close_sockets(self) -> None:
-        if self._connection is not None:
-            self._connection.close()
+        self._close_connection()
         self._wake.close()

@@ -11,7 +11,7 @@ from ... import model
 from ...contract import Deliver, Request
 from ...errors import Misuse, Unavailable
 from ...model import Signal, State
-from .listener import PostgresListener, Probe
+from .listener import Borrow, PostgresListener, Probe
 from .system import System
 from .target import Postgres
 
@@ -38,7 +38,8 @@ class SignalPoller:
 class SignalSource:
     """A client's source of signals: a listener or a poller."""
 
-    def __init__(self, target: Postgres, system: System, inbox: str, probe: Probe) -> None:
+    def __init__(self, target: Postgres, system: System, inbox: str, probe: Probe, borrow: Borrow | None) -> None:
+        self._borrow = borrow
         self._system = system
         self._target = target
         self._inbox = inbox
@@ -80,7 +81,7 @@ class SignalSource:
 
     def _connected(self, timeout_s: float) -> PostgresListener:
         if self._listener is None:
-            listener = PostgresListener(self._target, self._system, self._inbox)
+            listener = PostgresListener(self._target, self._system, self._inbox, self._borrow)
             try:
                 listener.on_disconnect = self._report_unsure_claims
                 listener.start(self._probe, timeout_s)

@@ -30,6 +30,10 @@ class WakeSocket:
         self._sender.setblocking(False)
         self.fileno = self._receiver.fileno()
 
+    @property
+    def is_closed(self) -> bool:
+        return self._receiver.fileno() < 0
+
     def wake(self) -> None:
         with contextlib.suppress(OSError):  # the socket's buffer is full, so the thread wakes anyway
             self._sender.send(b"\0")

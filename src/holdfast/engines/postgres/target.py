@@ -25,8 +25,8 @@ SCHEMA = "holdfast"
 OPTIONS = ("schema", "listen_url", "ends_with_connection", "max_connections")
 """The options in a URL that holdfast reads. All others go to libpq."""
 
-MAX_CONNECTIONS = 2
-"""One connection for calls and one for signals, because by default PostgreSQL accepts only 100."""
+MAX_CONNECTIONS = 9
+"""The default limit. A client has more than one connection only under load: see growth.py."""
 
 _IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,62}")
 
@@ -45,8 +45,8 @@ class Postgres:
     If ``ends_with_connection`` is true, a lock is released as soon as the server notices that its holder's connection
     is closed. Even a short network failure can then make a holder lose its lock.
 
-    ``max_connections`` is how many connections a blocking client keeps, by default 2. One of them receives
-    notifications, and its threads share the others.
+    ``max_connections`` is how many connections a client may have, including the one that receives notifications. It
+    opens more than one only under load. By default it may have 9, but only while the server has many to spare.
     """
 
     def __init__(
@@ -58,16 +58,18 @@ class Postgres:
         ends_with_connection: bool = False,
         max_connections: int | None = None,
     ) -> None:
-        most = str(MAX_CONNECTIONS if max_connections is None else max_connections)
+        chosen = None if max_connections is None else str(max_connections)
         if isinstance(source, str):
             source, options = _split_options(resolve_aliases(source))
             schema = options.get("schema", schema)
             listen_url = options.get("listen_url", listen_url)
             ends_with_connection = _parse_bool(options.get("ends_with_connection", str(ends_with_connection)))
-            most = options.get("max_connections", most)
+            chosen = options.get("max_connections", chosen)
+        most = str(MAX_CONNECTIONS) if chosen is None else chosen
         if not re.fullmatch("[0-9]{1,4}", most) or int(most) < 2:
             raise Misuse(f"max_connections= must be a whole number from 2 to 9999, not {shown(most)}")
         self.max_connections = int(most)
+        self.has_chosen_max_connections = chosen is not None
         if not _IDENTIFIER.fullmatch(schema) or schema.lower().startswith("pg_"):
             raise Misuse(
                 f"schema= must be a plain name, not {shown(schema)}: use at most 63 letters, digits and "
@@ -97,6 +99,9 @@ class Postgres:
         self.identity = _identity(given, source) + f"#{schema}"
         self.listener = self if listen_url is None else Postgres(listen_url, schema=schema)
         self.listens_elsewhere = listen_url is not None
+        # A call that times out closes its connection, which must not end the leases that are tied to the listener's.
+        self.listens_with_calls = not self.listens_elsewhere and not ends_with_connection
+        """Whether signals arrive on one of the connections for calls, and not on one of their own."""
         self.history: ServerHistory = ServerHistory()
         self.listener.history = self.history
         self.avoided = ("", "")

@@ -169,7 +169,8 @@ class TurnWaits:
         """Read what has come on ``connection``. Return False if another thread has it, or is about to."""
 
         def collect(lent: PostgresConnection) -> bool:
-            lent.collect()
+            if lent.relay is None:
+                lent.collect()
             return lent is connection
 
         try:
