@@ -49,13 +49,18 @@ def keeps_marks(engine: Capabilities) -> bool:
     return engine.weighted and engine.ttl_s is None and not engine.tied
 
 
+def _keeps_loss_marks(engine: Capabilities) -> bool:
+    # An engine that ties claims to a connection does not tie marks.
+    return keeps_marks(engine) or engine.tied
+
+
 async def share(caller: Caller) -> None:
     """Tell the other clients of the losses that this one has noticed, and learn what they and the operator know."""
     continuity = caller.continuity
     with contextlib.suppress(HoldfastError):
         if continuity.board is not None:
             await _call(caller, continuity.board.share())
-        elif keeps_marks(caller.engine.capabilities):
+        elif _keeps_loss_marks(caller.engine.capabilities):
             await _learn_of_end(caller)
             for loss in continuity.undated():
                 await _date(caller, loss)
@@ -70,7 +75,7 @@ async def current_pause(caller: Caller) -> Pause | None:
     if continuity.board is not None:
         await _call(caller, continuity.board.share())
         return continuity.pause()
-    if not keeps_marks(caller.engine.capabilities):
+    if not _keeps_loss_marks(caller.engine.capabilities):
         return continuity.pause()
     ended_s = await _learn_of_end(caller)
     mark = await _find(caller, LOSS)
@@ -89,7 +94,7 @@ async def end_pause(caller: Caller) -> None:
     engine = caller.engine.capabilities
     if caller.continuity.board is not None:
         await _call(caller, caller.continuity.board.end_pause())
-    elif keeps_marks(engine):
+    elif _keeps_loss_marks(engine):
         # The mark also ends a loss that an idle client notices only now, so it must be gone before the next loss.
         kept_s = max(ENDED_KEPT_S, caller.continuity.longest_pause_s)
         await _replace(caller, ENDED, await _find(caller, ENDED), kept_s, b"%d" % math.ceil(kept_s))
