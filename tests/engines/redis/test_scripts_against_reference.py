@@ -277,12 +277,6 @@ def test_claims_hold_wait_expire_and_are_signalled_as_in_the_reference(kind: str
     History(KINDS[kind], seed).run(150)
 
 
-LOSES_THE_WAIT = pytest.mark.xfail(
-    strict=True, reason="a renewal that admits its own claim stores the record again without the length of its wait"
-)
-
-
-@LOSES_THE_WAIT
 @pytest.mark.parametrize("kind", ["lock", "semaphore"])
 def test_a_waiter_that_its_own_renewal_admits_keeps_the_length_of_its_wait(kind: str) -> None:
     client, turnstile = ScriptClient(ScriptServer()), Turnstile(kind, "x", 1)
@@ -295,9 +289,7 @@ def test_a_waiter_that_its_own_renewal_admits_keeps_the_length_of_its_wait(kind:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "kind", [pytest.param("locks", marks=LOSES_THE_WAIT), "semaphores", pytest.param("others", marks=LOSES_THE_WAIT)]
-)
+@pytest.mark.parametrize("kind", ["locks", "semaphores", "others"])
 def test_they_do_in_many_more_histories(kind: str) -> None:
     for seed in range(100, 160):
         History(KINDS[kind], seed).run(200)

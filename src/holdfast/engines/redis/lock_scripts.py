@@ -110,8 +110,10 @@ local function pass_on()
     if since > now then since = now end
     if left_ms(since, length) > 0 then
       holder, start, span, wanted = next, since, length, first == '' and '0' or '1'
+      text = text .. cmsgpack.pack(now)
+      if holder == id then record = text end  -- a renewal stores this again
       call('HSET', h, 'o', holder, 'f', start, 'd', span, 'w', wanted, 'y', first, 'z', last, 'e', '',
-        'c' .. holder, text .. cmsgpack.pack(now))
+        'c' .. holder, text)
       tell(channel, (first == '' and 'a' or 'b') .. holder)
       return
     end

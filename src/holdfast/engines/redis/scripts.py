@@ -243,6 +243,7 @@ local function fetch(offset, id)
     s.swept = true
     admit(s)
     if s.admitted + s.waiting == 0 then return nil end
+    claim = claim and call('HGET', h, 'c' .. id)  -- if it was admitted, it now has the length of its wait
   end
   return s, claim
 end
@@ -380,9 +381,9 @@ for i = 1, #ARGV / 3 do
   local s, claim = fetch(5 * i - 5, id)
   if claim then
     local token, weight, old_ttl, since, old_channel, owner, payload, capacity, waited = unpack(claim)
-    claim = nil
     if ttl ~= old_ttl or channel ~= old_channel then
-      claim = pack(token, weight, ttl, since, channel, owner, payload, capacity, waited)
+      -- This is stored before `admit`, which adds the length of the wait.
+      call('HSET', s.h, 'c' .. id, pack(token, weight, ttl, since, channel, owner, payload, capacity, waited))
     end
     local admitted = s.waiting == 0 or call('ZSCORE', s.a, id)
     call('ZADD', admitted and s.a or s.e, now + ttl, id)
@@ -393,7 +394,7 @@ for i = 1, #ARGV / 3 do
       admitted = call('ZSCORE', s.a, id)
     end
     s.last, s.longest = math.max(s.last, now + ttl), math.max(s.longest, ttl)
-    save(s, nil, id, claim)
+    save(s)
     replies[i] = status(s, id, token, admitted)
   else
     replies[i] = '4 0 0 -1'
