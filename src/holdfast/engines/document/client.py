@@ -77,7 +77,7 @@ class DocumentClient:
         reply = yield from self._turns.in_turn(update, self.change_queue(update, stamps=stamps))
         if told is not None:
             known = self._queues.get(key)
-            self.observed.add(turnstile, told(reply), _queue_in(known))
+            self.observed.add(turnstile, told(reply), _queue_in(known), is_repeated=update.until.may_have_written)
             self._catch_up(key, turnstile, known)
         return reply
 

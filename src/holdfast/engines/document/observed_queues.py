@@ -57,6 +57,11 @@ class _WatchedClaim:
     admitted: bool
     wanted: bool
     added_at: float
+    is_repeated: bool
+    """Whether the claim may have had another place, which was admitted and then expired, was evicted or was lost.
+
+    A signal does not name its place. So this claim is only nudged, and its client asks for its status.
+    """
     check_at: float = NEVER_S
     """When the client of a waiting claim will ask for its status, because a claim ahead may have expired."""
 
@@ -137,7 +142,9 @@ class ObservedQueues:
         self._address_of: dict[str, str] = {}  # by a claim's id, so that a signal does not search all queues
         self._early: OrderedDict[Signal, None] = OrderedDict()
 
-    def add(self, turnstile: Turnstile, statuses: Mapping[str, ClaimStatus], queue: ClaimQueue | None) -> None:
+    def add(
+        self, turnstile: Turnstile, statuses: Mapping[str, ClaimStatus], queue: ClaimQueue | None, *, is_repeated: bool
+    ) -> None:
         """Begin to signal the changes of this client's claims, whose ``statuses`` are by their ids."""
         new = {id: status for id, status in statuses.items() if status.token and id not in self._address_of}
         watched = self._queues.get(turnstile.address)
@@ -148,8 +155,8 @@ class ObservedQueues:
         for id, status in new.items():
             self._address_of[id] = turnstile.address
             admitted, wanted = (Signal(kind, id) in self._early for kind in (model.ADMITTED, model.WANTED))
-            admitted |= status.state is State.ADMITTED
-            watched.places[id] = _WatchedClaim(admitted, wanted or status.wanted, self._clock())
+            admitted = status.state is State.ADMITTED or (admitted and not is_repeated)
+            watched.places[id] = _WatchedClaim(admitted, wanted or status.wanted, self._clock(), is_repeated)
         for id, status in statuses.items():
             if status.state is State.WAITING and (place := watched.places.get(id)) is not None:
                 place.check_at = self._clock() + status.check_in_s
@@ -344,7 +351,7 @@ class ObservedQueues:
                 if entry.wanted and not was_wanted:
                     self._tell(Signal(model.WANTED, claim_id))
                 if not was_admitted:
-                    self._tell(Signal(model.ADMITTED, claim_id))
+                    self._tell(Signal(model.NUDGE if place.is_repeated else model.ADMITTED, claim_id))
         if queue is not None:
             self._hasten(watched, queue)
         if watched.members is not None and (members := _members(queue)) != watched.members:
@@ -380,6 +387,10 @@ class ObservedQueues:
             self._early[signal] = None
             while len(self._early) > MOST_EARLY:
                 self._early.popitem(last=False)
+            if signal.kind == model.ADMITTED:  # the enter is still under way, and may yet be repeated
+                signal = Signal(model.NUDGE, signal.key)
+        elif signal.kind == model.ADMITTED and place.is_repeated:
+            signal = Signal(model.NUDGE, signal.key)
         elif signal.kind == model.WANTED and not place.wanted:
             place.wanted = True
         elif signal.kind == model.ADMITTED and not place.admitted:

@@ -35,6 +35,8 @@ class Deadline:
         """Whether a request has failed since the last write that was answered. Reads then prove nothing."""
         self.resends = True
         """Whether a request that times out may be sent again, instead of being reported at once."""
+        self.may_have_written = False
+        """Whether a write has got no answer. The operation may then repeat one that was executed."""
         self.began_at = now
         self._clock = clock
         self._at = now + timeout_s
@@ -102,6 +104,7 @@ class Requests:
             return (yield from self._send(until, method, args))
         except OutcomeUnknown as unknown:
             self.unanswered_at = self._clock()
+            until.may_have_written |= is_write
             if not (is_write and until.second_chance(1.0 if is_late else 0.5)):
                 raise
             try:
