@@ -86,7 +86,6 @@ def race(request: pytest.FixtureRequest, seats: Callable[..., Seat], monkeypatch
         yield Race(seats, [held], brief=brief)
 
 
-@pytest.mark.xfail(raises=AssertionError, reason="a quorum relies on each opening to send only one put for a version")
 def test_a_quorum_accepts_only_one_of_two_puts_that_split_its_nodes(
     quorum_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

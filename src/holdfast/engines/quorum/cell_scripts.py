@@ -127,7 +127,10 @@ DUMP = _script("return describe(1, value(), applied or '', call('HGETALL', entri
 RESTORE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return 0 end
 if not same and not (stands and newer()) then return 0 end
-if at == ARGV[2] and within == ARGV[4] and tonumber(version) >= tonumber(ARGV[5]) then return 1 end
+if at == ARGV[2] and within == ARGV[4] and tonumber(version) >= tonumber(ARGV[5]) then
+  local has_another_put = version == ARGV[5] and ARGV[8] ~= (op or '')
+  return has_another_put and 0 or 1
+end
 return copy(ARGV[2], ARGV[4], 5)
 """)
 

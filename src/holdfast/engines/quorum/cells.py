@@ -2,6 +2,9 @@
 
 A write succeeds once a majority of the nodes has stored it. Any two majorities share a node, so the next opening always
 sees that write. Nodes that missed a write get a copy of the whole cell.
+
+Of two puts for one version, at most one is accepted. But a node keeps the other, and a later opening that hears only
+one node of each cannot tell which was accepted. So `core.cell` settles each put before it sends the next.
 """
 
 from __future__ import annotations
@@ -76,6 +79,9 @@ def put(cell: QuorumCell, put: PutArguments) -> Operation[CellReply]:
     unsure = bool(done) or any(reply is None or isinstance(reply, OutcomeUnknown) for reply in replies)
     if count_answers(replies) >= needed and cell_openings.later_fence(put.fence, others) is not None:
         return (yield from cell_openings.refuse(cell, put.fence, others, unsure=unsure))
+    overtaken = _overtaken(put, others)
+    if len(overtaken) >= needed:
+        return cell_openings.refusal(newest_of(overtaken), unsure)
     if done:
         raise OutcomeUnknown(f"only {len(done)} of {cell.size} nodes have stored the write, which is no majority")
     known = voters(cell.size, others)
@@ -84,6 +90,13 @@ def put(cell: QuorumCell, put: PutArguments) -> Operation[CellReply]:
         raise OutcomeUnknown(str(error)) if unsure else error
     # A majority knows neither a later opening nor the version that the put expects.
     return cell_openings.refusal(newest_of(known), unsure)
+
+
+def _overtaken(put: PutArguments, others: Copies) -> Copies:
+    """Return the copies that have another put of the same opening in place of ``put``."""
+    return {
+        node: copy for node, copy in others.items() if copy.stamp.is_by(put.fence) and copy.stamp.version > put.version
+    }
 
 
 def _may_catch_up(cell: QuorumCell, done: Sequence[int], others: Copies) -> list[int]:
@@ -98,7 +111,9 @@ def _may_catch_up(cell: QuorumCell, done: Sequence[int], others: Copies) -> list
 
 def _catch_up(cell: QuorumCell, put: PutArguments, done: Sequence[int], others: Copies) -> Operation[list[int]]:
     """Copy the cell from the nodes ``done``, which have ``put``, to those that are behind. Return who confirms."""
-    behind, fence = _may_catch_up(cell, done, others), put.fence
+    fence = put.fence
+    overtaken = _overtaken(put, others)
+    behind = [node for node in _may_catch_up(cell, done, others) if node not in overtaken]
     if not behind:
         return []
     stamp = Stamp(fence.token, fence.opening, put.version + 1, False, put.op_id.encode())
