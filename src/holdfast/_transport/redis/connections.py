@@ -15,6 +15,7 @@ from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...model import NEVER_S
 from ..whole_reads import WholeReads
+from . import silence
 from .protocol import ReplyParser, connection_error
 from .target import RedisTarget
 
@@ -45,10 +46,14 @@ class RedisConnection:
     @hide_variables
     def __init__(self, server: RedisTarget, timeout_s: float) -> None:
         started = monotonic()
-        connection: Any = server.connection(timeout_s)
+        left_s = silence.wait_for_turn(server.where, timeout_s)
+        connection: Any = server.connection(left_s)
         try:
             connection.connect()
         except Exception as error:
+            # redis-py and valkey-py each have a class of this name.
+            note = silence.begin if type(error).__name__ == "TimeoutError" else silence.end
+            note(server.where)
             raise connection_error(error, server.where, monotonic() - started) from error
         self.sock: Any = connection._sock
         connection._sock = None  # otherwise redis-py would close the socket
@@ -59,6 +64,7 @@ class RedisConnection:
         self.is_reusable = True
         self._socket_timeout_s = -1.0  # the timeout last set on the socket, or -1 if unknown
         self._replies = ReplyParser()
+        self._ends_silence = silence.is_silent(server.where)  # with its first reply
 
     def is_fresh(self) -> bool:
         """Return whether the connection is open and has no unread data."""
@@ -75,11 +81,11 @@ class RedisConnection:
     def ask(self, payload: bytes, timeout_s: float) -> Any:
         """Send one request, and return its reply, or an `OutcomeUnknown` if there is none."""
         self.is_reusable = False  # if this call is interrupted, its reply would be taken for the next request's
-        if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
-            # Setting the timeout costs a system call, so one that is close enough is kept.
-            self._socket_timeout_s = timeout_s
-            self.sock.settimeout(timeout_s)
         try:
+            if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
+                # Setting the timeout costs a system call, so one that is close enough is kept.
+                self._socket_timeout_s = timeout_s
+                self.sock.settimeout(timeout_s)
             self.sock.sendall(payload)
             data = self.sock.recv(1024)  # enough for most replies, and quicker than a large buffer
             # The parser has no partial reply, since a connection is used again only after a whole exchange.
@@ -91,25 +97,33 @@ class RedisConnection:
                 reply = replies[0]
         except (OSError, OutcomeUnknown) as error:
             return self._fail(error, timeout_s)
+        if self._ends_silence:
+            self._end_silence()
         self.is_reusable = True
         return reply
 
     def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
         """Send ``count`` encoded commands, and return their replies, with an `OutcomeUnknown` for each missing one."""
         self.is_reusable = False  # as in `ask`
-        if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
-            self._socket_timeout_s = timeout_s
-            self.sock.settimeout(timeout_s)
         replies: list[Any] = []
         try:
+            if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
+                self._socket_timeout_s = timeout_s
+                self.sock.settimeout(timeout_s)
             self.sock.sendall(payload)
             replies += self._replies.feed(self.sock.recv(65536))
             if len(replies) < count:
                 self._read_rest(replies, count, timeout_s)
         except (OSError, OutcomeUnknown) as error:
             return replies + [self._fail(error, timeout_s)] * (count - len(replies))
+        if self._ends_silence:
+            self._end_silence()
         self.is_reusable = True
         return replies
+
+    def _end_silence(self) -> None:
+        self._ends_silence = False
+        silence.end(self.where)
 
     def read(self, timeout_s: float) -> list[Any]:
         """Wait for data that nobody has asked for, and return the replies that it completes. Raises OSError."""
@@ -122,8 +136,10 @@ class RedisConnection:
     def _fail(self, error: Exception, timeout_s: float) -> OutcomeUnknown:
         self.close()
         raise_interruption(error)  # a time limit's TimeoutError must reach the caller, and not be retried
-        why = f"no reply within {timeout_s:.1f} s" if isinstance(error, TimeoutError) else error
-        return outcome_unknown(self.where, why)
+        if isinstance(error, TimeoutError):
+            silence.begin(self.where)
+            return outcome_unknown(self.where, f"no reply within {timeout_s:.1f} s")
+        return outcome_unknown(self.where, error)
 
     def _read_rest(self, replies: list[Any], count: int, timeout_s: float) -> None:
         until = monotonic() + timeout_s
@@ -272,16 +288,16 @@ class SharedRedisConnection(WholeReads):
         If the server has sent nothing at all since such a request went out, also close the connection.
         """
         now = self._loop.time()
-        silence: OutcomeUnknown | None = None
+        unanswered: OutcomeUnknown | None = None
         for future, sent_at, until in self._waiting:
             if until <= now and not future.done():
                 error = outcome_unknown(self.where, f"no reply within {until - sent_at:.1f} s")
                 future.set_result(error)
                 if self.received_at <= sent_at:
-                    silence = error
+                    unanswered = error
         self._set_timer(min((until for future, _, until in self._waiting if not future.done()), default=NEVER_S))
-        if silence is not None:
-            self.fail(silence)
+        if unanswered is not None:
+            self.fail(unanswered)
 
     def fail(self, error: Exception) -> None:
         """Close the connection because of an error. Tasks that wait for a reply get an `OutcomeUnknown` exception."""

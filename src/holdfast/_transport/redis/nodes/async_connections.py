@@ -13,7 +13,7 @@ from ..connections import SharedRedisConnection, open_connection
 from ..protocol import ErrorReply, is_unknown_script
 from .connections import SILENT_S, RequestPacker
 from .group import K, NodeGroup, ServerIdentity
-from .handshake import greeting, identify
+from .handshake import greeting, identify_in
 
 
 class AsyncNodeConnection(Generic[K]):
@@ -139,7 +139,7 @@ class AsyncNodeConnections(Generic[K]):
         try:
             payload, count = greeting(self._group)
             left_s = max(0.01, until - now())
-            identity = identify(await connection.exchange(payload, count, left_s), target.where, self._group.kind)
+            identity = identify_in(self._group, await connection.exchange(payload, count, left_s), target.where)
             self._group.connected(node, identity)
             return AsyncNodeConnection(self._group, node, generation, connection, identity, now)
         except BaseException:

@@ -25,7 +25,7 @@ from ...tls import reason
 from ..connections import RedisConnection, is_not_ready, outcome_unknown
 from ..protocol import ErrorReply, ScriptCall, bulk, is_unknown_script
 from .group import LOST, NOT_CONNECTED, PROGRESS, K, NodeGroup
-from .handshake import greeting, identify
+from .handshake import greeting, identify_in
 
 SILENT_S = 3.0
 """A connection is closed if a reply is due and the server has sent nothing for this long."""
@@ -65,11 +65,11 @@ class NodeConnection(RedisConnection, Generic[K]):
         super().__init__(group.targets[node], timeout_s)
         try:
             payload, count = greeting(group)
-            self.identity = identify(self.exchange(payload, count, timeout_s), self.where, group.kind)
+            self.identity = identify_in(group, self.exchange(payload, count, timeout_s), self.where)
+            self.sock.settimeout(0)
         except BaseException:
             self.close()
             raise
-        self.sock.settimeout(0)
         # When data last arrived, or the idle connection sent a request. Silence is measured from then.
         self.received_at = 0.0
         # (request, index in its batch, round), oldest first.
@@ -170,7 +170,11 @@ class NodeConnections(Generic[K]):
         self._group, self._generations = group, group.generations
         self._round = 0
         self._is_writing = False  # True if some connection may still have unsent request data
-        self._selector: selectors.BaseSelector = selectors.DefaultSelector()
+        try:
+            self._selector: selectors.BaseSelector = selectors.DefaultSelector()
+        except OSError as error:  # it needs a descriptor of its own
+            raise_interruption(error)
+            raise Unavailable(f"cannot open connections to the nodes of the {group.kind}: {error}") from error
         descriptors.watch(self, NodeConnections[K]._let_go)
         self._arrivals: ThreadQueue[tuple[K, NodeConnection[K] | HoldfastError]] = ThreadQueue()
         self._lock = threading.Lock()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
 
 from ....errors import HoldfastError, Unavailable
@@ -38,6 +38,8 @@ class ServerIdentity(NamedTuple):
     """Whether the server has taken over from a primary. It may lack what that primary had acknowledged."""
     uptime_s: float = 0
     """For how long it has run at least."""
+    history: Mapping[bytes, int] | None = None
+    """The scores in `NodeGroup.history_key`, or None if there is no such key name or the server refuses to read it."""
 
 
 class NodeGroup(Generic[K]):
@@ -50,6 +52,8 @@ class NodeGroup(Generic[K]):
     """The word for the group in error messages: "quorum" or "store"."""
     preloaded: Sequence[Script] = ()
     """The scripts to load right after connecting."""
+    history_key = ""
+    """The name of a sorted set to read right after connecting, if any."""
     targets: dict[K, RedisTarget]
     """The address of each node."""
     generations: dict[K, int]

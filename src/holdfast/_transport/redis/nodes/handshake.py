@@ -27,7 +27,20 @@ def is_synced(config: Any) -> bool:
 def greeting(group: NodeGroup[K]) -> tuple[bytes, int]:
     """Return the encoded commands of the handshake, which also load ``group.preloaded``, and their count."""
     loads = [pack("SCRIPT", "LOAD", script.source) for script in group.preloaded]
-    return b"".join((pack("INFO"), GET_SYNCING, *loads)), 2 + len(loads)
+    reads = [pack("ZRANGE", group.history_key, "0", "-1", "WITHSCORES")] if group.history_key else []
+    commands = (pack("INFO"), GET_SYNCING, *loads, *reads)
+    return b"".join(commands), len(commands)
+
+
+def identify_in(group: NodeGroup[K], replies: list[Any], where: str) -> ServerIdentity:
+    """Do as `identify` does, and add the server's history if ``group`` keeps one."""
+    identity = identify(replies, where, group.kind)
+    last = reply_or_error(replies[-1])
+    if isinstance(last, OutcomeUnknown):
+        raise Unavailable(f"the server at {where} did not answer on a new connection: {last}")
+    if not group.history_key or isinstance(last, Exception):
+        return identity
+    return identity._replace(history=dict(zip(last[::2], map(int, last[1::2]), strict=True)))
 
 
 def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
