@@ -165,7 +165,7 @@ def test_where_no_node_remembers_the_longest_lease_a_client_that_knew_them_or_ha
 
 
 @pytest.mark.slow
-def test_nodes_that_sync_may_be_restarted_in_turn_but_all_at_once_they_may_have_been_restored(
+def test_nodes_that_sync_may_be_restarted_in_turn_or_at_once_but_with_recovery_s_they_may_have_been_restored(
     quorum: QuorumServers, connect: Connect
 ) -> None:
     client = connect(quorum.url, patience_s=30.0)
@@ -184,8 +184,10 @@ def test_nodes_that_sync_may_be_restarted_in_turn_but_all_at_once_they_may_have_
         server.kill()
     for server in quorum.servers:
         server.start()
+    client.lock("x", ttl_s=600).acquire(timeout_s=30).release()
+    assert client.session.engine.continuity.noticed_at < 0
     with pytest.raises(AcquireTimeout):
-        client.lock("x", ttl_s=600).acquire(timeout_s=3)
+        connect(f"{quorum.url}?recovery_s=600", patience_s=30.0).lock("x", ttl_s=600).acquire(timeout_s=3)
 
 
 @pytest.mark.slow

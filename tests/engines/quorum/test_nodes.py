@@ -348,7 +348,8 @@ def test_a_node_of_the_model_answers_as_the_scripts_do(three: Three) -> None:
                 elif step == "undo":
                     continue
                 elif step == "renew":
-                    (request,) = direct.engine.renew([(direct.turnstile, Claim(f"claim {who}", 1, 60.0))])
+                    # An engine that knows no node sends no stamp first.
+                    (request,) = QuorumEngine(url).renew([(direct.turnstile, Claim(f"claim {who}", 1, 60.0))])
                     body, message = next(request.body.start(QuorumNodes(direct.engine.targets))).bodies[0], ("renew",)
                 else:
                     strict = step == "strict"

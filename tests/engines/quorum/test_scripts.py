@@ -308,3 +308,33 @@ def test_a_listing_fails_if_most_nodes_fail_before_its_end(quorum: Quorum) -> No
     quorum.away = [0, 1]
     with pytest.raises(Unavailable, match="served the list request"):
         listing.send(quorum.exchange(second))
+
+
+def test_one_emptied_node_sits_out_for_the_longest_ttl(quorum: Quorum) -> None:
+    assert quorum.enter("long", HOUR_S, Turnstile("lock", "long", 1)) is State.ADMITTED
+    quorum.databases[0].forget()
+    quorum.use(30)
+    assert not quorum.has_vote(0)
+
+
+def test_an_emptied_majority_ends_long_leases_and_stops_all_locks_for_a_default_lease_only(quorum: Quorum) -> None:
+    long, free = Turnstile("lock", "long", 1), Turnstile("lock", "free", 1)
+    assert quorum.enter("long", HOUR_S, long) is State.ADMITTED
+    quorum.databases[0].forget()
+    quorum.use(30)
+    quorum.databases[1].forget()
+    assert quorum.call(quorum.engine.look(long)).claims == ()
+    (renewal,) = quorum.engine.renew([(long, Claim("long", 1, HOUR_S, "inbox"))])
+    assert quorum.call(renewal)["long"].state is State.GONE
+    quorum.use(14)
+    with pytest.raises(Unavailable, match="lost their data"):
+        quorum.enter("next", turnstile=free)
+    quorum.use(2)
+    assert quorum.enter("next", turnstile=free) is State.ADMITTED
+
+
+def test_an_operator_who_ends_the_pause_readmits_an_emptied_majority(quorum: Quorum) -> None:
+    for database in quorum.databases[:2]:
+        database.forget()
+    quorum.call(quorum.engine._board.end_pause())
+    assert all(map(quorum.has_vote, range(3)))

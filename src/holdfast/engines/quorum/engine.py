@@ -18,18 +18,22 @@ import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk, pack_inbox, pack_milliseconds
+from ..._util import clock
 from ...continuity import Continuity
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request
-from ...errors import Unsupported
+from ...errors import OutcomeUnknown, Unavailable, Unsupported
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, State, Turnstile
 from . import cell_openings, cell_reads, cells, listing, protocol, scripts
 from .async_links import AsyncQuorumLink
+from .board import QuorumBoard
 from .cell_copies import QuorumCell
 from .links import QuorumLink
+from .losses import QuorumLosses
 from .nodes import NODE_KEYS, READMISSION, QuorumNodes, targets_at, warn_if_even
+from .nodes import QuorumOperation as QuorumOperation
 from .rounds import Operation, run_on_majority
 
 CAPABILITIES = Capabilities(
@@ -61,16 +65,6 @@ _YES, _NO = bulk("1"), bulk("0")
 _TOMBSTONE_MS = bulk(b"%d" % (TOMBSTONE_S * 1000))
 
 
-class QuorumOperation(NamedTuple):
-    """The body of a request: ``start`` returns its operation.
-
-    Operations with the same non-empty ``claim_id`` run one at a time, because one could undo the other.
-    """
-
-    start: Callable[[QuorumNodes], Operation[Any]]
-    claim_id: str = ""
-
-
 class QuorumEngine:
     """Locks and cells on several independent Redis or Valkey servers, of which a majority must agree.
 
@@ -86,16 +80,19 @@ class QuorumEngine:
         warn_if_even(len(self.targets))
         self.identity = f"quorum:{','.join(sorted(target.identity for target in self.targets))}#{namespace}"
         self.continuity = Continuity()
+        self._losses = QuorumLosses(len(self.targets), self.continuity, clock.now)
+        self._board = QuorumBoard(self._losses, namespace)
+        self.continuity.board = self._board
         self._namespace = namespace
         self._attempts = itertools.count(1)
         self._waiting: set[str] = set()  # the ids of this client's claims that are still waiting
         self._tokens: OrderedDict[str, int] = OrderedDict()  # by the id of each admitted claim
 
     def blocking_link(self) -> BlockingLink:
-        return QuorumLink(self.targets, self.continuity)
+        return QuorumLink(self.targets, self._losses)
 
     def async_link(self) -> AsyncLink:
-        return AsyncQuorumLink(targets_at(self._url, asynchronous=True), self.continuity)
+        return AsyncQuorumLink(targets_at(self._url, asynchronous=True), self._losses)
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda nodes: run_on_majority("ping", nodes.size, READMISSION.state))
@@ -110,6 +107,7 @@ class QuorumEngine:
     def _take(self, nodes: QuorumNodes, turnstile: Turnstile, claim: Claim, *, waits: bool) -> Operation[ClaimStatus]:
         # A claim that already waits stays in the nodes' queues, so a repetition with nowait must not call it BUSY.
         waits = waits or claim.id in self._waiting
+        yield from self._board.stamp()
         yield from nodes.announce(claim.ttl_s * 1000)
         attempt = self._attempt(turnstile, claim, next(self._attempts), waits)
         status = yield from protocol.take(nodes.size, attempt, waits, nodes.random)
@@ -162,7 +160,13 @@ class QuorumEngine:
             (claim.id, self._attempt(turnstile, claim, 0, True), self._tokens.get(claim.id, 0))
             for turnstile, claim in batch
         ]
-        found = yield from protocol.renew(nodes.size, body, claims)
+        yield from self._board.stamp()
+        try:
+            found = yield from protocol.renew(nodes.size, body, claims)
+        except (Unavailable, OutcomeUnknown):
+            found = {claim.id: ClaimStatus(State.GONE) for _, claim in batch if claim.ttl_s > nodes.longest_stop_s}
+            if not found or not (yield from nodes.has_lost_long_leases()):
+                raise
         for claim_id, status in found.items():
             self._remember_token(claim_id, status)
         for _, claim in batch:
@@ -182,7 +186,16 @@ class QuorumEngine:
         return _request("renew", start, claim_id=claim.id)
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
-        return _request("look", lambda nodes: listing.look(nodes.size, turnstile, self._base_keys(turnstile)))
+        return _request("look", partial(self._look, turnstile=turnstile))
+
+    def _look(self, nodes: QuorumNodes, turnstile: Turnstile) -> Operation[Snapshot]:
+        try:
+            return (yield from listing.look(nodes.size, turnstile, self._base_keys(turnstile)))
+        except (Unavailable, OutcomeUnknown):
+            # The holder of a long lease learns of its loss by a look, which it must do before the nodes are back.
+            if not (yield from nodes.has_lost_long_leases()):
+                raise
+            return Snapshot(turnstile.kind, turnstile.name, 0, ())
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         choice = cell_openings.ChosenCopy()

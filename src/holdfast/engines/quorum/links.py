@@ -16,10 +16,10 @@ from ..._transport.redis.nodes.group import PROGRESS
 from ..._transport.redis.nodes.subscribers import NodeSubscribers
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
-from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import Misuse, OutcomeUnknown, Unsupported
 from ...model import Turnstile
+from .losses import QuorumLosses
 from .nodes import STILL_RUNNING, QuorumNodes, RoundReplies
 from .rounds import Operation, QuorumRound
 from .signals import QuorumSubscription
@@ -39,15 +39,15 @@ class QuorumLinkBase:
 
     lifeline = None
 
-    def __init__(self, targets: list[RedisTarget], continuity: Continuity) -> None:
+    def __init__(self, targets: list[RedisTarget], losses: QuorumLosses) -> None:
         self._targets = targets
-        self._continuity = continuity
+        self._losses = losses
         self._start()
 
     def _start(self) -> None:
         """Start as a new client. A forked child process calls this too."""
         self.inbox = secrets.token_hex(8)
-        self._nodes = QuorumNodes(self._targets, continuity=self._continuity)
+        self._nodes = QuorumNodes(self._targets, losses=self._losses)
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> NoReturn:
         raise Unsupported(
@@ -72,7 +72,9 @@ class QuorumLink(QuorumLinkBase):
         return self._call(request, monotonic() + timeout_s)
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        return each_outcome(partial(self._call, until=monotonic() + timeout_s, waits=False), requests)
+        # Any thread may send a batch, but the renewer limits how many of its own are under way.
+        waits = all(request.op != "renew" for request in requests)
+        return each_outcome(partial(self._call, until=monotonic() + timeout_s, waits=waits), requests)
 
     def _call(self, request: Request[T], until: float, *, waits: bool = True) -> T:
         start, claim_id = request.body.start, request.body.claim_id

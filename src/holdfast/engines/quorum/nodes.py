@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import warnings
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 from ..._transport.redis.nodes.group import NodeGroup, ServerIdentity
 from ..._transport.redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, reply_or_error
@@ -14,11 +13,12 @@ from ..._transport.redis.target import RedisTarget, target_at
 from ..._util.chance import chance
 from ..._util.clock import monotonic
 from ..._util.messages import get_logger
-from ...continuity import Continuity
+from ...continuity import LONGEST_PAUSE_S, Continuity
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from ...model import NEVER_S, CellReply
 from . import readmission, scripts
+from .losses import QuorumLosses, Stamped
 from .rounds import SITTING_OUT, Operation, QuorumRound, count_answers, majority, run_on_majority
 
 T = TypeVar("T")
@@ -46,7 +46,9 @@ _TWO = bulk("2")
 NODE_KEYS = bulk(f"{CHANNELS}quorum:node") + bulk(f"{CHANNELS}quorum:numbers")
 """The encoded KEYS[1] and KEYS[2] of all scripts: the node's state, and its token counters."""
 
-MUST_RUN = (scripts.UNDO, scripts.LEAVE)
+HISTORY_KEY = f"{CHANNELS}quorum:runs"
+
+MUST_RUN = (scripts.UNDO, scripts.LEAVE, scripts.STAMP)
 """The scripts that must run even if nobody waits for the reply: a late release is better than none."""
 
 
@@ -100,8 +102,6 @@ class QuorumNode:
         self.error: HoldfastError = Unavailable(
             f"no connection to Redis at {target.where} yet: the first attempt to connect has not finished"
         )
-        self.forgot_at = -NEVER_S
-        """When it was last started, if it may have lost claims by that."""
         self._now, self._random = now, random
         self._failures = 0
         self._connect_at = 0.0
@@ -132,15 +132,16 @@ class QuorumNodes(NodeGroup[int]):
     """The nodes of a quorum, and which of them this client can reach."""
 
     kind = "quorum"
+    history_key = HISTORY_KEY
 
     def __init__(
         self,
         targets: Sequence[RedisTarget],
         now: Callable[[], float] = monotonic,
         random: Callable[[], float] = chance.random,
-        continuity: Continuity | None = None,
+        losses: QuorumLosses | None = None,
     ) -> None:
-        self._continuity = continuity or Continuity(now)
+        self._losses = losses or QuorumLosses(len(targets), Continuity(now), now)
         self.now, self.random = now, random
         self.all = [QuorumNode(target, now, random) for target in targets]
         self.size = len(targets)
@@ -153,7 +154,6 @@ class QuorumNodes(NodeGroup[int]):
         self.any_sits_out = False
         self.listed: list[str] = []  # the names of all locks, from one page of a listing to the next
         self._readmit_at = 0.0
-        self._maybe_restored: set[QuorumNode] = set()  # those that sync each write, but may have other files now
 
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
         if not identity.is_synced:
@@ -171,27 +171,8 @@ class QuorumNodes(NodeGroup[int]):
                     f"{other.target.where} and {self.all[node].target.where} are the same server; each node "
                     "of a quorum must be a separate server"
                 )
-        self._notice_restart(self.all[node], identity)
+        self._losses.connected(node, identity)
         self.all[node].connected(identity)
-
-    def _notice_restart(self, node: QuorumNode, identity: ServerIdentity) -> None:
-        """Report if a majority may have lost its data.
-
-        Then no node may be left that knows the longest TTL, and a new client would readmit them all at once.
-        """
-        self._continuity.is_reached = True
-        if node.identity is None:
-            may_have_forgotten = bool(self._continuity.recovery_s)
-        else:
-            may_have_forgotten = identity.run_id != node.identity.run_id
-        if may_have_forgotten:
-            node.forgot_at = self.now() - identity.uptime_s
-            if identity.is_synced:
-                self._maybe_restored.add(node)
-            # A lease from after this time is still on a majority, or on a node that makes the others sit out.
-            at = sorted(one.forgot_at for one in self.all)[-self.majority]
-            if at > -NEVER_S:
-                self._continuity.lost("most nodes of the quorum were restarted", self.now() - at)
 
     def connect_failed(self, node: int, error: HoldfastError) -> None:
         """Record the failure. Raise it if it is a `DuplicateNode`, or a misconfiguration before `has_served`."""
@@ -208,6 +189,8 @@ class QuorumNodes(NodeGroup[int]):
         # A node that is always slower than the majority would otherwise never be readmitted.
         if reply == SITTING_OUT:
             self.any_sits_out = True
+        elif (stamped := Stamped.of(reply)) is not None:
+            self._losses.stamped(stamped)
 
     def start_connecting(self, missing: Iterable[int], connect: Callable[[int, float], object], left_s: float) -> None:
         """Call ``connect`` with each of the nodes ``missing`` whose pause after a failure is over, and a timeout."""
@@ -250,10 +233,7 @@ class QuorumNodes(NodeGroup[int]):
                 raise
             may_be_done = isinstance(error, OutcomeUnknown)
         else:
-            # A quorum that serves between two restarts is being restarted node by node, not restored.
-            with contextlib.suppress(KeyError):  # another thread took the last
-                while self._maybe_restored:
-                    self._maybe_restored.pop().forgot_at = -NEVER_S
+            self._losses.served()
             return outcome
         yield from self.readmit()
         outcome = yield from start(self)
@@ -265,17 +245,42 @@ class QuorumNodes(NodeGroup[int]):
     def _may_readmit(self) -> bool:
         return self.any_sits_out and self.now() >= self._readmit_at
 
-    def readmit(self) -> Operation[None]:
+    @property
+    def longest_stop_s(self) -> float:
+        """For how long nodes that have lost their data may stop all locks. Longer leases are lost by that."""
+        recovery_s = self._losses.continuity.recovery_s
+        return LONGEST_PAUSE_S if recovery_s is None else recovery_s
+
+    def has_lost_long_leases(self) -> Operation[bool]:
+        """Return whether the leases that are longer than `longest_stop_s` are lost. Call this after a failure."""
+        if not self.any_sits_out:
+            return False
+        longest_stop_ms = self.longest_stop_s * 1000
+        return (yield from readmission.has_lost_long_leases(self.size, READMISSION, self.announced_ms, longest_stop_ms))
+
+    def readmit(self, longest_stop_s: float | None = None) -> Operation[None]:
         """Readmit the nodes that have sat out long enough."""
+        if longest_stop_s is None:
+            longest_stop_s = self.longest_stop_s
         self.any_sits_out = False
         self._readmit_at = self.now() + READMIT_EVERY_S
-        yield from readmission.readmit(self.size, READMISSION, self.announced_ms)
+        yield from readmission.readmit(self.size, READMISSION, self.announced_ms, longest_stop_s * 1000)
 
     def announce(self, ttl_ms: float) -> Operation[None]:
         """Store a new longest TTL on a majority. A node that loses its data sits out for that long."""
         if ttl_ms > self.announced_ms:
             yield from run_on_majority("enter", self.size, node_call(scripts.ANNOUNCE, bulk(repr(ttl_ms))))
             self.announced_ms = max(self.announced_ms, ttl_ms)
+
+
+class QuorumOperation(NamedTuple):
+    """The body of a request: ``start`` returns its operation.
+
+    Operations with the same non-empty ``claim_id`` run one at a time, because one could undo the other.
+    """
+
+    start: Callable[[QuorumNodes], Operation[Any]]
+    claim_id: str = ""
 
 
 class RoundReplies:

@@ -34,7 +34,8 @@ hold, so two more rules apply:
 
 * The server gets no vote until every lease that it may have forgotten has expired. From the moment that the loss is
 noticed, it waits for the longest TTL that any client has used. That TTL is known, because a client stores each new
-maximum on a majority of the servers before using it.
+maximum on a majority of the servers before using it. Only if so many servers wait that the others are no majority,
+their wait is cut short, and longer leases are lost: see `readmission`.
 * The server's counters then restart above every token issued so far. To find the highest token, the client asks a
 majority of the other servers. Each token was stored on a majority too, so at least one of them knows it.
 
