@@ -233,6 +233,19 @@ def test_a_restore_is_noticed_even_if_it_has_lost_only_one_write(
     assert is_in_doubt(client) == bool(writes)
 
 
+@pytest.mark.parametrize("api_name", ["sync"])
+def test_only_what_a_majority_has_answered_shows_that_a_session_lives(zookeeper_url: str, connect: Connect) -> None:
+    """A member that is cut off answers reads while the session expires. That must not look like an early end."""
+    client = connect(f"{zookeeper_url}?{LONG}", patience_s=60.0)
+    client.ping()
+    session = session_of(client)
+    opened_at = session._confirmed_at
+    client.lock("x").holders()
+    assert session._confirmed_at == opened_at
+    client.lock("x").acquire().release()
+    assert session._confirmed_at > opened_at
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("api_name", ["sync"])
 def test_restarts_with_data_and_elections_hold_nobody_back(servers: Any, connect: Connect, observer: Look) -> None:

@@ -23,6 +23,7 @@ from .async_links import AsyncZooKeeperLink
 from .cells import check_size
 from .links import ClaimOperation, ZooKeeperLink
 from .listing import list_page, look
+from .losses import ZooKeeperLossBoard
 from .queue import node_name
 from .state import Operation, SessionState
 from .target import MIN_TTL_S, target_at, target_of
@@ -45,6 +46,7 @@ class ZooKeeperEngine:
         self.namespace = namespace
         self.identity = f"{self.target.identity}#{namespace}"
         self.continuity = Continuity()
+        self.continuity.board = ZooKeeperLossBoard(self.continuity)
         self.capabilities = with_all_features(
             engine="zookeeper",
             scope="fleet",

@@ -63,12 +63,22 @@ class Confirm(Transaction):  # type: ignore[misc, valid-type]
     """A transaction that changes nothing. It is answered only once a majority of the servers has logged it."""
 
 
-_READS = (Confirm, Exists, GetChildren, GetData, Sync)
+_ANSWERED_ALONE = (Exists, GetChildren, GetData, Sync)
+_READS = (Confirm, *_ANSWERED_ALONE)
 
 
 def writes(requests: Sequence[Any]) -> bool:
     """Return whether one of the requests may change something."""
     return any(type(request) not in _READS for request in requests)
+
+
+def is_confirmed(requests: Sequence[Any], replies: Sequence[Any]) -> bool:
+    """Return whether a majority of the servers has logged one of the requests, so that the session was alive."""
+    for request, reply in zip(requests, replies, strict=True):
+        is_logged = type(request) not in _ANSWERED_ALONE
+        if is_logged and not isinstance(reply, Exception):
+            return True
+    return False
 
 
 def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:

@@ -20,7 +20,18 @@ from ...errors import HoldfastError, Misuse, Unavailable
 from .client import new_client
 from .connection import abandon, all_hosts_name_one_server, break_connection, shun_server
 from .errors import exceptions, refused
-from .requests import Create2, Delete, Exists, GetData, GetEphemerals, NodeExistsError, NoNodeError, send, states
+from .requests import (
+    Create2,
+    Delete,
+    Exists,
+    GetData,
+    GetEphemerals,
+    NodeExistsError,
+    NoNodeError,
+    is_confirmed,
+    send,
+    states,
+)
 from .state import Operation, SessionState
 from .target import ZooKeeperTarget, ttl_within
 
@@ -60,7 +71,9 @@ class ZooKeeperSession:
         # When the first request since the last reply was sent.
         self._sent_at = 0.0
         self._received_at = 0.0
-        self._answered_at = -math.inf  # unlike `_received_at`, a broken connection does not count
+        # When the last request was sent that a majority has answered. A member that is cut off answers reads alone.
+        self._confirmed_at = -math.inf
+        self._prepared_at = -math.inf  # when the first requests on the present connection were sent
         self._before = 0, 0  # the session id and the latest zxid when the session was last ready
         self._comparisons = 0
 
@@ -138,6 +151,7 @@ class ZooKeeperSession:
     def _prepare(self) -> None:
         """Check that the granted session timeout is long enough, and begin the requests that precede all others."""
         self._preparing = True
+        self._prepared_at = monotonic()
         granted_s: float = self.client.granted_s
         needed_s = self.target.session_timeout_s
         if granted_s < needed_s - 0.001:
@@ -162,7 +176,8 @@ class ZooKeeperSession:
             self._become_ready()
 
     def _become_ready(self) -> None:
-        self._comparisons, self._answered_at = 0, monotonic()
+        self._comparisons = 0
+        self._confirmed_at = self._prepared_at
         self.ready.set()
         self._finish()
         self.on_ready()
@@ -190,18 +205,19 @@ class ZooKeeperSession:
                     )
                 if not isinstance(reply, NodeExistsError):
                     state.checked(reply, wrote=False)
-        self.continuity.saw(stat and (stat.czxid, stat.ctime))
-        yield from self._look_for_a_restore(client.last_zxid)
+        life = stat and (stat.czxid, stat.ctime)
+        self.continuity.saw(life)
+        yield from self._look_for_a_restore(client.last_zxid, repr(life))
 
-    def _look_for_a_restore(self, zxid: int) -> Operation[None]:
+    def _look_for_a_restore(self, zxid: int, life: str) -> Operation[None]:
         (session_id, zxid_before), state = self._before, self.state
         is_new = session_id != state.session_id
         # A restored ensemble begins a new epoch, the upper half of a zxid, so its zxids may be higher than before. But
         # a true successor gives each session its whole timeout again.
-        ended_early = is_new and monotonic() < self._answered_at + self.target.session_timeout_s
+        ended_early = is_new and monotonic() < self._confirmed_at + self.target.session_timeout_s
         # The confirmation has just taken a zxid, so the same one as before means that a write is lost.
         if zxid <= zxid_before or (ended_early and zxid >> 32 != zxid_before >> 32):
-            self.continuity.lost("ZooKeeper has lost its data or was restored from a backup")
+            self.continuity.lost("ZooKeeper has lost its data or was restored from a backup", life=life)
         if is_new or self._comparisons >= COMPARISONS:
             return
         self._comparisons += 1
@@ -210,7 +226,7 @@ class ZooKeeperSession:
             raise Unavailable("ZooKeeper is about to close the connection")
         released, lacks = state.compare({path.encode("latin-1").decode() for path in state.checked(paths, wrote=False)})
         if released or lacks:
-            self.continuity.lost("ZooKeeper has other claims of this client than it had confirmed")
+            self.continuity.lost("ZooKeeper has other claims of this client than it had confirmed", life=life)
         # They would block others for as long as this session lasts.
         for reply in (yield [Delete(path, -1) for path in released]) if released else ():
             if not isinstance(reply, NoNodeError):
@@ -229,14 +245,16 @@ class ZooKeeperSession:
             done([exceptions.ConnectionLoss()] * len(requests))
 
     def _send(self, client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:
+        sent_at = monotonic()
+
         def on_replies(replies: list[Any]) -> None:
             self._received_at = monotonic()
-            if self.ready.is_set() and not isinstance(replies[-1], exceptions.ConnectionLoss):
-                self._answered_at = self._received_at
+            if self.ready.is_set() and is_confirmed(requests, replies):
+                self._confirmed_at = sent_at
             done(replies)
 
         if self._sent_at <= self._received_at:
-            self._sent_at = monotonic()
+            self._sent_at = sent_at
         send(client, requests, on_replies)
 
     def on_timeout(self) -> None:
