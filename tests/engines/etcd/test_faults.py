@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import signal
@@ -17,7 +18,7 @@ from holdfast._runtime.threads import drive
 from holdfast.engines.etcd import replies
 from holdfast.hooks import Event
 from holdfast.lab.proxy import TcpProxy, listening
-from holdfast.lab.servers import eventually
+from holdfast.lab.servers import eventually, free_port
 from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.model import State, Turnstile
 from tests.support.client_control import renew_now
@@ -212,6 +213,13 @@ def test_a_lost_reply_to_leave_is_no_lost_lease(
     assert proxy.happened.is_set()
     assert lease.state == "RELEASED"
     assert look.claims("x") == ()
+
+
+@pytest.mark.quick_on("aio")
+def test_a_server_that_hangs_up_at_once_is_unavailable(connect: Connect) -> None:
+    nothing_behind = TcpProxy(free_port())
+    with contextlib.closing(nothing_behind), pytest.raises(Unavailable):
+        connect(f"etcd://127.0.0.1:{nothing_behind.port}", patience_s=0.3).ping()
 
 
 def test_a_lost_reply_to_put_lands_once(through: str, proxy: TcpProxy, connect: Connect, look: Observer) -> None:

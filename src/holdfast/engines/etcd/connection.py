@@ -278,7 +278,10 @@ async def connect(members: ClusterMembers, member: int, timeout_s: float) -> Sha
                 ssl=tls.context() if tls else None,
                 server_hostname=host[0] if tls else None,
             )
+        if connection.closed:  # its socket is gone too
+            connection.close()
+            raise ConnectionError("the server closed the connection")
+        set_options(cast(socket.socket, connection.transport.get_extra_info("socket")))
     except OSError as error:
         raise members.connect_error(member, error) from error
-    set_options(cast(socket.socket, connection.transport.get_extra_info("socket")))
     return connection
