@@ -1,6 +1,8 @@
 """Programs on a PostgreSQL server that is far away, or has few connections to give."""
 
 import contextlib
+import socket
+import socketserver
 import time
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlsplit
@@ -9,7 +11,33 @@ import psycopg
 import pytest
 
 import holdfast
-from holdfast.lab.proxy import TcpProxy
+
+
+@contextlib.contextmanager
+def distant(url, delay_s):
+    """Yield a URL of the same server, whose replies each take ``delay_s`` longer."""
+    port = urlsplit(url).port
+
+    def forward(source, sink, pause_s):
+        with contextlib.suppress(OSError):
+            while data := source.recv(65536):
+                time.sleep(pause_s)
+                sink.sendall(data)
+        with contextlib.suppress(OSError):
+            sink.shutdown(socket.SHUT_RDWR)
+
+    class Forwarder(socketserver.BaseRequestHandler):
+        def handle(self):
+            with socket.create_connection(("127.0.0.1", port)) as server, ThreadPoolExecutor(1) as thread:
+                thread.submit(forward, server, self.request, delay_s)
+                forward(self.request, server, 0.0)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Forwarder) as proxy, ThreadPoolExecutor(1) as thread:
+        thread.submit(proxy.serve_forever)
+        try:
+            yield url.replace(f":{port}", f":{proxy.server_address[1]}")
+        finally:
+            proxy.shutdown()
 
 
 @pytest.mark.slow
@@ -19,14 +47,13 @@ def test_many_threads_get_their_own_locks_from_a_distant_server(postgres_url):
         with client.lock(f"user:{user}") as lease:
             return lease.token
 
-    port = urlsplit(postgres_url).port
+    # One connection needs 20 s for the acquisitions alone.
     with (
-        contextlib.closing(TcpProxy(port)) as network,
-        holdfast.connect(postgres_url.replace(f":{port}", f":{network.port}"), patience_s=15) as client,
+        distant(postgres_url, 0.2) as url,
+        holdfast.connect(url, patience_s=15) as client,
         ThreadPoolExecutor(100) as threads,
     ):
         handle_request("first")
-        network.slow(0.1)  # one connection needs 20 s for the acquisitions alone
         assert all(threads.map(handle_request, range(100)))
 
 
