@@ -26,8 +26,8 @@ class Memory(SingleServer):
 
     name = "memory"
     capabilities = CAPABILITIES
-    faults = ("halt", "bounce", "wall", "hang up")
-    wild_faults = ("forget", "failover", "failover", "server drift", "server leap")
+    faults: ClassVar[tuple[str, ...]] = ("halt", "bounce", "wall", "hang up")
+    wild_faults: ClassVar[tuple[str, ...]] = ("forget", "failover", "failover", "server drift", "server leap")
     Engine: ClassVar[type[MemoryEngine]] = MemoryEngine
 
     def __init__(self, environment: Environment) -> None:

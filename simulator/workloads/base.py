@@ -189,7 +189,9 @@ class Queued:
         self._host = host
         self._id = id
 
-    def step(self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "") -> None:
+    def step(
+        self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "", left_s: float = 0.0
+    ) -> None:
         if kind == "waiting" and token:
             self._host.note("queued", key=turnstile.address, id=self._id, token=token)
 
