@@ -223,7 +223,7 @@ def main() -> int:
     if given.show:
         print(results(saved(), _scenario))
         return 0
-    chosen = scenarios(given.cluster, given.event) if given.run else []
+    chosen: list[tuple[str, str]] = scenarios(given.cluster, given.event) if given.run else []
     if given.scenario:
         chosen = [scenario for scenario in chosen if ":".join(scenario) in given.scenario]
     if given.again:

@@ -96,8 +96,16 @@ def test_a_wait_without_an_end_counts_until_the_scenario_is_over() -> None:
 
 
 def test_a_late_refusal_names_its_client_and_its_ttl() -> None:
-    found = waited(note(30, LATE, ttl_s=15.0, is_granted=True), note(31, LATE, ttl_s=3600.0, is_granted=False))
+    found = waited(
+        note(30, LATE, since=29, ttl_s=15.0, is_granted=True), note(31, LATE, since=30, ttl_s=3600.0, is_granted=False)
+    )
     assert (found.late_tries, found.late_refusals) == (2, ["far, ttl_s=3600"])
+
+
+def test_a_late_try_without_an_answer_is_refused_unless_the_deployment_was_away() -> None:
+    unanswered = note(30, LATE, since=20, ttl_s=15.0, is_granted=None)
+    assert waited(unanswered).late_refusals == ["far, ttl_s=15"]
+    assert waited(unanswered, away=range(22, 35)).late_refusals == []
 
 
 def test_each_exception_names_scenarios_that_exist() -> None:

@@ -142,17 +142,19 @@ class Asker:
     def come_late(self, who: str, client: Client) -> None:
         """Try a free lock with each TTL, and record the answers."""
         for ttl_s in dict.fromkeys((self._setup.ttl_s, self._setup.long_ttl_s)):
+            since = now()
             is_granted = self._is_granted(client, ttl_s)
-            self.recorder.write("note", who=who, text=LATE, ttl_s=ttl_s, is_granted=is_granted)
+            self.recorder.write("note", who=who, text=LATE, since=since, ttl_s=ttl_s, is_granted=is_granted)
 
-    def _is_granted(self, client: Client, ttl_s: float) -> bool:
+    def _is_granted(self, client: Client, ttl_s: float) -> bool | None:
+        """Try a free lock. Return None if the deployment does not answer."""
         # An idle client may still be connected to a server that hangs. Only a failed call can tell it so.
         for _ in range(2):
             with self.noting_errors("a late try"):
                 if (lease := client.lock(self._unused_name(), ttl_s=ttl_s).try_acquire()) is not None:
                     lease.release()
                 return lease is not None
-        return False
+        return None
 
     def _unused_name(self) -> str:
         # A used name may not be free: a failover can undo its release, and a failed call can leave a claim behind.

@@ -91,9 +91,15 @@ class ClusterFindings:
         outages = [(since, until) for since, until in _gaps(confirmed, watched) if until - since > OUTAGE_S]
         self.held_back_s = round(max(_longest_part_s(wait, outages) for wait in waits), 2)
 
-        tries = [note for note in notes if note["text"] == LATE and note["at"] > began]
+        tries = [note for note in notes if note["text"] == LATE and note["at"] > began and _had_a_chance(note, outages)]
         self.late_tries = len(tries)
         self.late_refusals = [f"{note['who']}, ttl_s={note['ttl_s']:g}" for note in tries if not note["is_granted"]]
+
+
+def _had_a_chance(late_try: Event, outages: Sequence[Span]) -> bool:
+    """Return whether a try was answered, or else whether the deployment was there all the time."""
+    met_outage = any(away_at < late_try["at"] and back_at > late_try["since"] for away_at, back_at in outages)
+    return late_try["is_granted"] is not None or not met_outage
 
 
 def _turns(notes: Iterable[Event]) -> list[float]:
