@@ -24,6 +24,8 @@ s3 = pytest.importorskip("holdfast.engines.document.stores.s3")
 ENDPOINT = "http://127.0.0.1:1"
 HTML = {"Content-Type": "text/html"}
 OF_DYNAMODB = {"Content-Type": "application/x-amz-json-1.0"}
+CUT = None
+"""The content of a reply whose connection was closed before the header with its length."""
 
 
 class Body(io.BytesIO):
@@ -47,7 +49,9 @@ class Server:
             raise reply
         status, headers, content = reply
         headers = {name.lower(): value for name, value in headers.items()}
-        return AWSResponse(request.url, status, headers, Body(content.encode("latin-1")))
+        if content is not CUT:
+            headers.setdefault("content-length", str(len(content)))
+        return AWSResponse(request.url, status, headers, Body((content or "").encode("latin-1")))
 
     def store(self, service: str, *replies: Any, **options: Any) -> Any:
         self.replies, self.requests = list(replies), []
@@ -100,6 +104,18 @@ def test_what_a_proxy_says_is_an_outage_and_no_news_about_a_lock(server: Server,
             store.rough_time(30)
         with pytest.raises(OutcomeUnknown):
             store.write("key", "text", None, 30)
+
+
+@pytest.mark.parametrize("service", ["dynamodb", "s3"])
+def test_a_reply_that_ends_within_its_headers_does_not_say_that_a_document_is_missing(
+    server: Server, service: str
+) -> None:
+    """Python's HTTP client takes it for a whole reply without a body."""
+    headers = {"ETag": "1", "x-amz-request-id": "1"} if service == "s3" else OF_DYNAMODB
+    store = server.store(service, (200, headers, CUT), (200, headers, "" if service == "s3" else "{}"))
+    with pytest.raises(Unavailable, match="cut short"):
+        store.read("key", 30)
+    assert store.read("key", 30) is None
 
 
 def test_a_server_that_has_named_its_replies_must_go_on_doing_so(server: Server) -> None:

@@ -236,6 +236,16 @@ def headers_of(reply: Mapping[str, Any]) -> dict[str, str]:
     return dict(reply.get("ResponseMetadata", {}).get("HTTPHeaders", {}))
 
 
+def check_whole(reply: Mapping[str, Any], where: str) -> None:
+    """Raise `Unavailable` unless a reply without content is known to be complete.
+
+    If the connection ends within the headers, Python's HTTP client returns what has arrived, with an empty body.
+    """
+    headers = headers_of(reply)
+    if not headers.get("content-length", "").isdigit() and headers.get("transfer-encoding", "").lower() != "chunked":
+        raise Unavailable(f"the reply of {where} was cut short")
+
+
 def code_of(error: Exception) -> str:
     """Return the code by which the service names an error, or '' if the error is not the service's own."""
     reply = _reply_in(error)

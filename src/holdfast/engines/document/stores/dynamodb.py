@@ -9,7 +9,7 @@ from zlib import crc32
 
 from ...._util.clock import wall
 from ...._util.messages import get_logger
-from ....errors import Misuse, shown
+from ....errors import Misuse, Unavailable, shown
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
 from ..store import Document, Throttled
@@ -86,8 +86,11 @@ class DynamoStore(ServerStore):
         self.access = self._clients.access
 
     def read(self, key: str, timeout_s: float) -> Document | None:
-        found = self._call("get_item", timeout_s, Key=_key(key), ConsistentRead=True).get("Item")
-        return None if found is None else Document(found["text"]["S"], found["version"]["S"])
+        reply = self._call("get_item", timeout_s, Key=_key(key), ConsistentRead=True)
+        if (found := reply.get("Item")) is None:
+            aws.check_whole(reply, self._where)
+            return None
+        return Document(found["text"]["S"], found["version"]["S"])
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         new = version_of(text)
@@ -115,6 +118,8 @@ class DynamoStore(ServerStore):
                 ExpressionAttributeValues=values,
                 Limit=PAGE,
             )
+            if "Items" not in reply:
+                raise Unavailable(f"the reply of {self._where} was cut short")
             found += [item["name"]["S"] for item in reply["Items"]]
             if "LastEvaluatedKey" in reply:
                 complete = min(complete, reply["LastEvaluatedKey"]["name"]["S"])

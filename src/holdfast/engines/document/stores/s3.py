@@ -102,6 +102,7 @@ class S3Store(ServerStore):
             return None
         if found["Body"]:
             return Document(found["Body"], found["ETag"])
+        aws.check_whole(found, self._where)  # or the next write would replace a live document, by its ETag
         if len(self._empty) >= EMPTY_KEPT:
             self._empty.clear()
         self._empty[key] = found["ETag"]
