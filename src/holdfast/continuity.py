@@ -35,7 +35,7 @@ class Loss(NamedTuple):
     most_s: float
     life: str
     heard_at: float | None
-    """When the client last heard of a claim before the loss. It is None if the server has dated the loss."""
+    """When the client last heard from a server before the loss. It is None if the server has dated the loss."""
 
 
 class Pause(NamedTuple):
@@ -74,7 +74,9 @@ class Continuity:
         """If False, a waiter that is signalled its admission asks the engine, because only a reply can be confirmed."""
         self.board: LossBoard | None = None
         self.heard_at = -math.inf
-        """When the last request about a claim was sent that got a reply. The session sets this."""
+        """When the last request was sent that has got a reply."""
+        self.has_claims = False
+        """Whether this client has ever had a claim."""
         self.noticed_at = -math.inf
         """When the last loss was reported."""
         self.shortened_at = -math.inf
@@ -104,6 +106,8 @@ class Continuity:
             self.lost("it has only just started", age_s, part=part, covers=covers, name="start")
         # Only now, or another thread's connection could take the life for a known one before the loss is recorded.
         self._lives[part] = life
+        if self.heard_at == -math.inf:
+            self.heard_at = self._now()
 
     def lost(
         self,
@@ -157,8 +161,8 @@ class Continuity:
     def end(self, at: float, *, part: Hashable = None) -> None:
         """Record that an operator has ended the pause at this time on the client's clock, or later.
 
-        That ends the losses from before, in one ``part`` or in all. It also ends those that this client has only
-        noticed afterwards, unless it has heard from the former server since.
+        That ends every loss that may have happened before, in one ``part`` or in all. An undated loss may have happened
+        at any time since the client last heard from the server.
         """
         self._ended_at[part] = max(at, self._ended_at.get(part, at))
         for key, loss in list(self._losses.items()):

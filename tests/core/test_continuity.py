@@ -214,6 +214,23 @@ def test_a_client_that_notices_a_loss_later_does_not_wait_anew_but_does_for_the_
     api.run(scenario)
 
 
+def test_a_standby_that_is_always_refused_does_not_date_a_new_loss_by_an_earlier_one(api):
+    async def scenario(hf):
+        first = watched(hf)
+        standby, standbys = with_own_continuity(hf)
+        await go(hf.clock.advance(1))
+        first.lost("gone")
+        holder = await go(hf.lock("x").acquire(timeout_s=60))
+        assert await go(standby.lock("x").try_acquire()) is None
+        await go(hf.clock.advance(1))
+        del hf.engine.queues["lock:x"]
+        standbys.lost("gone")
+        assert await go(standby.lock("x").try_acquire()) is None
+        assert holder.is_held
+
+    api.run(scenario)
+
+
 def test_an_operator_sees_the_pause_of_others_and_ends_it():
     async def scenario(hf):
         continuity = watched(hf)

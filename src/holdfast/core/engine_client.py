@@ -103,7 +103,9 @@ class EngineClient:
             try:
                 # If the connection is dead, half of the time is left for a retry on a new one.
                 result = await attempt(max(left_s / 2, LEAST_TRY_S))
-                self.patience.continuity.is_reached = True
+                continuity = self.patience.continuity
+                continuity.is_reached = True
+                continuity.heard_at = max(continuity.heard_at, started)
                 return result
             except (OutcomeUnknown, Unavailable) as error:
                 if tracker is not None and isinstance(error, OutcomeUnknown):

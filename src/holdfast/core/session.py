@@ -176,7 +176,7 @@ class Session(EngineClient):
     ) -> ClaimStatus:
         if status.state is State.ADMITTED or status.state is State.WAITING:
             losses = self.renewer.losses
-            if self.renewer.continuity.noticed_at > losses.shared_at and claim_state.guards:
+            if self.renewer.continuity.noticed_at > losses.last_shared and claim_state.guards and losses.may_learn():
                 # Other clients may have noticed the loss long ago. A caller that does not wait has to know that now.
                 await losses.share()
             status = self._record(claim_state, sent, status)

@@ -231,6 +231,22 @@ def test_a_flush_stops_no_new_client_without_recovery_s_but_shows_there(server: 
         assert drive(recovery.current_pause(new.session.renewer)).why == "Redis was flushed"
 
 
+def test_a_proven_promotion_does_not_erase_an_earlier_one_that_may_have_lost_a_claim(
+    server: LiveRedis, connect: Connect, tmp_path: Path
+) -> None:
+    server.client.config_set("repl-diskless-sync-delay", 0)
+    (tmp_path / "replica").mkdir()
+    assert is_let_in(connect(server.url))
+    server.client.hset(MARKER, "promoted", server.client.hget(MARKER, "seen"))
+    with RedisServer(tmp_path / "replica", "--replicaof", "127.0.0.1", str(server.port)) as replica:
+        eventually(lambda: info(replica.port, "INFO REPLICATION")["master_link_status"] == "up")
+        ask(replica.port, "REPLICAOF", "NO", "ONE")
+        assert is_let_in(connect(f"{replica.url}?recovery_s=0"))
+        ask(replica.port, "HSET", MARKER, "intact", ask(replica.port, "HGET", MARKER, "promoted"))
+        assert not is_let_in(connect(f"{replica.url}?recovery_s=600"))
+        assert not is_let_in(connect(replica.url))
+
+
 def test_a_lost_reply_to_config_is_asked_again(synced: RedisServer, connect: Connect) -> None:
     with closing(TcpProxy(synced.port)) as proxy:
         client = connect(proxy.url, patience_s=4)

@@ -22,7 +22,7 @@ from holdfast.engines import engine_for  # noqa: E402
 from holdfast.engines.redis import marker_scripts  # noqa: E402
 from holdfast.lab.servers import eventually, free_port  # noqa: E402
 from holdfast.lab.servers.redis import RedisServer  # noqa: E402
-from holdfast.lab.servers.redis_deployments import SERVICE, SentinelDeployment  # noqa: E402
+from holdfast.lab.servers.redis_deployments import SERVICE, SentinelDeployment, info  # noqa: E402
 from tests.support.client_control import renew_now, set_patience  # noqa: E402
 from tests.support.least_privilege import as_user, can_do_everything, make_redis_user  # noqa: E402
 from tests.support.observer import Observer  # noqa: E402
@@ -189,6 +189,21 @@ def test_a_planned_failover_to_a_replica_that_lacks_a_grant_is_a_loss(
     lease = client.lock("x", ttl_s=15, renew=False).acquire()
     fail_over(patient, patient.primary)
     connect(patient.url).lock("x", ttl_s=15).acquire(timeout_s=60).release()
+    assert not lease.is_held
+
+
+@pytest.mark.slow
+def test_a_primary_that_restarts_from_a_snapshot_is_not_dated_by_its_whole_reign(
+    patient: SentinelDeployment, connect: Connect
+) -> None:
+    primary = patient.primary
+    client = connect(patient.url)
+    client.lock("earlier").acquire().release()
+    patient.ask(primary, "SAVE")
+    eventually(lambda: int(info(primary.port, "INFO SERVER")["uptime_in_seconds"]) > 6)
+    lease = client.lock("x", ttl_s=4, renew=False).acquire()
+    primary.restart()
+    connect(patient.url).lock("x", ttl_s=4).acquire(timeout_s=60).release()
     assert not lease.is_held
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 from collections.abc import Coroutine
 from typing import Any, Protocol
@@ -46,12 +45,12 @@ class LossWatch:
         self._now = registry.runtime.now
         self.long_leases: dict[ClaimState, None] = {}
         """The held leases that outlast a pause, the oldest first."""
-        self.shared_at = -NEVER_S
+        self.last_shared = -NEVER_S
         """The `Continuity.noticed_at` of the last loss that this client has tried to share."""
         self._share_at = NEVER_S
         self._look_at = NEVER_S
-        self._looked_at = -NEVER_S  # the `noticed_at` of the last loss after which all long leases were checked
-        self._woken_at = -NEVER_S  # the `shortened_at` for which the waiters were last woken
+        self._last_checked = -NEVER_S  # the `noticed_at` of the last loss after which all long leases were checked
+        self._last_shortening = -NEVER_S  # the `shortened_at` for which the waiters were last woken
         self._is_running = False
 
     @property
@@ -63,6 +62,10 @@ class LossWatch:
         if self._share_at == NEVER_S:
             self._share_at = self._now()
             self._registry.wake()
+
+    def may_learn(self) -> bool:
+        """Return whether `share` may show that the pause is over. What a board has dated, it has told already."""
+        return self._continuity.board is None or bool(self._continuity.undated())
 
     def add(self, claim_state: ClaimState) -> None:
         """Look after a lease that is longer than a pause, until it is taken out of `long_leases`."""
@@ -86,16 +89,16 @@ class LossWatch:
         """Share the losses with other clients, and have the waiters ask again if the pause has become shorter."""
         noticed_at = self._continuity.noticed_at
         await recovery.share(self._registry)
-        self.shared_at = noticed_at
-        if (shortened_at := self._continuity.shortened_at) > self._woken_at:
-            self._woken_at = shortened_at
+        self.last_shared = noticed_at
+        if (shortened_at := self._continuity.shortened_at) > self._last_shortening:
+            self._last_shortening = shortened_at
             self._registry.check_all()
 
     async def _run(self) -> None:
         try:
             if self._now() >= self._share_at:
                 await self._follow()
-            if self._now() >= self._look_at or (self.long_leases and self._continuity.noticed_at > self._looked_at):
+            if self._now() >= self._look_at or (self.long_leases and self._continuity.noticed_at > self._last_checked):
                 await self._look()
         finally:
             self._is_running = False
@@ -119,41 +122,47 @@ class LossWatch:
         if self._continuity.board is not None:
             await recovery.share(self._registry)  # this reaches every part of a deployment
         # A server loses all its claims, or the last ones. So the newest shows a loss, unless it came afterwards.
-        missing = await self._missing([*dict.fromkeys((held[0], held[-1]))])
-        if missing is None:
-            return
+        missing, is_answered = await self._missing([*dict.fromkeys((held[0], held[-1]))])
         noticed_at = self._continuity.noticed_at
-        if (missing or noticed_at > self._looked_at) and not await self._check(held):
-            return
-        self._looked_at = noticed_at
-        self._look_at = began + LOOK_EVERY_S
+        if missing or noticed_at > self._last_checked:
+            is_answered = await self._check(held)
+        if is_answered:
+            self._last_checked = noticed_at
+            self._look_at = began + LOOK_EVERY_S
 
     async def _check(self, held: list[ClaimState]) -> bool:
         """Have each lease confirmed or ended. Return False if the engine has not answered."""
         for claim_state in held:
-            if claim_state.is_renewed:
+            # While a renewal fails, it is repeated anyway.
+            if claim_state.is_renewed and not claim_state.unsure:
                 self._registry.hurry(claim_state, self._now())
         # A renewal would prolong a lease with ``renew=False``.
         unrenewed = (claim_state for claim_state in held if not claim_state.is_renewed)
         why = f"{self._registry.engine.capabilities.engine} no longer has a record of the lease: it was lost or evicted"
+        is_answered = True
         while batch := [*itertools.islice(unrenewed, LOOKS_AT_ONCE)]:
-            if (missing := await self._missing(batch)) is None:
-                return False
-            for claim_state in missing:
+            missing, is_batch_answered = await self._missing(batch)
+            is_answered &= is_batch_answered
+            for claim_state in filter(self._is_proven_lost, missing):
                 self._registry.revoke(claim_state, why)
-        return True
+        return is_answered
 
-    async def _missing(self, held: list[ClaimState]) -> list[ClaimState] | None:
-        """Return those of the leases that the engine does not show as admitted, or None if it has not answered."""
-        replies: list[Snapshot | Exception] = []
-        with contextlib.suppress(HoldfastError):
+    def _is_proven_lost(self, missing: ClaimState) -> bool:
+        # A quorum shows only what a majority reports, and a lease is still safe while one of its nodes is away.
+        is_quorum = self._registry.engine.capabilities.engine == "quorum"
+        return not is_quorum or self._continuity.noticed_at > missing.admitted_at
+
+    async def _missing(self, held: list[ClaimState]) -> tuple[list[ClaimState], bool]:
+        """Return the leases that the engine does not show as admitted, and whether it has answered for all."""
+        try:
             looks = [self._registry.engine.look(claim_state.turnstile) for claim_state in held]
             replies = await self._registry.runtime.call_many(looks, recovery.CALL_S)
-        snapshots = [reply for reply in replies if isinstance(reply, Snapshot)]
-        if len(snapshots) < len(held):
-            return None
-        return [
+        except HoldfastError:
+            return [], False
+        missing = [
             claim_state
-            for claim_state, snapshot in zip(held, snapshots, strict=True)
-            if claim_state.phase in HOLDING and all(view.id != claim_state.claim.id for view in snapshot.admitted)
+            for claim_state, reply in zip(held, replies, strict=True)
+            if isinstance(reply, Snapshot) and all(view.id != claim_state.claim.id for view in reply.admitted)
         ]
+        is_answered = all(isinstance(reply, Snapshot) for reply in replies)
+        return [claim_state for claim_state in missing if claim_state.phase in HOLDING], is_answered

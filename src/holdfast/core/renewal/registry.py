@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
 
@@ -105,7 +106,10 @@ class ClaimRegistry(ABC):
         if not wait_s or claim_state.admitted or not claim_state.guards:
             return 0.0
         message = "%s is held back until a lease that the engine may have lost has run out: %s"
-        self.warn(message, claim_state.turnstile.address, why)
+        until = time.strftime("%H:%M:%S", time.gmtime(self.runtime.wall() + wait_s))
+        self.warn(message, claim_state.turnstile.address, f"{why} (until {until} UTC at the latest)")
+        if (life := claim_state.life) is not None:
+            life.step("held_back", claim_state.turnstile, claim_state.claim, claim_state.token, why, wait_s)
         self.losses.follow_pause()
         return wait_s
 
@@ -117,8 +121,9 @@ class ClaimRegistry(ABC):
         Return what the caller may believe. A claim whose admission is in doubt keeps its place, and counts as WAITING.
         """
         now = self.runtime.now()
-        self.continuity.heard_at = sent
-        if self.continuity.noticed_at > self.losses.shared_at:
+        self.continuity.has_claims = True
+        self.continuity.heard_at = max(self.continuity.heard_at, sent)
+        if self.continuity.noticed_at > self.losses.last_shared:
             self.losses.follow_pause()  # also a holder tells the others when it has noticed the loss
         if status.state is State.ADMITTED and (wait_s := self.doubt_s(claim_state)):
             status = ClaimStatus(State.WAITING, status.token, check_in_s=now - sent + wait_s)

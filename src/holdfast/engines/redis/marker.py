@@ -31,6 +31,9 @@ from .slots import FIRST_SLOTS
 JUMP_S = 0.1
 """A step of the server's clock that is smaller than this is not reported."""
 
+UPTIME_ROUNDING_MS = 2000
+"""By how much a server may be older than `Sighting.uptime`."""
+
 PROMOTED = "a replica of Redis took over, and may lack the last writes"
 RESTARTED = "Redis was restarted, and may lack its last writes"
 FLUSHED = "Redis was flushed"
@@ -43,34 +46,39 @@ Commands = Generator[Any, Any, Any]
 class Sighting(NamedTuple):
     """The marker as one call found it. `marker_scripts` explains the fields that are stored."""
 
-    now: int
-    born: int
-    seen: int  # before this call
-    promoted: int
-    started: int
-    ended: int
-    uptime: int
-    replicas: int  # how many are connected, or -1 if INFO is refused
-    run: bytes  # empty if INFO is refused
-    former: bytes
-    evicted: int  # how many keys the process has evicted
-    flushes: int  # how often it was told to empty a database
-    heir: bytes
-    intact: int
-    lost: int
-    why: bytes
-    binds: int
-    jumped: int
-    jump: int
-    lifted: int
-    sent: float
+    now: int = 0
+    born: int = 0
+    seen: int = 0  # before this call
+    promoted: int = 0
+    started: int = 0
+    ended: int = 0
+    uptime: int = 0
+    replicas: int = 0  # how many are connected, or -1 if INFO is refused
+    run: bytes = b""  # empty if INFO is refused
+    former: bytes = b""
+    evicted: int = 0  # how many keys the process has evicted
+    flushes: int = 0  # how often it was told to empty a database
+    heir: bytes = b""
+    intact: int = 0
+    unproven: int = 0
+    lost: int = 0
+    why: bytes = b""
+    binds: int = 0
+    jumped: int = 0
+    jump: int = 0
+    lifted: int = 0
+    sent: float = 0.0
     """When the call was sent, by the client's clock."""
-    received: float
-    peer: str
+    received: float = 0.0
+    peer: str = ""
     """The address at the other end of the connection, or empty if that is not known."""
 
     def age_s(self, at: int) -> float:
         return max(0, self.now - at) / 1000
+
+
+UNSEEN = Sighting()
+"""What a client knows before its first check."""
 
 
 class Place(NamedTuple):
@@ -101,8 +109,7 @@ class Markers:
 
     def share(self) -> Request[None]:
         # A client that has claims asks only the primaries that it has used, or it would connect to all.
-        has_claims = self.continuity.heard_at > -math.inf
-        return Request("look", partial(self._on_each, TOUCH, [*self._known] if has_claims else []))
+        return Request("look", partial(self._on_each, TOUCH, [*self._known] if self.continuity.has_claims else []))
 
     def end_pause(self) -> Request[None]:
         return Request("put", partial(self._on_each, LIFT, []))
@@ -119,19 +126,19 @@ class Markers:
         the next check asks again. A client ``is_careless`` if it may count a grant that no replica has.
         """
         # This is read before the call, since a concurrent call may find a later marker, which looks like a rollback.
-        known = self._known.get(place.part)
+        known = self._known.get(place.part, UNSEEN)
         sent = clock.now()
-        asks_info = known is None or bool(known.run)  # each refused INFO would make an entry in the server's ACL log
+        asks_info = known is UNSEEN or bool(known.run)  # each refused INFO would make an entry in the server's ACL log
         reply = yield self.call(MARK, place.part, int(asks_info), int(place.slots is not None), int(is_careless))
         if not isinstance(reply, list):
             return None
         found = Sighting._make([*reply, sent, clock.now(), place.peer])  # pyright: ignore[reportUnknownArgumentType]
-        if found.lifted and found.lifted != (known and known.lifted):
+        if found.lifted and found.lifted != known.lifted:
             self.continuity.end(sent - found.age_s(found.lifted), part=place.part)
         if (error := (yield from self._judge_restart(place, known, found))) is not None:
             return error
         self._report_noted(place, known, found)
-        if known is None:
+        if known is UNSEEN:
             self._report_first(place, found)
         else:
             yield from self._judge_clock(place, known, found)
@@ -144,6 +151,8 @@ class Markers:
 
     def date_promotion(self, place: Place, found: Sighting, age_s: float) -> None:
         """Learn that the promotion in ``found`` was at least ``age_s`` ago, and so before anybody noticed it."""
+        # A primary that has restarted from a snapshot looks promoted too, and its Sentinels give its whole reign.
+        age_s = min(age_s, found.uptime / 1000)
         if age_s > found.age_s(found.promoted):
             name = PROMOTED, found.promoted, "dated"
             self.continuity.lost(PROMOTED, age_s, part=place.part, covers=self._covers(place), name=name)
@@ -156,21 +165,22 @@ class Markers:
 
     # -- What every client can see
 
-    def _report_noted(self, place: Place, known: Sighting | None, found: Sighting) -> None:
+    def _report_noted(self, place: Place, known: Sighting, found: Sighting) -> None:
         """Report the losses that the marker has got since ``known``."""
         if found.promoted == found.intact:
             self.clear_promotion(place, found.promoted)
-        elif found.promoted != (known and known.promoted):
+        elif found.promoted != known.promoted:
             self._report(place, found, PROMOTED, found.promoted)
-        if found.binds and found.lost != (known and known.lost):
+        if found.unproven not in (0, known.unproven):
+            self._report(place, found, PROMOTED, found.unproven)
+        if found.binds and found.lost != known.lost:
             why = found.why.decode(errors="replace")
             if why == FLUSHED and self.continuity.recovery_s is None:
-                # A test suite flushes its server, and then makes new clients. They only show the pause of the others.
+                # A test suite flushes its server, and then makes new clients. So this loss covers no lock here, and
+                # only lets `holdfast status` show the pause of the others.
                 self.continuity.lost(why, found.age_s(found.lost), part=place.part, covers=_nothing, name=found.lost)
             else:
                 self._report(place, found, why, found.lost)
-        if found.jumped and found.jumped != (known and known.jumped):
-            self._report(place, found, JUMPED, found.jumped, most_s=found.jump / 1000)
 
     def _report_first(self, place: Place, found: Sighting) -> None:
         age_s = max(found.uptime / 1000, found.age_s(found.born))
@@ -181,11 +191,9 @@ class Markers:
             at = found.now if found.former else found.now - found.uptime
             self._report(place, found, "a node of Redis was restarted or promoted", at)
 
-    def _judge_restart(
-        self, place: Place, known: Sighting | None, found: Sighting
-    ) -> Generator[Any, Any, Exception | None]:
+    def _judge_restart(self, place: Place, known: Sighting, found: Sighting) -> Generator[Any, Any, Exception | None]:
         """Report a restart, unless the server syncs its writes. Return the error of a question without an answer."""
-        is_new = found.started not in (0, known and known.started)
+        is_new = found.started not in (0, known.started)
         if not is_new or found.age_s(found.started) >= self.continuity.longest_pause_s:
             return None
         reply = yield GET_SYNCING
@@ -209,11 +217,13 @@ class Markers:
         if found.now - known.now <= passed_ms * DRIFT + JUMP_S * 1000:
             return
         if found.jumped != known.jumped and found.jumped >= found.now - passed_ms:
-            return  # another client has noticed it
+            # Another has noticed it first. That alone stops nobody, since that client's own clock may have stood still.
+            self._report(place, found, JUMPED, found.jumped, most_s=found.jump / 1000)
+            return
         # At least the time from the earlier reply to this call has really passed.
         jump_ms = math.ceil(found.now - known.now - (found.sent - known.received) * 1000)
         self._report(place, found, JUMPED, found.now, most_s=jump_ms / 1000)
-        if _is_recent(known) and self.continuity.recovery_s != 0:
+        if self.continuity.recovery_s != 0:
             yield self.call(NOTE, place.part, "jumped", found.now, "jump", jump_ms)
 
     def _judge_memory(self, place: Place, known: Sighting, found: Sighting) -> Commands:
@@ -234,7 +244,7 @@ class Markers:
         self._report(place, found, why, at)
         if self.continuity.recovery_s != 0:
             # A client that was idle may be late by hours. Its note must not stop those that have noticed nothing.
-            yield self.call(NOTE, place.part, "lost", at, "why", why, "binds", int(_is_recent(known) or at < found.now))
+            yield self.call(NOTE, place.part, "lost", at, "why", why, "binds", int(_is_recent(known)))
 
     def _report(self, place: Place, found: Sighting, why: str, at: int, most_s: float = math.inf) -> None:
         covers = self._covers(place)
@@ -269,14 +279,16 @@ def _why_forgotten(known: Sighting, found: Sighting, *, is_cluster: bool) -> str
     """Return why the marker shows that claims were lost since ``known``, or nothing."""
     is_other = found.run != known.run
     if found.born != known.born:
-        if _is_restarted(known, found) and not found.former:
+        is_new_here = found.born >= found.now - found.uptime - UPTIME_ROUNDING_MS
+        if _is_restarted(known, found) and not found.former and is_new_here:
             return "Redis was restarted without its data"
+        if _passed_ms(known) >= KEPT_S * 1000:
+            return ""  # the marker may have expired, so this client knows no more than a new one
         if is_other or found.former not in (b"", known.former):
             return "Redis was replaced by a server without its data"
-        has_expired = _passed_ms(known) >= KEPT_S * 1000
         was_evicted = found.evicted > known.evicted and found.flushes == known.flushes
-        return "" if has_expired or was_evicted else FLUSHED
-    if found.promoted != known.promoted:
+        return "" if was_evicted else FLUSHED
+    if found.promoted > known.promoted:
         return ""  # a replica may well lack the last check, and the promotion is judged by itself
     # A server that syncs every write may still have started from a copy, which lacks a write that this client saw.
     is_older = found.seen < known.now or (found.started != known.started and found.ended < known.now)

@@ -13,6 +13,7 @@ and leave the others alone.
     sealed           until when no such grant may count, because another server has taken over
     heir             the ``run``, ``id`` and ``vouched`` that the promoted server has got from its former primary
     intact           the ``promoted`` of a promotion that has lost nothing
+    unproven         the ``promoted`` of the last earlier promotion that may have lost something
     lost, why, binds a loss that only a client could notice, and whether clients that notice nothing wait for it too
     jumped, jump     when a client noticed a step of the clock, and its size
     lifted           when an operator has ended the pause
@@ -26,11 +27,8 @@ from ...continuity import LONGEST_PAUSE_S
 KEPT_S = 900
 """How long an unused marker lasts. Otherwise a nightly job would wait because of a promotion many hours ago."""
 
-LOSS_KEPT_S = 30 * 86_400
-"""How long an unused marker lasts that has a loss, so that the children of an idle process do not wait again."""
-
 _BEGIN = f"""
-local KEPT_S, LOSS_KEPT_S, PAUSE_MS = {KEPT_S}, {LOSS_KEPT_S}, {int(LONGEST_PAUSE_S * 1000)}
+local KEPT_S, PAUSE_MS = {KEPT_S}, {int(LONGEST_PAUSE_S * 1000)}
 local call, marker = redis.call, KEYS[1]
 local time = call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
@@ -64,36 +62,37 @@ for _, name in ipairs({'flushall', 'flushdb', 'swapdb'}) do
   flushes = flushes + (at and tonumber(commands:match('%d+', at)) or 0)
 end
 
-local was = call('HMGET', marker, 'born', 'seen', 'promoted', 'started', 'ended', 'run', 'id', 'former', 'checked',
-  'careless', 'vouched', 'heir', 'intact', 'lost', 'why', 'binds', 'jumped', 'jump', 'lifted')
-local function field(at) return tonumber(was[at]) or 0 end
-local born, seen, promoted, started, ended = tonumber(was[1]) or now, field(2), field(3), field(4), field(5)
-local careless, heir = field(10), was[12] or ''
-if seen ~= field(9) then careless = seen end  -- a client with layout 1 has been here
-if run ~= '' and was[6] then
+local stored, was = call('HGETALL', marker), {}
+for at = 1, #stored, 2 do was[stored[at]] = stored[at + 1] end
+local function old(field) return tonumber(was[field]) or 0 end
+local born, seen, started, ended = tonumber(was.born) or now, old('seen'), old('started'), old('ended')
+local promoted, unproven, heir, careless = old('promoted'), old('unproven'), was.heir or '', old('careless')
+if seen ~= old('checked') then careless = seen end  -- a client with layout 1 has been here
+if run ~= '' and was.run then
   -- In a cluster, the marker may also have come with a hash slot, to a node that was promoted long ago.
-  if former ~= '' and former ~= was[8] and (ARGV[2] ~= '1' or former == was[7]) then
+  if former ~= '' and former ~= was.former and (ARGV[2] ~= '1' or former == was.id) then
     if now - seen < KEPT_S * 1000 then
+      if promoted ~= old('intact') then unproven = promoted end
       promoted = now
-      heir = table.concat({now, was[6], was[7], field(11)}, ' ')
+      heir = table.concat({now, was.run, was.id, old('vouched')}, ' ')
     end
-  elseif run ~= was[6] then
+  elseif run ~= was.run then
     started, ended = math.max(started, now - uptime), seen
   end
 end
 -- `seen` never falls, or a clock that was set back would look like a restored copy.
 local latest = math.max(seen, now)
-call('HSET', marker, 'born', born, 'seen', latest, 'checked', latest, 'promoted', promoted, 'started', started,
-  'ended', ended, 'careless', ARGV[3] == '1' and latest or careless, 'heir', heir)
+call('HSET', marker, 'born', born, 'seen', latest, 'checked', latest, 'promoted', promoted, 'unproven', unproven,
+  'heir', heir, 'started', started, 'ended', ended, 'careless', ARGV[3] == '1' and latest or careless)
 if run ~= '' then
   call('HSET', marker, 'run', run, 'id', id, 'former', former)
-  call('EXPIRE', marker, field(14) > 0 and LOSS_KEPT_S or KEPT_S)
+  call('EXPIRE', marker, KEPT_S)
 else
   call('PERSIST', marker)  -- without INFO, only the marker says how old the server is, and that it was not flushed
 end
 local replicas = tonumber(replication:match('connected_slaves:(%d+)')) or -1
-return {now, born, seen, promoted, started, ended, uptime, replicas, run, former, evicted, flushes, heir, field(13),
-  field(14), was[15] or '', field(16), field(17), field(18), field(19)}
+return {now, born, seen, promoted, started, ended, uptime, replicas, run, former, evicted, flushes, heir, old('intact'),
+  unproven, old('lost'), was.why or '', old('binds'), old('jumped'), old('jump'), old('lifted')}
 """,
 )
 
@@ -102,10 +101,7 @@ NOTE = Script(
     _BEGIN,
     _MAY_WRITE,
     """
-if call('EXISTS', marker) == 1 and tonumber(ARGV[2]) > number(ARGV[1]) then
-  call('HSET', marker, unpack(ARGV))
-  if ARGV[1] == 'lost' and call('TTL', marker) > 0 then call('EXPIRE', marker, LOSS_KEPT_S) end
-end
+if call('EXISTS', marker) == 1 and tonumber(ARGV[2]) > number(ARGV[1]) then call('HSET', marker, unpack(ARGV)) end
 return 1
 """,
 )

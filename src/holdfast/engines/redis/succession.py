@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 from ..._transport.redis.protocol import pack
 from ..._transport.redis.target import RedisTarget
+from ...continuity import LONGEST_PAUSE_S
 from .marker import Markers, Place, Sighting
 from .marker_scripts import SEAL
 from .queries import Query
@@ -71,8 +72,12 @@ def has_lost_nothing(
     if not isinstance(sealed, list) or after is None or (after.run, after.history) != (run, history):
         return False
     now, born, count, careless = map(int, sealed)  # pyright: ignore[reportUnknownArgumentType]
-    pause_ms = markers.continuity.longest_pause_s * 1000 + (found.now - found.promoted) + CHECK_GAP_MS
-    return born == found.born and count <= int(vouched) and careless < now - pause_ms
+    # The proof counts for all clients, so this one's own recovery_s must not shorten the time that it covers.
+    pause_s = max(LONGEST_PAUSE_S, markers.continuity.longest_pause_s)
+    is_count_complete = (
+        born == found.born and careless < now - (pause_s + found.age_s(found.promoted)) * 1000 - CHECK_GAP_MS
+    )
+    return is_count_complete and count <= int(vouched)
 
 
 def _has_had_no_more(replica: Node, successor: Node) -> bool:
