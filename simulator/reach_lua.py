@@ -130,12 +130,27 @@ class _Text(NamedTuple):
 
 
 def _texts(path: Path) -> Iterator[_Text]:
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
-        if isinstance(node, ast.Constant) and isinstance(node.value, str) and node.value.strip():
-            first = node.lineno + node.value.count("\n", 0, len(node.value) - len(node.value.lstrip()))
-            lines = enumerate(node.value.strip().encode().split(b"\n"), first)
+    for line_number, text in _literals(ast.parse(path.read_text(encoding="utf-8"))):
+        if text.strip():
+            first = line_number + text.count("\n", 0, len(text) - len(text.lstrip()))
+            lines = enumerate(text.strip().encode().split(b"\n"), first)
             kept = {number: line for number, line in lines if not line.lstrip().startswith(b"--")}
             yield _Text(list(kept.values()), [(path, number) for number in kept])
+
+
+def _literals(tree: ast.AST) -> Iterator[tuple[int, str]]:
+    """Yield each string literal and each literal part of an f-string, with the line on which it begins."""
+    begins_at: dict[ast.AST, int] = {}
+    for node in ast.walk(tree):
+        if isinstance(node, ast.JoinedStr):
+            # Python 3.11 gives each part the line of the whole f-string.
+            line_number = node.lineno
+            for part in node.values:
+                begins_at[part] = line_number
+                if isinstance(part, ast.Constant):
+                    line_number += str(part.value).count("\n")
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            yield begins_at.get(node, node.lineno), node.value
 
 
 def _origins(source: bytes, texts: list[_Text]) -> dict[int, tuple[Path, int]]:
