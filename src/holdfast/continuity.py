@@ -8,6 +8,7 @@ run out, or their holders have learned of the loss. That time is a *pause*, whic
 from __future__ import annotations
 
 import math
+import weakref
 from collections.abc import Callable, Hashable
 from typing import NamedTuple, Protocol
 
@@ -82,6 +83,7 @@ class Continuity:
         self.shortened_at = -math.inf
         """When a pause was last found to end sooner."""
         self._now = now
+        self._followers: tuple[weakref.WeakMethod[Callable[[], None]], ...] = ()
         self._lives: dict[Hashable, Hashable] = {}
         self._losses: dict[tuple[Hashable, Hashable], Loss] = {}  # by part and name
         self._ended_at: dict[Hashable, float] = {}
@@ -90,6 +92,10 @@ class Continuity:
     def longest_pause_s(self) -> float:
         """How long a loss can hold back a lock with any TTL."""
         return LONGEST_PAUSE_S if self.recovery_s is None else DRIFT * self.recovery_s
+
+    def on_loss(self, method: Callable[[], None]) -> None:
+        """Call a bound ``method`` after each new loss, in any thread, for as long as its object lives."""
+        self._followers = (*(known for known in self._followers if known() is not None), weakref.WeakMethod(method))
 
     # -- What engines report
 
@@ -138,6 +144,9 @@ class Continuity:
         is_ended = loss.at <= max(self._ended_at.get(part, -math.inf), self._ended_at.get(None, -math.inf))
         if self._left_s(loss, math.inf, now) and not is_ended and self._losses.setdefault(key, loss) is loss:
             self.noticed_at = now
+            for follower in self._followers:
+                if (method := follower()) is not None:
+                    method()
 
     def refute(self, name: Hashable, *, part: Hashable = None) -> None:
         """Record that the loss of this ``name`` has turned out to be none."""

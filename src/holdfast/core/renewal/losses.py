@@ -52,6 +52,8 @@ class LossWatch:
         self._last_checked = -NEVER_S  # the `noticed_at` of the last loss after which all long leases were checked
         self._last_shortening = -NEVER_S  # the `shortened_at` for which the waiters were last woken
         self._is_running = False
+        # Any link may be the first to notice a loss, also that for signals. The other clients count from then.
+        self._continuity.on_loss(self.follow_pause)
 
     @property
     def due_at(self) -> float:

@@ -123,8 +123,6 @@ class ClaimRegistry(ABC):
         now = self.runtime.now()
         self.continuity.has_claims = True
         self.continuity.heard_at = max(self.continuity.heard_at, sent)
-        if self.continuity.noticed_at > self.losses.last_shared:
-            self.losses.follow_pause()  # also a holder tells the others when it has noticed the loss
         if status.state is State.ADMITTED and (wait_s := self.doubt_s(claim_state)):
             status = ClaimStatus(State.WAITING, status.token, check_in_s=now - sent + wait_s)
         if status.state is State.GONE:
