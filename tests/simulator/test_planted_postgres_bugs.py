@@ -79,8 +79,10 @@ def plans(protocol: str, faults: tuple[Fault, ...], changes: dict[str, object]) 
         yield plan_of(protocol, seed).but(**{"tame": True, "faults": faults, "idle_until": 0.0, **changes})
 
 
-LONG = {"ttl_s": 10.0, "least_ttl_s": 10.0, "base_s": 0.001, "constants": ()}
-LONG_WAITS = {**LONG, "patience_s": 5.0, "constants": (("engines.postgres.turn_locks.WAIT_S", 2.4),)}
+BUSY = ("engines.postgres.pool.BUSY_CALLS", 1)
+"""Only busy clients wait for turn locks, and these runs are too short to make them so."""
+LONG = {"ttl_s": 10.0, "least_ttl_s": 10.0, "base_s": 0.001, "constants": (BUSY,)}
+LONG_WAITS = {**LONG, "patience_s": 5.0, "constants": (BUSY, ("engines.postgres.turn_locks.WAIT_S", 2.4))}
 HANG_UP = (Fault(0.5, "hang up", SERVER),)
 FORGET = (Fault(0.5, "forget", SERVER, 0.1),)
 

@@ -84,6 +84,7 @@ class Role:
 @pytest.fixture(autouse=True)
 def _queues_count_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(async_pool, "QUEUED_S", 0.0)
+    monkeypatch.setattr(async_pool, "LONGEST_OPENING_S", 0.0)
 
 
 def test_a_client_waits_renews_and_is_woken_on_one_connection(server: LivePostgres, connect: Connect) -> None:

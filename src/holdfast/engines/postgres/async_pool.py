@@ -22,6 +22,9 @@ log = get_logger("holdfast.postgres")
 QUEUED_S = 0.1
 """Calls queue if one has been unanswered for this long, and for longer than opening a connection took."""
 
+LONGEST_OPENING_S = 0.5
+"""A longer time for opening says nothing about the distance. It was spent on a failover, or on creating the schema."""
+
 
 class AsyncPostgresPool:
     """An event loop's connections. Calls are pipelined on each, but the server commits only one of them at a time."""
@@ -71,7 +74,7 @@ class AsyncPostgresPool:
                 self._forget(shared)
         if not self.connections:
             connection = await self._connect(max(0.001, started + timeout_s - self._system.monotonic()))
-            self._opening_s = self._system.monotonic() - started
+            self._opening_s = min(LONGEST_OPENING_S, self._system.monotonic() - started)
             self.connections.append(SharedPostgresConnection(connection))
         return self.connections[0]
 
