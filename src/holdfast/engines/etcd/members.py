@@ -85,6 +85,7 @@ class ClusterMembers:
             id, voters = checked((yield from self._ask(MEMBERS)))
             if not id:
                 # etcd's gRPC proxy lists the members itself, without an id, but passes a transaction on.
+                yield from self.check_access(connection.member)
                 id = checked((yield from self._ask(PING))).header.cluster
             self.cluster.vote(connection.member, id, len(voters), self._turn)
             if id != self.cluster.id:
