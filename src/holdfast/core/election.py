@@ -190,6 +190,8 @@ class Candidacy:
     async def _write_resignation(self, session: Session) -> None:
         """Publish that this leader has resigned. Errors are ignored."""
         opening = self._opening
+        if opening.pending is not None:
+            return  # an opening sends only one put for a version, and the outcome of the last one is not known
         value = self._record_at(session.runtime.wall(), state=RESIGNED)
         request = session.engine.put(opening.cell, opening.fence, opening.version, session.new_id(), value, ())
         with contextlib.suppress(HoldfastError):

@@ -16,11 +16,13 @@ pytest.importorskip("redis")
 
 import holdfast
 from holdfast._runtime.threads import drive
+from holdfast._transport.redis.protocol import ScriptCall
 from holdfast._transport.redis.script import Script
 from holdfast.continuity import Continuity
 from holdfast.core import recovery
-from holdfast.engines.redis import marker
+from holdfast.engines.redis import marker, scripts
 from holdfast.engines.redis.keys import RedisKeys
+from holdfast.engines.redis.locks import ReleaseAlone
 from holdfast.engines.redis.witness import Witness
 from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
@@ -445,3 +447,10 @@ def test_a_new_connection_is_checked_even_if_another_has_just_been() -> None:
 
     (call,) = next(Overtaken(marker.Markers(RedisKeys("", False), Continuity())).greet("here")).bodies
     assert call.script is marker.MARK
+
+
+def test_a_quick_release_that_shares_a_batch_with_a_look_is_no_grant() -> None:
+    release = object.__new__(ReleaseAlone)  # it has no script
+    witness = Witness(marker.Markers(RedisKeys("", False), Continuity()))
+    assert [*witness._count_vouched("here", [release, ScriptCall(scripts.LOOK, 0, b"")])] == []
+    assert len(next(witness._count_vouched("here", [release, ScriptCall(scripts.RENEW, 0, b"")])).bodies) == 1

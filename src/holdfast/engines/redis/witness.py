@@ -124,7 +124,7 @@ class Witness:
 
     def _count_vouched(self, where: str, bodies: Sequence[Any]) -> Generator[Query, list[Any], OutcomeUnknown | None]:
         """Note on the primary that a replica may lack a grant. Return None, or else why the grant does not count."""
-        may_grant = any(isinstance(body, ScriptCall) and body.script not in GRANT_NOTHING for body in bodies)
+        may_grant = any(map(_may_grant, bodies))
         if not may_grant or self.slots() is not None:
             return None
         (reply,) = yield Query(None, [self._markers.call(marker_scripts.COUNT_VOUCHED, None)])
@@ -205,6 +205,10 @@ class Witness:
 
 def _is_redirected(reply: Any) -> bool:
     return type(reply) is ErrorReply and reply.code in ("MOVED", "ASK")
+
+
+def _may_grant(body: Any) -> bool:
+    return isinstance(body, ScriptCall) and _must_count(body) and body.script not in GRANT_NOTHING
 
 
 def _must_count(body: Any) -> bool:
