@@ -13,12 +13,14 @@ from __future__ import annotations
 
 import math
 import zlib
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ..._util.clock import now
 from ...continuity import Continuity, Loss
 from ...contract import Request
 from ...core.recovery import ENDED_KEPT_S
+from .links import ZooKeeperLinkBase
 from .requests import Create2, GetData, NoAuthError, NodeExistsError, NoNodeError, SetData
 from .state import Operation, SessionState
 
@@ -38,11 +40,11 @@ class ZooKeeperLossBoard:
         self._heeded: tuple[Notice | None, Notice | None] = None, None
 
     def share(self) -> Request[None]:
-        return Request("look", lambda link: self._share(link.state))
+        return _request("look", self._share)
 
     def end_pause(self) -> Request[None]:
         kept_s = math.ceil(max(ENDED_KEPT_S, self._continuity.longest_pause_s))
-        return Request("put", lambda link: _post(link.state, "ended", b"%d" % kept_s))
+        return _request("put", lambda state: _post(state, "ended", b"%d" % kept_s))
 
     def _share(self, state: SessionState) -> Operation[None]:
         continuity = self._continuity
@@ -67,6 +69,13 @@ class ZooKeeperLossBoard:
             why = posted.data.partition(b" ")[2].decode(errors="replace")
             continuity.lost(why, _age_s(posted, server_ms), name=posted)
         self._heeded = notices
+
+
+def _request(op: str, operation: Callable[[SessionState], Operation[None]]) -> Request[None]:
+    def start(link: ZooKeeperLinkBase) -> Operation[None]:
+        return operation(link.state)
+
+    return Request(op, start)
 
 
 def _age_s(notice: Notice, server_ms: int) -> float:
