@@ -12,6 +12,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Renewals on {{ $labels.engine }} fail: the engine is in trouble, and leases will be lost next."
+      - alert: LeaseHeldBack
+        expr: max by (engine) (holdfast_held_back_until_timestamp_seconds) > time()
+        labels: {severity: warning}
+        annotations:
+          summary: "Free locks on {{ $labels.engine }} are held back, since it may have lost data: see holdfast status."
       - alert: LeaseWaitsLong
         expr: histogram_quantile(0.99, sum by (le, kind) (rate(holdfast_lease_wait_seconds_bucket[5m]))) > 5
         for: 5m

@@ -92,7 +92,10 @@ SECTIONS = {
             "integrations.starlette: lifespan client exception_handlers",
             "integrations.sqlalchemy: Fenced execute_fenced",
         ],
-        "Hooks": ["hooks: log_events prometheus opentelemetry Hook Event* KINDS ENDS NOT_HELD", ": Turnstile* Claim*"],
+        "Hooks": [
+            "hooks: log_events prometheus opentelemetry Hook Event* WithHeldBack HeldBackEvent KINDS ENDS NOT_HELD",
+            ": Turnstile* Claim*",
+        ],
         "Tests": ["testing: client aio_client FakeClient* AsyncFakeClient* Clock* AsyncClock* ScriptedEngine* Fault*"],
         "Engines": [
             "engines.postgres: Postgres",

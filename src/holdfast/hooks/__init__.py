@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from .._util import forks
 from ..errors import Misuse, needing
-from .event import ENDS, KINDS, NOT_HELD, Event, Hook
+from .event import ENDS, KINDS, NOT_HELD, Event, HeldBackEvent, Hook, WithHeldBack
 from .logs import log_events
 from .route_event import RouteEvent
 
@@ -29,8 +29,10 @@ __all__ = [
     "KINDS",
     "NOT_HELD",
     "Event",
+    "HeldBackEvent",
     "Hook",
     "RouteEvent",
+    "WithHeldBack",
     "log_events",
     "opentelemetry",
     "prometheus",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import threading
+from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
@@ -24,10 +25,11 @@ another process to take over.
 NOT_HELD = ("gave_up", "refused")
 """The kinds of event that report a failed attempt to acquire a lock."""
 
-KINDS = ("waiting", *NOT_HELD, "held", "renewed", "unsure", "wanted", *ENDS)
-"""All kinds of event."""
+KINDS = ("waiting", "held_back", *NOT_HELD, "held", "renewed", "unsure", "wanted", *ENDS)
+"""All kinds of event. A hook gets "held_back" only if it asks for that, with `WithHeldBack`."""
 
-AT_MOST_ONCE = ("waiting", "held", "wanted")
+AT_MOST_ONCE = ("waiting", "held_back", "held", "wanted")
+ONLY_BEFORE_HELD = ("waiting", "held_back")
 ONLY_WHILE_HELD = ("renewed", "wanted")
 
 
@@ -37,6 +39,7 @@ class Event(NamedTuple):
     The values of ``kind``::
 
         waiting      another client holds the lock, so this one waits (at most once)
+        held_back    the lock is free, but the engine may have forgotten a holder (at most once; see `WithHeldBack`)
         gave_up      not acquired: the attempt timed out, was cancelled, or failed, or the client was closed
         refused      not acquired: the lock was held, and the caller did not want to wait
         held         the lease was acquired
@@ -49,7 +52,7 @@ class Event(NamedTuple):
         detached     END: the holder let go of the lease without releasing it, for another process to take over
 
     The events of one attempt to acquire a lock match this regular expression:
-    ``(waiting | unsure)* (held (renewed | unsure | wanted)* END | gave_up | refused)``.
+    ``(waiting | held_back | unsure)* (held (renewed | unsure | wanted)* END | gave_up | refused)``.
     Before ``held``, ``unsure`` is about the renewal of the place in the queue.
 
     Each attempt has exactly one final event, unless the process dies first. A forked child reports no events for
@@ -80,11 +83,11 @@ class Event(NamedTuple):
     waited: bool = False
     """Whether this attempt to acquire the lock has reported a ``waiting`` event.
 
-    This helps a hook to count waiters. Add one at ``waiting``. Subtract one at ``held`` or
-    ``gave_up`` if this field is true.
+    This helps a hook to count waiters. Add one at ``waiting``. Subtract one at ``held``, ``gave_up`` or
+    ``refused`` if this field is true.
     """
     why: str = ""
-    """A human-readable reason why a renewal failed (event ``unsure``) or why the lease was lost (event ``lost``)."""
+    """Why a renewal failed (event ``unsure``), the lease was lost (``lost``), or the lock is ``held_back``."""
     life: int = 0
     """An id that ties together all events of one acquisition of a lock, from the first attempt to the end of the lease.
     It is unique within this process.
@@ -94,10 +97,34 @@ class Event(NamedTuple):
     """
 
 
+class HeldBackEvent(Event):
+    """The `Event` of the kind ``held_back``. The lock is held back for at most ``left_s`` more seconds."""
+
+    # This is no field of `Event`, since programs may unpack that tuple.
+    left_s: float = 0.0
+
+
 Hook = Callable[[Event], None]
 """A function that is called with each event, in the thread or event loop where the event happened.
 
 It should return quickly. Errors that it raises are logged and ignored."""
+
+
+class HearsHeldBack(ABC):
+    """A hook that also gets ``held_back``. Other hooks may take a kind that they do not know for an error or an end."""
+
+    @abstractmethod
+    def __call__(self, event: Event) -> None: ...
+
+
+class WithHeldBack(HearsHeldBack):
+    """A hook that passes all events on to ``hook``, including the `HeldBackEvent`, which a plain hook does not get."""
+
+    def __init__(self, hook: Hook) -> None:
+        self._hook = hook
+
+    def __call__(self, event: Event) -> None:
+        self._hook(event)
 
 
 _ids = itertools.count(1)
@@ -123,12 +150,14 @@ class LeaseLife:
         self._since = now()
         self._reported: set[str] = set()
         self._is_over = False
-        self._steps: deque[tuple[str, Turnstile, Claim, int, str]] = deque()
+        self._steps: deque[tuple[str, Turnstile, Claim, int, str, float]] = deque()
         self._delivering = threading.Lock()
 
-    def step(self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "") -> None:
+    def step(
+        self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "", left_s: float = 0.0
+    ) -> None:
         """Report an event. If another thread is delivering, this may return before the hooks have got it."""
-        self._steps.append((kind, turnstile, claim, token, why))
+        self._steps.append((kind, turnstile, claim, token, why, left_s))
         postponed: deque[LeaseLife] | None = getattr(_this_thread, "postponed", None)
         if postponed is not None:
             # A hook is running in this thread, and may hold locks.
@@ -149,7 +178,7 @@ class LeaseLife:
             finally:
                 self._delivering.release()
 
-    def _deliver(self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str) -> None:
+    def _deliver(self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str, left_s: float) -> None:
         kind = self._next_kind(kind)
         if not kind:
             return
@@ -157,9 +186,14 @@ class LeaseLife:
         event = Event(
             kind, turnstile, claim, token, now - self._since, self._engine, "waiting" in self._reported, why, self._id
         )
+        hooks = self._hooks
         if kind == "held":
             self._since = now
-        for hook in self._hooks:
+        elif kind == "held_back":
+            event = HeldBackEvent(*event)
+            event.left_s = left_s
+            hooks = tuple(hook for hook in hooks if isinstance(hook, HearsHeldBack))
+        for hook in hooks:
             try:
                 hook(event)
             except Exception as error:
@@ -181,7 +215,7 @@ class LeaseLife:
             return kind if kind in NOT_HELD else "gave_up"
         if (
             (kind in AT_MOST_ONCE and kind in self._reported)
-            or (held and kind == "waiting")
+            or (held and kind in ONLY_BEFORE_HELD)
             or (not held and kind in ONLY_WHILE_HELD)
         ):
             return ""

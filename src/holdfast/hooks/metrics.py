@@ -13,9 +13,9 @@ from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histo
 
 from .._util import forks
 from ..errors import Misuse
-from .event import ENDS, KINDS, Event
+from .event import ENDS, KINDS, Event, HearsHeldBack
 from .route_event import AVOIDS, ROUTE_KINDS, RouteEvent
-from .series import BUCKETS_S, HeldSince, Key, Label, SeriesKeys
+from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
 M = TypeVar("M", Counter, Gauge, Histogram)
 
@@ -43,6 +43,25 @@ class OldestLease(HeldSince):
             self._gauge.set(0)
 
 
+class PauseEnd(HeldBackUntil):
+    """A gauge of the time until which claims are held back."""
+
+    def __init__(self, gauge: Gauge) -> None:
+        super().__init__()
+        self._gauge = gauge
+        self._lock = threading.RLock()
+        forks.in_child(self._forget)
+
+    def note(self, event: Event) -> None:
+        with self._lock:
+            super().note(event)
+            self._gauge.set(self.until)
+
+    def _forget(self) -> None:
+        self._lock = threading.RLock()
+        self.lives.clear()
+
+
 class PrometheusSeries(NamedTuple):
     """The Prometheus metrics for all leases that have the same labels."""
 
@@ -52,9 +71,10 @@ class PrometheusSeries(NamedTuple):
     wait_s: Histogram
     held_s: Histogram
     oldest: OldestLease
+    pause: PauseEnd
 
 
-class Prometheus:
+class Prometheus(HearsHeldBack):
     """A hook that records metrics in one registry."""
 
     def __init__(self, registry: CollectorRegistry, label: Label | None) -> None:
@@ -86,6 +106,11 @@ class Prometheus:
                 "holdfast_oldest_lease_timestamp_seconds",
                 "When the oldest lease that this process holds was acquired; 0 if it holds none.",
                 multiprocess_mode="liveall",  # the minimum would be the 0 of an idle process
+            )
+            self._held_back = gauge(
+                "holdfast_held_back_until_timestamp_seconds",
+                "Until when free locks are held back, because the engine may have forgotten a holder.",
+                multiprocess_mode="livemax",
             )
             self._routes = add(Counter, "holdfast_route_events", "Events of routers and rings.", ("name", "event"))
             self._avoided = gauge(
@@ -123,8 +148,12 @@ class Prometheus:
         series = self._series.get(key) or self._make(key)
         kind = event.kind
         series.events[kind].inc()
+        if kind == "held_back" or series.pause.lives:
+            series.pause.note(event)
         if kind == "waiting":
             series.waiting.inc()
+        elif kind == "refused" and event.waited:  # a try that is held back is in the queue for a moment
+            series.waiting.dec()
         elif kind == "held" or kind == "gave_up":
             series.wait_s.observe(event.elapsed_s)
             if event.waited:
@@ -146,6 +175,7 @@ class Prometheus:
             self._wait_s.labels(*key),
             self._held_s.labels(*key),
             OldestLease(self._oldest.labels(*key)),
+            PauseEnd(self._held_back.labels(*key)),
         )
         return self._series.setdefault(key, series)
 

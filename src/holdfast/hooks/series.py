@@ -1,4 +1,4 @@
-"""What the Prometheus and OpenTelemetry metrics share: buckets, labels, and the start of the oldest lease."""
+"""What the Prometheus and OpenTelemetry metrics share: buckets, labels, the oldest lease, and the pause."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 from .._util import clock
-from .event import ENDS, Event
+from .event import ENDS, NOT_HELD, Event, HeldBackEvent
 
 BUCKETS_S = (
     *(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5),
@@ -51,6 +51,26 @@ class SeriesKeys:
             else:
                 label = OTHER
         return event.engine, turnstile.kind, label
+
+
+class HeldBackUntil:
+    """Until when the claims of one series are held back. Its user keeps threads apart."""
+
+    def __init__(self) -> None:
+        self.until = 0.0
+        """The latest end in seconds since 1970. It is 0 again once the last claim that was held back has its lock."""
+        self.lives: set[int] = set()
+
+    def note(self, event: Event) -> None:
+        if isinstance(event, HeldBackEvent):
+            self.lives.add(event.life)
+            self.until = max(self.until, clock.wall() + event.left_s)
+        elif event.kind in NOT_HELD:
+            self.lives.discard(event.life)  # the pause goes on without this claim
+        elif event.kind == "held" and event.life in self.lives:
+            self.lives.remove(event.life)
+            if not self.lives:
+                self.until = 0.0
 
 
 class HeldSince:

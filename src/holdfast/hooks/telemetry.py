@@ -17,9 +17,9 @@ from opentelemetry.trace import Span, Status, StatusCode, TracerProvider, get_tr
 
 from .. import __version__
 from .._util import clock, forks
-from .event import ENDS, KINDS, Event
+from .event import ENDS, KINDS, NOT_HELD, Event, HearsHeldBack
 from .route_event import AVOIDS, RouteEvent
-from .series import BUCKETS_S, HeldSince, Key, Label, SeriesKeys
+from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
 ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
 
@@ -27,16 +27,17 @@ ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
 class OpenTelemetrySeries:
     """The counts of events for one set of attributes."""
 
-    __slots__ = ("attributes", "events", "since", "waiting")
+    __slots__ = ("attributes", "events", "pause", "since", "waiting")
 
     def __init__(self, key: Key) -> None:
         self.attributes: dict[str, str] = dict(zip(ATTRIBUTES, key, strict=False))
         self.events: dict[str, int] = dict.fromkeys(KINDS, 0)
         self.waiting = 0
         self.since = HeldSince()
+        self.pause = HeldBackUntil()
 
 
-class OpenTelemetry:
+class OpenTelemetry(HearsHeldBack):
     """A hook that records spans and metrics."""
 
     def __init__(
@@ -57,6 +58,12 @@ class OpenTelemetry:
             "holdfast.lease.count", [self._count], "{lease}", "Leases waiting or held."
         )
         meter.create_observable_gauge("holdfast.lease.oldest.age", [self._age], "s", "Age of the oldest held lease.")
+        meter.create_observable_gauge(
+            "holdfast.lease.held_back.remaining",
+            [self._held_back],
+            "s",
+            "For how much longer free locks are held back, because the engine may have forgotten a holder.",
+        )
         self._wait_s = meter.create_histogram(
             "holdfast.lease.wait.duration",
             "s",
@@ -92,9 +99,11 @@ class OpenTelemetry:
             series = self._series.get(key) or self._series.setdefault(key, OpenTelemetrySeries(key))
             series.events[kind] += 1
             series.since.note(event)
+            if kind == "held_back" or series.pause.lives:
+                series.pause.note(event)
             if kind == "waiting":
                 series.waiting += 1
-            if event.waited and (kind == "held" or kind == "gave_up"):
+            if event.waited and (kind == "held" or kind in NOT_HELD):
                 series.waiting -= 1
         attributes = series.attributes
         if kind == "held":
@@ -120,6 +129,10 @@ class OpenTelemetry:
             with self._lock:
                 since = series.since.oldest
             yield Observation(since and max(0.0, clock.wall() - since), series.attributes)
+
+    def _held_back(self, _: CallbackOptions) -> Iterator[Observation]:
+        for series in list(self._series.values()):
+            yield Observation(max(0.0, series.pause.until - clock.wall()), series.attributes)
 
     def _trace(self, event: Event) -> None:
         kind = event.kind

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
+from datetime import UTC, datetime
 
 from ... import model
 from ..._runtime.interface import Runtime
@@ -106,8 +106,8 @@ class ClaimRegistry(ABC):
         if not wait_s or claim_state.admitted or not claim_state.guards:
             return 0.0
         message = "%s is held back until a lease that the engine may have lost has run out: %s"
-        until = time.strftime("%H:%M:%S", time.gmtime(self.runtime.wall() + wait_s))
-        self.warn(message, claim_state.turnstile.address, f"{why} (until {until} UTC at the latest)")
+        until = datetime.fromtimestamp(self.runtime.wall() + wait_s, UTC)
+        self.warn(message, claim_state.turnstile.address, f"{why} (until {until:%H:%M:%S} UTC at the latest)")
         if (life := claim_state.life) is not None:
             life.step("held_back", claim_state.turnstile, claim_state.claim, claim_state.token, why, wait_s)
         self.losses.follow_pause()
