@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -17,8 +18,11 @@ from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from apscheduler.schedulers.background import BackgroundScheduler
 
 import holdfast
+from holdfast._runtime.threads import drive
+from holdfast.core.recovery import end_pause
 from holdfast.integrations.apscheduler import LeaderOnly
 from holdfast.lab.servers import eventually
+from holdfast.lab.servers.redis import RedisServer
 
 pytestmark = [pytest.mark.live]
 
@@ -126,6 +130,26 @@ def test_a_scheduler_that_is_asked_hands_over_when_its_jobs_have_ended(sqlite_ur
         eventually(lambda: "second ends" in events)
         assert "first begins" not in events[1:]
         for scheduler in schedulers:
+            scheduler.shutdown()
+
+
+@pytest.mark.slow
+def test_a_run_that_is_due_in_a_pause_is_made_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    class Scheduler(LeaderOnly, BackgroundScheduler): ...
+
+    monkeypatch.setattr("holdfast.integrations.apscheduler.candidate.WAIT_S", 0.3)
+    ran = threading.Event()
+    # With recovery_s, the server's start counts as a loss.
+    with RedisServer(tmp_path) as server, holdfast.connect(f"{server.url}?recovery_s=600") as client:
+        scheduler = Scheduler(client, "jobs", ttl_s=2.0, timezone="UTC")
+        scheduler.start()
+        try:
+            scheduler.add_job(ran.set, id="report", misfire_grace_time=2)
+            time.sleep(7)  # longer than the grace that any change of leader gets
+            assert not ran.is_set()
+            drive(end_pause(client.session.renewer))
+            assert ran.wait(20)
+        finally:
             scheduler.shutdown()
 
 

@@ -20,7 +20,7 @@ from ..core.locks.claimants import Claimant
 from ..core.locks.kept_lease import StickyUse
 from ..core.locks.names import call_namer, check_result, decorate_inside, is_method_object
 from ..core.locks.options import LockOptions, LockSpec
-from ..core.locks.waiting import held_back
+from ..core.locks.waiting import refusal_of
 from ..core.session import Session
 from ..errors import AcquireTimeout, HoldfastError
 from . import tasks  # asyncio only
@@ -186,8 +186,7 @@ class Lock(Acquired[Lease]):
             if spec.timeout_s is not None and not self._client._held_leases.stuck(spec.key, for_ever=False):
                 return await self._acquire(None, block)
             if (lease := await self._acquire(None, block, waits=False)) is None:
-                pause = held_back(self._client.session, spec.turnstile, spec.ttl_s)
-                raise AcquireTimeout(f"{spec.turnstile.address} {pause or 'is taken by another holder'}")
+                raise refusal_of(self._client.session, spec.turnstile, spec.ttl_s)
             return lease
         except AcquireTimeout:
             if spec.on_busy == "raise":

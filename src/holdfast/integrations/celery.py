@@ -10,12 +10,14 @@ import uuid
 from collections.abc import Callable
 from contextvars import ContextVar
 from importlib import import_module
-from typing import Any, Literal, ParamSpec, TypeVar, get_args, overload
+from typing import Any, Literal, ParamSpec, TypeVar, Unpack, get_args, overload
 
+from .._runtime.blocks import Block
 from .._runtime.threads import drive
 from .._util import exits
 from .._util.interruptions import raise_interruption
 from .._util.messages import get_logger
+from ..core.locks import options as lock_options
 from ..core.locks.names import call_namer, check_result
 from ..core.locks.options import LockOptions
 from ..core.once import QUEUED, check_marks, remove_mark, set_mark
@@ -24,6 +26,7 @@ from ..core.work import work
 from ..errors import AcquireTimeout, HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ..model import MARK, MAX_NAME_BYTES, Claim, ClaimView, Turnstile, check_name
 from ..sync import Client, Lease
+from ..sync.lock import Lock
 
 # Celery has no type annotations
 _celery: Any = import_module("celery")
@@ -71,7 +74,7 @@ def locked(
     ``on_busy`` says what a task does if the lock is taken:
 
     - ``retry``: it runs again after its ``default_retry_delay``.
-    - ``skip``: it returns None.
+    - ``skip``: it returns None. If the lock is free and only held back after a loss, it waits and runs.
     - ``wait``: it blocks its worker.
 
     A task waits ``timeout_s`` for the lock: by default 0, or no limit with ``wait``, which raises `AcquireTimeout`.
@@ -108,7 +111,8 @@ def locked(
             while True:
                 began = False
                 try:
-                    with client.lock(called, **given) as lease:
+                    lock = _JobLock.of(client, called, **given) if on_busy == "skip" else client.lock(called, **given)
+                    with lock as lease:
                         began = True
                         return check_result(function, _call_with_lease(lease, function, *args, **kwargs))
                 except (AcquireTimeout, Unavailable, OutcomeUnknown) as reason:
@@ -134,6 +138,21 @@ def locked(
         return run
 
     return decorate
+
+
+class _JobLock(Lock):
+    """A lock whose block waits out a pause, as a function with ``on_busy="skip"`` does, and raises if it is busy."""
+
+    __slots__ = ()
+
+    @classmethod
+    def of(cls, client: Client, name: str, **options: Unpack[LockOptions]) -> Lock:
+        return cls(client, lock_options.mutex(client.capabilities, name, {**options, "on_busy": "skip"}))
+
+    def _enter(self, block: Block) -> Lease:
+        lease = self._acquire(None, block)
+        assert lease is not None
+        return lease
 
 
 def _run_later(task: Any, reason: Exception) -> None:

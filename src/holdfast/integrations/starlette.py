@@ -85,7 +85,7 @@ else:
 
 
 async def _refuse(connection: HTTPConnection, error: Exception) -> JSONResponse | None:
-    """Return 429 for a rate limit, 409 if a lock is taken, and otherwise 503, each with ``Retry-After``."""
+    """Return 429 for a rate limit, 409 if a lock is taken or held back, or else 503, each with ``Retry-After``."""
     if isinstance(connection, WebSocket):
         await connection.close(1013)  # the code 1013 means "try again later"
         return None
@@ -94,6 +94,8 @@ async def _refuse(connection: HTTPConnection, error: Exception) -> JSONResponse 
         return JSONResponse({"detail": "too many requests"}, 429, {"Retry-After": str(after_s)})
     busy = isinstance(error, AcquireTimeout)
     detail = "another request holds the lock" if busy else "locks are not available"
+    if isinstance(error, AcquireTimeout) and error.held_back_s:
+        detail = "the lock is held back after a failure of the lock server"
     return JSONResponse({"detail": detail}, 409 if busy else 503, {"Retry-After": "1"})
 
 

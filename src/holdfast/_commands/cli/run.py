@@ -143,6 +143,7 @@ def command(
             timeout_s=once_per if timeout is None else timeout,
             grace_s=grace,
             once_per=rules,
+            is_job=timeout == 0 or rules is not None or busy_exit == 0,
         )
     except AcquireTimeout as busy:
         tell(str(busy))

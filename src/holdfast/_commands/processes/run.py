@@ -42,17 +42,18 @@ def run(
     timeout_s: float | None,
     grace_s: float = 10.0,
     once_per: Periods | None = None,
+    is_job: bool = False,
 ) -> int:
     """Run ``command`` while holding the lock ``name``, and return the command's exit code.
 
-    ``holders`` and ``tell`` are as for `RunLock`. A signal during the wait ends this process with 128 + its number;
-    later ones are forwarded to the command. With ``once_per``, return 0 if the period has had its run.
+    ``holders``, ``tell`` and ``is_job`` are as for `RunLock`. A signal during the wait ends this process with 128 + its
+    number; later ones are forwarded to the command. With ``once_per``, return 0 if the period has had its run.
 
     Raises `AcquireTimeout`, `LeaseLost` or `CannotStart`, and releases the lock in each case.
     """
     if os.name != "posix":
         raise Unsupported("`holdfast run` needs a system with POSIX signals, to stop CMD if the lease is lost")
-    lock = RunLock(client, name, tell, holders=holders, ttl_s=ttl_s)
+    lock = RunLock(client, name, tell, holders=holders, ttl_s=ttl_s, is_job=is_job)
     once = None
     if once_per is not None:
         from ...core.once import PeriodRun

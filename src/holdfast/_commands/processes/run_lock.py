@@ -13,7 +13,8 @@ from ..._runtime.threads import drive
 from ..._util.clock import monotonic
 from ...core.eviction import is_supervised
 from ...core.locks import options as lock_options
-from ...core.locks.options import LockSpec
+from ...core.locks.options import LockOptions, LockSpec
+from ...core.locks.waiting import held_back
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, Unsupported
 from ...model import UNBOUNDED, ClaimView, Turnstile
 from ...sync.lease import Lease
@@ -49,7 +50,8 @@ class HeldLock(NamedTuple):
 class RunLock:
     """A lock for one writer (``holders=1``), or for up to ``holders`` readers; None means no limit.
 
-    ``tell`` gets a message if the command has to wait.
+    ``tell`` gets a message if the command has to wait. A command that ``is_job`` is skipped if its lock is busy. So it
+    waits out the pause after a loss even beyond its timeout.
     """
 
     def __init__(
@@ -60,6 +62,7 @@ class RunLock:
         *,
         holders: int | None = 1,
         ttl_s: float | None = None,
+        is_job: bool = False,
     ) -> None:
         engine = client.capabilities
         if holders is not None and not 1 <= holders <= MOST_HOLDERS:
@@ -73,12 +76,13 @@ class RunLock:
         self._client = client
         self._tell = tell
         self._is_alone = holders == 1
+        options: LockOptions = {"ttl_s": ttl_s, "on_busy": "skip" if is_job else "wait"}
         # All take this mutex, `client.lock(name)`, for their token. A writer keeps it.
-        self._lock = lock_options.mutex(engine, name, {"ttl_s": ttl_s, "payload": b"" if self._is_alone else JOINING})
+        self._lock = lock_options.mutex(engine, name, {**options, "payload": b"" if self._is_alone else JOINING})
         # Readers hold permits of `shared:NAME`. A writer waits for them by asking for all permits.
         self._share: LockSpec | None = None
         if engine.weighted:
-            whole = lock_options.writer(engine, name, {"ttl_s": ttl_s})
+            whole = lock_options.writer(engine, name, options)
             weight = 1 if holders is None else UNBOUNDED if holders == 1 else (UNBOUNDED - UNCOUNTED) // holders
             self._share = replace(whole, turnstile=replace(whole.turnstile, kind="shared"), weight=weight)
 
@@ -128,7 +132,8 @@ class RunLock:
         if lease is not None:
             return lease
         if monotonic() >= until and spec is self._lock and not self._is_alone and self._is_busy_only_briefly():
-            until = monotonic() + JOINING_S
+            # The reader ahead may be waiting out a pause.
+            until = monotonic() + self._held_back_s() + JOINING_S
         left_s = until - monotonic()
         if left_s > 0:
             if left_s == math.inf and self._is_blocked_by_outer_run(spec):
@@ -137,7 +142,9 @@ class RunLock:
                     "process), so waiting for it would deadlock: use another lock name, or run the inner "
                     "command without holdfast"
                 )
-            if holders := self._holders():
+            if pause := self._held_back():
+                self._tell(f"waiting for {self._lock.turnstile.address}, which {pause}")
+            elif holders := self._holders():
                 self._tell(f"waiting for {self._lock.turnstile.address}, held by {holders}")
             with contextlib.suppress(AcquireTimeout):
                 return lock.acquire(None if left_s == math.inf else left_s)
@@ -163,8 +170,21 @@ class RunLock:
             claim.admitted for claim in self._claims(self._share.turnstile)
         )
 
+    def _held_back_s(self) -> float:
+        """Return for how long a job has to wait because of a pause."""
+        if self._lock.on_busy != "skip":
+            return 0.0
+        continuity = self._client.session.renewer.continuity
+        return max(continuity.doubt(spec.turnstile, spec.ttl_s)[0] for spec in (self._lock, self._share) if spec)
+
+    def _held_back(self) -> str:
+        return held_back(self._client.session, self._lock.turnstile, self._lock.ttl_s)
+
     def _not_acquired(self) -> AcquireTimeout:
         holders = self._holders()
+        if pause := self._held_back():
+            ahead = f"; ahead of this command: {holders}" if holders else ""
+            return AcquireTimeout(f"{self._lock.turnstile.address} was not acquired: it {pause}{ahead}")
         why = f": held by {holders}" if holders else " in time"
         return AcquireTimeout(f"{self._lock.turnstile.address} was not acquired{why}")
 

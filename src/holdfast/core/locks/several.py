@@ -21,6 +21,7 @@ from . import lease as leases
 from .claimants import REPORT_AFTER_S
 from .lease import LeaseBase
 from .options import LockOptions, LockSpec, deadline, mutex, timeout_until
+from .waiting import refusal_of
 
 L = TypeVar("L", bound=LeaseBase)
 
@@ -60,7 +61,8 @@ class Gathering(Generic[L]):
                 while len(self.leases) < len(specs) and await self._take_free(give_up_at):
                     pass
                 if timeout_s == 0 and len(self.leases) < len(specs):
-                    raise AcquireTimeout(f"{specs[len(self.leases)].turnstile.address} is taken by another holder")
+                    busy = specs[len(self.leases)]
+                    raise refusal_of(session, busy.turnstile, busy.ttl_s)
                 for index in range(len(self.leases), len(specs)):
                     claim_state, left_s = self._add(specs[index]), timeout_until(session.runtime, give_up_at)
                     await leases.acquire(session, claim_state, strategies[index], left_s)

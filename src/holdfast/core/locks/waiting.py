@@ -228,9 +228,24 @@ def held_back(session: Session, turnstile: Turnstile, ttl_s: float) -> str:
     return f"is held back for {wait_s:.1f} s more, since a lost lease may still be in use ({why})" if wait_s else ""
 
 
+def pause_error(session: Session, turnstile: Turnstile, ttl_s: float, ending: str = "") -> AcquireTimeout | None:
+    """Return the error for a lock that is held back, or None if it is not. ``ending`` is added to the message."""
+    wait_s, _ = session.renewer.continuity.doubt(turnstile, ttl_s)
+    if not (pause := held_back(session, turnstile, ttl_s)):
+        return None
+    error = AcquireTimeout(f"{turnstile.address} {pause}{ending}")
+    error.held_back_s = wait_s
+    return error
+
+
+def refusal_of(session: Session, turnstile: Turnstile, ttl_s: float) -> AcquireTimeout:
+    """Return the error for a lock that was not free at once."""
+    return pause_error(session, turnstile, ttl_s) or AcquireTimeout(f"{turnstile.address} is taken by another holder")
+
+
 def timeout_of(session: Session, claim_state: ClaimState) -> AcquireTimeout:
     """Return the error for a claim that was not admitted in time."""
-    pause = held_back(session, claim_state.turnstile, claim_state.claim.ttl_s) if claim_state.guards else ""
-    return AcquireTimeout(
-        f"{claim_state.turnstile.address} {pause or 'was not free in time'}; this client has left the lock's queue"
-    )
+    turnstile = claim_state.turnstile
+    ending = "; this client has left the lock's queue"
+    error = pause_error(session, turnstile, claim_state.claim.ttl_s, ending) if claim_state.guards else None
+    return error or AcquireTimeout(f"{turnstile.address} was not free in time{ending}")

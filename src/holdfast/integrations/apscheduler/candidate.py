@@ -157,8 +157,10 @@ class SchedulerCandidate:
                 with self._election.campaign(timeout_s=WAIT_S) as leadership:
                     self._lead(leadership)
                 self._stay_out()
-            except AcquireTimeout:
-                self._busy_at = monotonic()
+            except AcquireTimeout as timeout:
+                # In a pause nobody may lead, and the runs that are due meanwhile must not count as missed.
+                if not timeout.held_back_s:
+                    self._busy_at = monotonic()
             except Misuse as wrong:
                 if threading.main_thread().is_alive():
                     # Otherwise the program has only closed its client on exit.

@@ -93,6 +93,8 @@ class MapCell:
         try:
             await leases.acquire(session, claim_state, Queue(), timeout_s)
         except AcquireTimeout as busy:
+            if busy.held_back_s:
+                raise
             raise AcquireTimeout(f"another process is changing the store {name!r} now: {busy}") from None
         try:
             opening = await cells.open_cell(session, turnstile.address, claim_state)

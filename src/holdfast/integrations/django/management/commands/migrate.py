@@ -53,7 +53,8 @@ class Command(_migrate.Command):  # type: ignore[misc]
         from ... import hf
 
         connection = _db.connections[database]
-        lock = hf.lock(f"django:migrate:{connection.settings_dict['NAME'] or database}")
+        # With "skip", the try waits out a pause, and so fails only if another process has the lock.
+        lock = hf.lock(f"django:migrate:{connection.settings_dict['NAME'] or database}", on_busy="skip")
         lease = lock.try_acquire()
         if lease is None:
             if verbosity:
