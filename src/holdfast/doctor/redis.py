@@ -5,10 +5,12 @@ from __future__ import annotations
 from functools import partial
 
 from .._util.numbers import duration
+from ..continuity import Pause
 from ..engines.common.facts import EngineFacts, NodeFacts
+from . import pause
 from .findings import Finding, called, fine, note, number, of_nodes, risky, run, unknown, unsafe
 from .redis_failover import failover_s as failover_s
-from .redis_failover import is_replica, replicas, sentinels, unread_replicas
+from .redis_failover import is_replica, replicas, sentinels, shards, unread_replicas
 from .shared import clock, reachable
 
 CLOCK_WHY = (
@@ -29,10 +31,19 @@ def judge(facts: EngineFacts) -> list[Finding]:
     primaries = [node for node in facts.nodes if "follows" not in node.says]
     readable = [node for node in facts.nodes if "settings" not in node.unread]
     replication = called("replicas")(partial(replicas, facts))
-    found += of_nodes(primaries, version, role, cluster, writes, memory, replication, forks, idle)
+    found += of_nodes(primaries, version, role, cluster, shards, writes, memory, replication, forks, idle)
     found += of_nodes(readable, persistence, eviction, rights)
     found += of_nodes(facts.nodes, unread_replicas)
+    found += pause.judge(*_longest_pause(primaries))
     return found + run(clock, facts.nodes, CLOCK_WHY)
+
+
+def _longest_pause(primaries: list[NodeFacts]) -> tuple[Pause | None, str]:
+    """Return the longest pause of any primary, or else why that of one could not be read."""
+    pauses = [Pause(number(node, "pause_s"), node.says["pause_why"]) for node in primaries if "pause_s" in node.says]
+    if pauses:
+        return max(pauses), ""
+    return None, next((node.unread["pause"] for node in primaries if "pause" in node.unread), "")
 
 
 def version(node: NodeFacts) -> Finding | None:
@@ -108,9 +119,16 @@ def persistence(node: NodeFacts) -> Finding:
     needed = ("appendonly", *(() if says.get("appendonly") == "no" else ("appendfsync", "no-appendfsync-on-rewrite")))
     if missing := [name for name in needed if name not in says]:
         reason = node.unread.get(missing[0], "the server does not report it")
+        why = "these settings decide which locks are forgotten after a restart or a crash"
+        if says.get("appendonly") == "yes":
+            why += (
+                ". Clients that may not read them take a restart of this server for one that has lost nothing, unless "
+                "their URL sets recovery_s. After a crash of the machine, that is true only with appendfsync always; "
+                "otherwise a lock can have two holders"
+            )
         return unknown(
             f"{', '.join(missing)} could not be read: {reason}",
-            "these settings decide which locks are forgotten after a restart or a crash",
+            why,
             f"allow +config|get for this user; or check the settings yourself, and {fix}",
         )
     if says["appendonly"] != "yes":

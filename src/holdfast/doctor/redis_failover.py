@@ -40,7 +40,8 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
         return risky(
             "writes are confirmed before they have reached a replica",
             "after a failover, the newest locks may be missing on the new primary. Another client can then acquire "
-            "a lock that is still held; its holder learns of it at the next renewal",
+            "a lock that is still held; its holder learns of it at the next renewal. A confirmed write to a cell is "
+            "lost if a replica that lags takes over, even in a planned failover or a rolling restart",
             (
                 "add ?wait_replicas=1 to the URL, and set min-replicas-to-write 1 on the servers. Where two "
                 "writers at once would do harm, also send the lease's fencing token with each write, and refuse "
@@ -60,6 +61,17 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
             "set min-replicas-to-write 1 and min-replicas-max-lag 10",
         )
     return fine(f"{waits} of {count} replicas confirm each lock")
+
+
+def shards(node: NodeFacts) -> Finding | None:
+    if node.says.get("cluster_size") != "1" or node.says.get("replicas") == "0":
+        return None
+    return note(
+        "the cluster has only one shard",
+        "no other primary can say that a replica has taken over. A client that is cut off together with the former "
+        "primary cannot learn of the takeover, so a lock can have two holders",
+        "use three shards or more, or Sentinel; or add ?wait_replicas=N to the URL, with the number of all replicas",
+    )
 
 
 @called("replicas")

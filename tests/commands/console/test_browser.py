@@ -124,6 +124,20 @@ def test_there_are_no_figures_and_no_green_light_before_the_first_data(scene: Sc
     assert scene.browser.run(TOP)[1] != light
 
 
+def test_a_pause_is_shown_until_it_is_ended(scene: Scene, tmp_path: Path) -> None:
+    with RedisServer(tmp_path) as server, Browser() as browser:
+        on = Commands(tmp_path, f"{server.url}?recovery_s=600")  # so the server's start counts as a loss
+        with contextlib.closing(on):
+            on.start("run", "nightly", "--", "sleep", "0")
+            console = on.start("console", "--listen", ":0")
+            assert console.stdout is not None
+            browser.go(console.stdout.readline().decode().strip())
+            browser.until("document.querySelector('#pause').innerText.includes('because it has only just started')")
+            browser.until(f"{ROWS}.join().includes('may be held back')")
+            assert on.run("evict", "--pause").code == 0
+            browser.until("document.querySelector('#pause').hidden")
+
+
 def test_a_holder_is_killed_and_the_page_shows_who_takes_over(scene: Scene) -> None:
     holder = Peer("sync", scene.server.url, owner="web-9:4719")
     holder.do("acquire", "checkout", 6.0)

@@ -10,14 +10,16 @@ from typing import Any
 
 import click
 
+from ..._runtime.threads import drive
 from ..._util.secret_url import SecretUrl
 from ...contract import Engine
-from ...doctor import TIMEOUT_S, WATCH_S, examine
+from ...doctor import TIMEOUT_S, WATCH_S, examine, pause
 from ...doctor.findings import Finding, by_severity
 from ...engines import engine_for, target_or_default
-from ...errors import Misuse
+from ...engines.common.facts import EngineFacts
+from ...errors import HoldfastError, Misuse
 from .doctor_output import as_document, print_report
-from .engine_options import look_only, name_engine
+from .engine_options import lacks_file, look_only, name_engine
 from .output import UNSAFE
 from .parameters import URL, DurationType, as_duration, flag_option, list_option, time_option
 from .verbs import Verb
@@ -108,7 +110,7 @@ def command(
     name_engine(target, engine.capabilities.scope)
     look_only(engine)
     report = examine(engine, **times)
-    found = [*report.findings, *judge_stores(engine, stores)]
+    found = [*report.findings, *judge_pause(engine, report.facts), *judge_stores(engine, stores)]
     report = replace(report, findings=accepted(found, accept or ()))
     if as_json:
         click.echo(json.dumps(as_document(report, str(target)), indent=2))
@@ -117,6 +119,23 @@ def command(
     bad = ("unsafe", "risky", "unknown") if strict else ("unsafe",)
     if any(finding.severity in bad for finding in report.findings):
         sys.exit(UNSAFE)
+
+
+def judge_pause(engine: Engine, facts: EngineFacts) -> list[Finding]:
+    """Return the finding on the pause after a loss, which a client reads."""
+    if facts.engine in ("memory", "redis", "quorum"):
+        return []  # a client would write Redis's marker, so the rules for Redis read it themselves
+    is_unused = any(node.says.get("schema") == "missing" or node.says.get("in_use") == "no" for node in facts.nodes)
+    if is_unused or lacks_file(engine):
+        return pause.judge(None)  # a client would set up the engine
+    from ...core.recovery import current_pause
+    from ...sync import Client
+
+    try:
+        with Client(engine) as client:
+            return pause.judge(drive(current_pause(client.session.renewer)))
+    except HoldfastError as error:
+        return pause.judge(None, str(error))
 
 
 def judge_stores(engine: Engine, names: Sequence[str]) -> list[Finding]:

@@ -6,10 +6,15 @@ import sys
 
 import click
 
+from ..._runtime.threads import drive
+from ...core import recovery
+from ...errors import Misuse, Unsupported
 from ...model import ClaimView
 from ...sync import Client
 from ...sync.eviction import TIMEOUT_S, evict, find_claims
+from ..status.pause import shares_pause
 from .engine_options import looking_options
+from .formatting import span
 from .output import printable, say
 from .parameters import flag_option, time_option
 from .verbs import Verb
@@ -21,21 +26,31 @@ Take the lock NAME away from the process that holds it. This helps if the proces
   holdfast evict nightly
   holdfast evict catalog --kind rwlock --token 1795487048451894
   holdfast evict nightly --all                   # also remove the processes that wait; they queue again
+  holdfast evict --pause                         # stop holding back free locks after a loss
 
 `holdfast run`, `lead` and `each` first get --timeout to stop their commands. Any other holder loses the lock at once,
 and learns of it when it renews its lease. Until then it may still act, and is refused only by cells and by other
 resources that check fencing tokens.
 
+After the engine may have lost data, free locks are held back until the lost leases have run out. --pause ends that wait
+for all clients. If a forgotten holder is still at work, its lock can then have two holders.
+
 \b
-Exit code: 1 if nobody holds the lock.
+Exit code: 1 if nobody holds the lock, or with --pause if no lock is held back.
 """
 
 KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partition")
 """The usual kinds of turnstiles, which `holdfast status` shows before the name."""
 
 
+def needs_name(context: click.Context, parameter: click.Parameter, name: str | None) -> str | None:
+    if name is None and not context.params.get("pause") and not context.resilient_parsing:
+        raise click.MissingParameter(ctx=context, param=parameter, param_hint="'NAME'")
+    return name
+
+
 @click.command("evict", cls=Verb, help=HELP)
-@click.argument("name")
+@click.argument("name", required=False, callback=needs_name)
 @click.option(
     "--kind",
     default="lock",
@@ -61,8 +76,17 @@ KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partitio
     default=f"{TIMEOUT_S:g}s",
     help="Wait at most TIME for the holder to stop its commands. With 0, evict it at once.",
 )
+@flag_option("--pause", help="End the pause after a loss, in which free locks are held back. Takes no NAME.")
 @looking_options
-def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool, timeout: float) -> None:
+def command(
+    client: Client, name: str | None, kind: str, token: int | None, include_waiting: bool, timeout: float, pause: bool
+) -> None:
+    if pause:
+        if name is not None or token is not None or include_waiting or kind != "lock":
+            raise Misuse("--pause ends the pause of all locks: leave out NAME, --kind, --token and --all")
+        end_pause(client)
+        return
+    assert name is not None
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
         # `holdfast run --shared` and `holdfast run -n` hold a second lock, shared:NAME. If that lock has holders, evict
@@ -78,6 +102,22 @@ def command(client: Client, name: str, kind: str, token: int | None, include_wai
     finally:  # print only after evicting, so that an output error cannot stop the evictions halfway
         for claim in evicted:
             click.echo(f"evicted {printable(claim.owner)} (token {claim.token})")
+
+
+def end_pause(client: Client) -> None:
+    """End the pause for all clients, or exit with 1 if there is none."""
+    session = client.session
+    if not shares_pause(session):
+        raise Unsupported(f"the {client.capabilities.engine} engine cannot note that a pause is over: wait for its end")
+    drive(session.call(session.engine.ping()))  # unlike the requests about the pause, this one is retried
+    pause = drive(recovery.current_pause(session.renewer))
+    if pause is None:
+        # An end that is noted now would also cancel the wait of a client that has yet to notice a loss.
+        say("no lock is held back; if your programs set recovery_s in their URL, give this command the same URL")
+        sys.exit(1)
+    drive(recovery.end_pause(session.renewer))
+    click.echo(f"ended the pause {span(pause.left_s)} early; locks were held back because {printable(pause.why)}")
+    say("if a holder that the engine has forgotten is still at work, its lock can now have two holders")
 
 
 def hint(name: str) -> str:

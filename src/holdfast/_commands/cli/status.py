@@ -15,6 +15,7 @@ from ...sync import Client
 from ..status.document import document_pieces
 from ..status.listing import find
 from ..status.overview import Overview, gather, look_at, look_at_turnstiles
+from ..status.pause import read_pause
 from .engine_options import looking_options
 from .output import console_for_results, printable
 from .parameters import flag_option
@@ -22,7 +23,8 @@ from .verbs import Verb
 
 HELP = """\
 Show the status of an engine: leaders of elections, members of groups and their health, owners of partitions, holders of
-locks, and who waits for them. The last failovers follow.
+locks, and who waits for them. The last failovers follow. If free locks are held back because the engine may have lost
+data, the first lines say why and until when.
 
 \b
   holdfast status
@@ -69,7 +71,7 @@ def command(client: Client, prefix: str, everything: bool, failovers: bool, as_j
     else:
         from .status_output import ROWS
 
-        print_overview(drive(gather(session, prefix, most=ROWS)), (), ROWS, prefix)
+        print_overview(with_pause(session, drive(gather(session, prefix, most=ROWS))), (), ROWS, prefix)
 
 
 def in_pages(
@@ -82,10 +84,14 @@ def in_pages(
     found = drive(find(session, prefix))
     locks = found.locks if order is None else sorted(found.locks, key=order)
     first, others = locks[:PAGE], [one.turnstile for one in locks[PAGE:]]
-    view = drive(look_at(session, replace(found, locks=first), prefix))
+    view = with_pause(session, drive(look_at(session, replace(found, locks=first), prefix)))
     return view, (
         drive(look_at_turnstiles(session, others[start : start + PAGE])) for start in range(0, len(others), PAGE)
     )
+
+
+def with_pause(session: Session, view: Overview) -> Overview:
+    return replace(view, pause=drive(read_pause(session)))
 
 
 def named(prefix: str) -> str:
@@ -94,13 +100,15 @@ def named(prefix: str) -> str:
 
 def print_overview(view: Overview, pages: Iterable[Sequence[Snapshot]], rows: int | None, prefix: str) -> None:
     """Print what `in_pages` returns, in tables of at most ``rows`` rows. ``prefix`` is named if nothing matched."""
-    from .status_output import StatusTables
+    from .status_output import StatusTables, pause_notice
 
+    if view.pause is not None:
+        click.echo(pause_notice(view.pause, view.at) + "\n")
     if view.is_empty:
         click.echo("nobody holds anything" + named(prefix))
         return
     console = console_for_results()
-    tables = StatusTables(console.width, rows)
+    tables = StatusTables(console.width, rows, is_paused=view.pause is not None)
 
     def show(part: Any, is_first: bool = False) -> None:
         if not is_first:

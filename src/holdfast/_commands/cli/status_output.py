@@ -20,6 +20,7 @@ from ..status.listing import NONE, LockTotals, is_rate_limit
 from ..status.members import ALIVE, MemberStatus
 from ..status.overview import ElectionStatus, Failover, GroupStatus, Overview
 from ..status.partitions import MemberPartitions, PartitionsStatus, PartitionStatus
+from ..status.pause import PauseStatus
 from .formatting import clock, exact, short, span
 from .output import printable
 from .tables import fits, fitted, grouped, plain_table
@@ -45,9 +46,13 @@ RATE_COLUMNS = ("name", "calls", "limit", "waiting")
 
 
 class StatusTables:
-    """The tables for a terminal of ``width`` characters, with at most ``rows`` rows each, or all if that is None."""
+    """The tables for a terminal of ``width`` characters, with at most ``rows`` rows each, or all if that is None.
 
-    def __init__(self, width: int, rows: int | None = ROWS) -> None:
+    While the engine ``is_paused``, only its own process knows whether an admitted claim holds its lock.
+    """
+
+    def __init__(self, width: int, rows: int | None = ROWS, *, is_paused: bool = False) -> None:
+        self._is_paused = is_paused
         self.width = width - 2  # less the indentation
         self.wide = width >= NARROW
         self.rows = rows
@@ -75,6 +80,8 @@ class StatusTables:
             leads = member is election.leader
             since_s = election.since_s if leads and election.since_s is not None else member.claim.age_s
             state = election.state if leads and election.state else "leads" if leads else "stands by"
+            if leads and self._is_paused and election.since_s is None:  # it has not recorded that it leads
+                state = "admitted"
             payload = election.payload if leads else b""
             cells = state, span(since_s), lease(member), str(member.claim.token)
             self._row(table, election.name, member, *cells, wide=(short(payload),))
@@ -129,7 +136,7 @@ class StatusTables:
                 "only some locks, give the start of their names: holdfast status lock:NAME"
             )
         waited_for, _ = self._bounded([one for one in busiest_first if one.waiting])
-        yield from (Text(waits(one)) for one in waited_for)
+        yield from (Text(waits(one, is_paused=self._is_paused)) for one in waited_for)
 
     def rate_limits(self, rates: Sequence[Snapshot], unseen: int) -> Iterator[RenderableType]:
         table = self._table(*RATE_COLUMNS, right=RATE_COLUMNS[1:])
@@ -143,11 +150,13 @@ class StatusTables:
         """Yield the same as `locks` and `rate_limits` in plain lines, which is much faster than tables of ``rich``."""
         locks, rates = _apart(page)
         yield from _plain(self._claim_columns, [self._cells(one, claim) for one in locks for claim in one.claims])
-        yield from ("  " + waits(one) for one in locks if one.waiting)
+        yield from ("  " + waits(one, is_paused=self._is_paused) for one in locks if one.waiting)
         yield from _plain(("rate limit", *RATE_COLUMNS[1:]), [_rate_cells(one) for one in rates])
 
     def _cells(self, one: Snapshot, claim: ClaimView) -> tuple[str, ...]:
         state = "holds" if claim.admitted and one.kind != "barrier" else "waits"
+        if state == "holds" and self._is_paused:
+            state = "admitted"
         if one.kind == MARK:
             state = one.name.partition(":")[0]
         cells = one.kind, printable(one.name), printable(claim.owner), state, span(claim.age_s)
@@ -182,6 +191,17 @@ class StatusTables:
         if self.rows is None or len(things) <= self.rows:
             return things, 0
         return things[: self.rows], len(things) - self.rows
+
+
+def pause_notice(pause: PauseStatus, now: float) -> str:
+    """Return the lines that say why locks are held back, until when, and how to end that."""
+    left_s = pause.until - now
+    until = clock(pause.until, date=left_s > 3600)
+    return (
+        f"locks are held back until {until} at the latest ({span(left_s)} more), because {printable(pause.why)}\n"
+        "  A forgotten holder may still be at work. An admitted claim may be waiting for that time.\n"
+        "  If you know that no such holder is at work, end the wait: holdfast evict --pause"
+    )
 
 
 def indented(part: RenderableType) -> RenderableType:
@@ -270,7 +290,7 @@ def _load(load: float | None) -> str:
     return f"{load:.3g}" if load < 100 else f"{load:,.0f}"
 
 
-def waits(lock: Snapshot) -> str:
+def waits(lock: Snapshot, *, is_paused: bool = False) -> str:
     """Return a line that says how many wait for ``lock`` and since when, and who holds it."""
     waiting, holding = lock.waiting, lock.admitted
     first_s = max(claim.age_s for claim in waiting)
@@ -281,7 +301,8 @@ def waits(lock: Snapshot) -> str:
         return f"{text}; nobody holds it now"
     oldest = max(holding, key=lambda claim: claim.age_s)
     others = f" and {len(holding) - 1:,} more" if len(holding) > 1 else ""
-    return f"{text}; held by {printable(oldest.owner)} (asked {span(oldest.age_s)} ago){others}"
+    relation = "first is" if is_paused else "held by"
+    return f"{text}; {relation} {printable(oldest.owner)} (asked {span(oldest.age_s)} ago){others}"
 
 
 def story(failover: Failover) -> Iterator[str]:

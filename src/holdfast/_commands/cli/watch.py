@@ -14,7 +14,7 @@ from ..._runtime.threads import drive
 from ..._util.clock import wall
 from ...model import CHANGED, NUDGE, Signal
 from ...sync import Client
-from ..status.follow import StatusEvent, StatusFollower
+from ..status.follow import PAUSE_KINDS, StatusEvent, StatusFollower
 from .engine_options import looking_options
 from .formatting import clock, span
 from .output import printable
@@ -55,7 +55,10 @@ def command(client: Client, prefix: str, interval: float, as_json: bool) -> None
     if as_json or not can_overwrite(sys.stdout):
         while True:
             for event in drive(follower.look()):
-                click.echo(json.dumps(event._asdict()) if as_json else line(event))
+                if not as_json:
+                    click.echo(line(event))
+                elif event.kind not in PAUSE_KINDS:  # programs rely on the documented kinds
+                    click.echo(json.dumps(event._asdict()))
             sys.stdout.flush()
             drive(follower.wait())
     show(follower)
@@ -99,12 +102,14 @@ def screen(follower: StatusFollower, events: list[StatusEvent], width: int, heig
     from rich.layout import Layout
     from rich.text import Text
 
-    from .status_output import StatusTables
+    from .status_output import StatusTables, pause_notice
 
     parts: list[Any] = []
     view = follower.view
     if view is not None:
-        for part in StatusTables(width, max(3, height // 2)).sections(view):
+        if view.pause is not None:
+            parts += [Text(pause_notice(view.pause, view.at), style="yellow"), Text("")]
+        for part in StatusTables(width, max(3, height // 2), is_paused=view.pause is not None).sections(view):
             parts += [part, Text("")]
         if view.is_empty:
             parts.append(Text("nobody holds anything"))

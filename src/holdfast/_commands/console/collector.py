@@ -22,6 +22,7 @@ from ..status.follow import BUSY_SHARE, StatusFollower
 from ..status.members import LeaseLengths
 from ..status.overview import RECORDED, Overview, look_at_turnstiles, read_records, summarize
 from ..status.partitions import PartitionsStatus
+from ..status.pause import is_pause_mark
 
 FLEET = ("election", "group", "partitions")
 PART = "partition"
@@ -39,6 +40,9 @@ EVERY_S, SIGNALLED_S = 1.0, 0.25
 
 BATCH = 100
 """The maximum number of locks whose status is read in one batch of requests."""
+
+PAUSE_REQUESTS = 2
+"""How many requests the follower adds to each poll, to read the pause."""
 
 PROBE_TTL_S = 5.0
 REMEMBERED, ENOUGH = 10, 5
@@ -151,7 +155,7 @@ class StatusCollector:
         cells = await read_records(self._session, addresses, patience_s)
         moving = self._moving(self.follower.view.partitions if self.follower.view else ())
         await self._read(moving, self._runtime.now() + patience_s)
-        self._requests = 1 + len(fleet) + len(addresses) + len(moving)
+        self._requests = 1 + PAUSE_REQUESTS + len(fleet) + len(addresses) + len(moving)
         self._publish("times", [await self._sample(call_s)])
         view = summarize(self._runtime.wall(), [*snapshots, *self._parts.values()], cells, lengths)
         announcing = tuple(one for one in fleet if one.announces)
@@ -216,7 +220,7 @@ class StatusCollector:
         found: dict[str, Turnstile] = {}
         page = await self._session.call(self._engine.page(""))
         while True:
-            found |= {one.turnstile.address: one.turnstile for one in page.found}
+            found |= {one.turnstile.address: one.turnstile for one in page.found if not is_pause_mark(one.turnstile)}
             if not page.next:
                 return dict(sorted(found.items()))
             page = await self._session.call(self._engine.page("", page.next))

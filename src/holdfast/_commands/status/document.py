@@ -11,6 +11,7 @@ from ...model import ClaimView, Snapshot
 from .members import MemberStatus
 from .overview import Overview
 from .partitions import PartitionsStatus
+from .pause import PauseStatus
 
 
 def document(view: Overview, everything: bool = False) -> dict[str, Any]:
@@ -49,7 +50,12 @@ def document(view: Overview, everything: bool = False) -> dict[str, Any]:
             }
             for one in view.failovers
         ],
+        "pause": view.pause and pause_as_dict(view.pause, view.at),
     }
+
+
+def pause_as_dict(pause: PauseStatus, now: float) -> dict[str, Any]:
+    return {"why": pause.why, "until": round(pause.until, 3), "left_s": round(max(0.0, pause.until - now), 3)}
 
 
 def claim_as_dict(claim: ClaimView) -> dict[str, Any]:

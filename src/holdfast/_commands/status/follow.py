@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -19,6 +20,7 @@ from ...model import Turnstile
 from .members import ALIVE, LeaseLengths, MemberStatus
 from .overview import ElectionStatus, Failover, Overview, gather
 from .partitions import PartitionsStatus
+from .pause import read_pause
 
 T = TypeVar("T", ElectionStatus, PartitionsStatus)
 
@@ -35,6 +37,9 @@ BUSY_SHARE = 0.2
 """The largest fraction of the time spent on polling, so that watching many locks does not overload the engine."""
 
 
+PAUSE_KINDS = ("held_back", "resumed")
+"""The kinds of the events about a pause."""
+
 GatherOverview = Callable[[LeaseLengths, float], Awaitable[Overview]]
 """Reads the status, given the estimates of TTLs and the timeout of each request in seconds."""
 
@@ -50,8 +55,9 @@ class StatusEvent(NamedTuple):
     - "moved": partitions of a shared workload have changed their owner.
     - "failover": a failover was recorded, or its record was updated. The event says how long it took.
     - "out", "back": the server has stopped answering, or answers again.
+    - "held_back", "resumed": free locks are held back after a loss, or are granted again.
 
-    ``address`` names what has changed, such as ``election:nightly``. It is empty for "out" and "back".
+    ``address`` names what has changed, such as ``election:nightly``. It is empty for the last four kinds.
     ``at`` is in seconds since 1970.
     """
 
@@ -102,6 +108,7 @@ class StatusFollower:
                 return []
             self.out_since = runtime.wall()
             return [StatusEvent(self.out_since, "", "out", f"the engine cannot be reached, still trying: {trouble}")]
+        view = replace(view, pause=await read_pause(self._session, self.view.pause if self.view else None))
         self._took_s = runtime.now() - self._looked_at
         before, self.view = self.view, view
         return [*self._back(), *changes(before, view)]
@@ -140,8 +147,22 @@ class StatusFollower:
 def changes(before: Overview | None, now: Overview) -> list[StatusEvent]:
     """Return an event for each change. If ``before`` is None, everything but past failovers is reported as new."""
     was = before or Overview(now.at)
-    found = [*_leaders(was, now), *_memberships(was, now), *_moves(was, now), *_failovers(before, now)]
+    found = [
+        *_pauses(was, now),
+        *_leaders(was, now),
+        *_memberships(was, now),
+        *_moves(was, now),
+        *_failovers(before, now),
+    ]
     return [StatusEvent(now.at, *one) for one in found]
+
+
+def _pauses(was: Overview, now: Overview) -> Iterator[tuple[str, str, str]]:
+    if now.pause is not None and was.pause is None:
+        left = duration(max(0.0, now.pause.until - now.at))
+        yield "", "held_back", f"locks are held back for at most {left}, because {now.pause.why}"
+    elif now.pause is None and was.pause is not None:
+        yield "", "resumed", "locks are no longer held back"
 
 
 def _leaders(was: Overview, now: Overview) -> Iterator[tuple[str, str, str]]:

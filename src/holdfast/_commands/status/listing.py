@@ -11,6 +11,7 @@ from ...core.partitions.membership import partition_turnstile
 from ...core.rate_limit import PREFIX
 from ...core.session import Session
 from ...model import MARK, NEVER_S, Listed, Snapshot, Turnstile, is_named
+from .pause import is_pause_mark
 
 FLEET = ("election", "group", "partitions", "partition")
 """The kinds that are always listed in full. All others count as locks, whose number the caller can limit."""
@@ -66,7 +67,7 @@ async def find(
         new = [one for one in page.found if one.turnstile.address not in seen]
         seen.update(one.turnstile.address for one in new)
         fleet += [one.turnstile for one in new if one.turnstile.kind in FLEET]
-        others = [one for one in new if one.turnstile.kind not in FLEET]
+        others = [one for one in new if one.turnstile.kind not in FLEET and not is_pause_mark(one.turnstile)]
         totals = _added(totals, others, 1)
         locks += others
         if most is not None:

@@ -23,6 +23,7 @@ from . import partitions
 from .listing import NONE, FoundTurnstiles, LockTotals, find, give_up_at
 from .members import LeaseLengths, MemberStatus
 from .partitions import PartitionsStatus
+from .pause import PauseStatus
 
 T = TypeVar("T")
 
@@ -97,6 +98,9 @@ class Overview:
 
     read_at: float = 0.0
     """When this was read, by the client's monotonic clock."""
+
+    pause: PauseStatus | None = None
+    """The pause after a loss. `gather` leaves this to its caller, who may know an earlier one."""
 
     @property
     def is_empty(self) -> bool:

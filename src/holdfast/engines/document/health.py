@@ -29,6 +29,7 @@ def read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> En
         if method is not None:
             clock = clock_offset(lambda: float(call(method)), resolution_s=1.0 * (method == ROUGH))
         says, unread = {"has_clock": {EXACT: "yes", ROUGH: "rough", None: "no"}[method]}, dict[str, str]()
+        says["in_use"] = "no" if call("read", LAYOUT_KEY) is None else "yes"
         try:
             says |= call("settings")
         except Unavailable:

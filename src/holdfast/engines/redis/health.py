@@ -1,14 +1,15 @@
 """The facts about a Redis or Valkey server, Sentinel service or cluster, for `holdfast doctor`.
 
-Only read-only commands are sent: INFO, CONFIG GET, TIME, PING, ACL WHOAMI, ACL DRYRUN, CLUSTER INFO, CLUSTER NODES and
-SENTINEL MASTER. To measure latency, a read-only script is called with EVALSHA. It is never uploaded, so a server that
-lacks it just replies NOSCRIPT.
+Only read-only commands are sent: INFO, CONFIG GET, TIME, PING, ACL WHOAMI, ACL DRYRUN, CLUSTER INFO, CLUSTER NODES,
+SENTINEL MASTER, and HMGET for the marker. To measure latency, a read-only script is called with EVALSHA. It is never
+uploaded, so a server that lacks it just replies NOSCRIPT.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -30,6 +31,8 @@ from ..common.facts import (
 )
 from .deployments import Address, ClusterAddresses, SentinelAddresses
 from .engine import RedisEngine
+from .marker import Place
+from .marker_reading import read_pause
 from .sentinel import connect_to_primary, without_login
 from .slots import SlotMap, load_slots, slot_of
 
@@ -72,7 +75,9 @@ def read_facts(engine: RedisEngine, timeout_s: float, measure_s: float) -> Engin
         server = deployment.primary
         needs = (*needs, *NEEDS_BY_SENTINEL)
         says |= {"deployment": "sentinel"} | _ask_sentinels(deployment, timeout_s)
-        nodes = ask_each([(deployment.where, partial(_read_primary, deployment, call, needs, timeout_s, measure_s))])
+        nodes = ask_each(
+            [(deployment.where, partial(_read_primary, engine, deployment, call, needs, timeout_s, measure_s))]
+        )
     elif isinstance(deployment, ClusterAddresses):
         server = deployment.node
         needs = (*needs, *NEEDS_IN_CLUSTER)
@@ -80,7 +85,7 @@ def read_facts(engine: RedisEngine, timeout_s: float, measure_s: float) -> Engin
         nodes = _read_cluster(engine, deployment, needs, timeout_s, measure_s)
     else:
         server = deployment
-        nodes = ask_each([(server.where, partial(read_server, server, call, needs, timeout_s, measure_s))])
+        nodes = ask_each([(server.where, partial(_read_single, engine, server, call, needs, timeout_s, measure_s))])
     nodes += [
         _read_replica(server, primary, host, needs, timeout_s) for primary in nodes for host in _replicas(primary)
     ]
@@ -224,11 +229,35 @@ def _read_rights(execute: Callable[..., Any], needs: Commands, says: dict[str, s
     says["acl_denied"] = " ".join(denied)
 
 
+def _with_pause(
+    engine: RedisEngine, connection: RedisConnection, facts: NodeFacts, place: Place, timeout_s: float
+) -> NodeFacts:
+    """Add to a primary's facts for how long its locks are held back and why, or why that could not be read."""
+    recovery_s = engine.continuity.recovery_s
+    keys = engine._keys  # pyright: ignore[reportPrivateUsage]
+    try:
+        pause = read_pause(connection, keys, place, info=facts.says, recovery_s=recovery_s, timeout_s=timeout_s)
+    except HoldfastError as error:
+        return replace(facts, unread={**facts.unread, "pause": one_line(str(error))})
+    if pause is None:
+        return facts
+    return replace(facts, says={**facts.says, "pause_s": f"{pause.left_s:.3f}", "pause_why": pause.why})
+
+
+def _read_single(
+    engine: RedisEngine, server: RedisTarget, call: bytes, needs: Commands, timeout_s: float, measure_s: float
+) -> NodeFacts:
+    with closing(RedisConnection(server, timeout_s)) as connection:
+        facts = read_connected(connection, call, needs, timeout_s, measure_s)
+        return _with_pause(engine, connection, facts, Place(facts.where), timeout_s)
+
+
 def _read_primary(
-    addresses: SentinelAddresses, call: bytes, needs: Commands, timeout_s: float, measure_s: float
+    engine: RedisEngine, addresses: SentinelAddresses, call: bytes, needs: Commands, timeout_s: float, measure_s: float
 ) -> NodeFacts:
     with closing(connect_to_primary(addresses, timeout_s)) as connection:
-        return read_connected(connection, call, needs, timeout_s, measure_s)
+        facts = read_connected(connection, call, needs, timeout_s, measure_s)
+        return _with_pause(engine, connection, facts, Place(facts.where), timeout_s)
 
 
 def _ask_sentinels(addresses: SentinelAddresses, timeout_s: float) -> dict[str, str]:
@@ -262,7 +291,11 @@ def _read_cluster(
 
     def read(node: Address) -> NodeFacts:
         server = cluster.node.at(*node)
-        facts = read_server(server, _call_at(engine, slots, node), needs, timeout_s, measure_s)
+        own_slots = slots.slots_of(node)
+        with closing(RedisConnection(server, timeout_s)) as connection:
+            facts = read_connected(connection, _call_at(engine, slots, node), needs, timeout_s, measure_s)
+            place = Place(facts.where, slots=own_slots, part=min(own_slots, default=None))
+            facts = _with_pause(engine, connection, facts, place, timeout_s)
         says, unread = dict(facts.says), dict(facts.unread)
         info, nodes = _ask(server, [pack("CLUSTER", "INFO"), pack("CLUSTER", "NODES")], timeout_s)
         state = parse_fields(info, "CLUSTER INFO", unread)

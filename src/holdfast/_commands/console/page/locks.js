@@ -20,9 +20,11 @@ let order = []; // all locks, sorted
 let shown = []; // the locks that match the filter, sorted
 let sort = { by: "waiting", down: true };
 let stale = false, drawing = false, complete = false;
+let paused = false; // during a pause, only its own process knows whether an admitted claim holds its lock
 let open = null; // the lock whose details dialog is open
 
 export const set_complete = () => { if (!complete) { complete = stale = true; draw(); } };
+export const set_paused = (value) => { if (value !== paused) { paused = value; draw(); } };
 export const address = (one) => `${one.kind}:${one.name}`;
 // Return "done", "begun" or "queued" for a record of `once`, which nobody holds, and "" for a lock.
 const record = (one) => (one.kind === "once" ? one.name.split(":")[0] : "");
@@ -160,7 +162,7 @@ function fill(row, one, place) {
   set_text(name.firstChild.firstChild, one.kind);
   set_text(name.firstChild.lastChild, one.name);
   const more = one.holders > 1 ? ` and ${one.holders - 1} more` : "";
-  set_text(who, one.first && record(one) ? `nobody: ${record(one)}` : one.first ? one.first.owner + more : one.gone ? "free now" : one.at ? "" : "…");
+  set_text(who, one.first && record(one) ? `nobody: ${record(one)}` : one.first ? one.first.owner + more + (paused ? " (may be held back)" : "") : one.gone ? "free now" : one.at ? "" : "…");
   set_text(age, one.first ? span(held(one)) : "");
   set_text(waiting, one.waiting ? number(one.waiting) : "");
   set_text(longest, one.next ? span(wait(one)) : "");
@@ -190,7 +192,7 @@ function detail() {
   set_text(element("detail-text"), one.claims.length ? queue : "Nobody holds or waits for it now.");
   set_rows(element("detail").querySelector("tbody"), one.claims.slice(0, 200), (claim) => [
     claim.owner,
-    record(one) || (claim.admitted ? "holds" : "waits"),
+    record(one) || (claim.admitted ? (paused ? "admitted" : "holds") : "waits"),
     { text: span(since(one, claim)), kind: "number" },
     { text: span(claim.remaining_s - (now() - one.at)), kind: "number" },
     { text: String(claim.token), kind: "number" },

@@ -11,6 +11,7 @@ import * as stores from "./stores.js";
 import { clock, set_clock, now, number, span } from "./format.js";
 
 let engine = null, has_locks = false;
+let paused_until = 0;
 let silent = "connecting"; // why no updates are arriving, or "" if they are
 
 // The console sends an empty list of locks also before its first answer from the engine.
@@ -31,6 +32,7 @@ const handlers = {
   },
   fleet(data) {
     fleet.update(data);
+    show_pause(data.pause);
     state();
     figures();
   },
@@ -65,6 +67,17 @@ function state() {
   document.body.classList.toggle("blank", !has_data());
   if (has_data()) locks.set_complete();
   tick();
+}
+
+// Say why free locks are held back. `pause` is null if they are not.
+function show_pause(pause) {
+  // Each poll computes the end anew. Screen readers would announce the text whenever that flips to another second.
+  if (pause && Math.abs(pause.until - paused_until) > 1) paused_until = pause.until;
+  const text = pause && `Locks are held back until ${clock(paused_until)} at the latest, because ${pause.why}. ` +
+    "If you know that no forgotten holder is at work, end the wait: holdfast evict --pause";
+  set_text(element("pause"), text ?? "");
+  element("pause").hidden = !pause;
+  locks.set_paused(Boolean(pause));
 }
 
 // Update the text beside the status: when the data was read and, during an outage, its duration and cause.

@@ -1,0 +1,62 @@
+"""Reading the pause from a server's marker, for `holdfast doctor`. A client's own check would write the marker."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ..._transport.operations import unwrap
+from ..._transport.redis.connections import RedisConnection
+from ..._transport.redis.protocol import pack, reply_or_error
+from ...continuity import Continuity, Pause
+from .keys import RedisKeys
+from .marker import Markers, Place, Sighting
+
+TIMES = ("born", "seen", "promoted", "started", "ended", "intact", "lost", "binds", "jumped", "jump", "lifted")
+TEXTS = ("run", "former", "heir", "why")
+
+
+def read_pause(
+    connection: RedisConnection,
+    keys: RedisKeys,
+    place: Place,
+    *,
+    info: Mapping[str, str],
+    recovery_s: float | None,
+    timeout_s: float,
+) -> Pause | None:
+    """Return the pause that a new client would keep. ``info`` has the server's INFO, as far as that could be read.
+
+    A promotion shows only after a client has noticed it. Raises a `HoldfastError` if the marker cannot be read.
+    """
+
+    def execute(command: bytes) -> Any:
+        return connection.exchange(command, 1, timeout_s)[0]
+
+    seconds, micros = unwrap(reply_or_error(execute(pack("TIME"))))
+    values = unwrap(reply_or_error(execute(pack("HMGET", keys.marker(place.part), *TIMES, *TEXTS))))
+    stored: dict[str, bytes | None] = dict(zip((*TIMES, *TEXTS), values, strict=True))
+    found = _sighting(stored, info, now=int(seconds) * 1000 + int(micros) // 1000)
+    continuity = Continuity()
+    continuity.recovery_s = recovery_s
+    check = Markers(keys, continuity).check(place, is_careless=False)
+    next(check)  # this is the script that writes; a first check goes on with commands that only read
+    try:
+        command = check.send(list(found[: Sighting._fields.index("sent")]))
+        while True:
+            command = check.send(execute(command))
+    except StopIteration as end:
+        unwrap(end.value)
+    return continuity.pause()
+
+
+def _sighting(stored: Mapping[str, bytes | None], info: Mapping[str, str], now: int) -> Sighting:
+    """Return what the script `MARK` would reply, as far as it matters to a new client."""
+    fields: dict[str, Any] = dict.fromkeys(Sighting._fields, 0)
+    fields |= {name: int(float(stored[name] or 0)) for name in TIMES}
+    fields |= {name: stored[name] or b"" for name in TEXTS}
+    uptime = max(0, int(info.get("uptime_in_seconds", 0)) - 1) * 1000
+    found = Sighting(**fields)._replace(now=now, uptime=uptime, born=fields["born"] or now)
+    run = info.get("run_id", "").encode()
+    is_restarted = bool(run and found.run) and run != found.run
+    return found._replace(started=max(found.started, now - uptime)) if is_restarted else found
