@@ -124,8 +124,9 @@ def command(
 def judge_pause(engine: Engine, facts: EngineFacts) -> list[Finding]:
     """Return the finding on the pause after a loss, which a client reads."""
     if facts.engine in ("memory", "redis", "quorum"):
-        return []  # a client would write Redis's marker, so the rules for Redis read it themselves
-    is_unused = any(node.says.get("schema") == "missing" or node.says.get("in_use") == "no" for node in facts.nodes)
+        return []  # a client would write to Redis, so the rules for Redis read its marker themselves
+    reports = [facts.says, *(node.says for node in facts.nodes)]
+    is_unused = any(says.get("schema") == "missing" or says.get("in_use") == "no" for says in reports)
     if is_unused or lacks_file(engine):
         return pause.judge(None)  # a client would set up the engine
     from ...core.recovery import current_pause

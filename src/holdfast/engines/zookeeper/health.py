@@ -59,7 +59,7 @@ def read_facts(engine: ZooKeeperEngine, timeout_s: float, measure_s: float) -> E
         read = engine.read("holdfast doctor", ())
         pairs_s: list[float] = []
         try:
-            link.call(_CHECK_ACCESS, timeout_s)
+            facts["in_use"] = "yes" if link.call(_CHECK_ACCESS, timeout_s) else "no"
             pairs_s = measure(lambda: (link.call(read, timeout_s), link.call(read, timeout_s)), measure_s / 2)
         except Misuse as refused:
             facts["refused"] = str(refused)
@@ -90,14 +90,16 @@ def _chroot_exists(link: Any) -> Operation[bool]:
     return link.state.checked(reply, wrote=False) is not None
 
 
-def _check_access(link: Any) -> Operation[None]:
-    """Raise `Misuse` if the link's user may not read holdfast's data."""
+def _check_access(link: Any) -> Operation[bool]:
+    """Return whether holdfast's data exist. Raises `Misuse` if the link's user may not read them."""
     (reply,) = yield [GetData(f"{link.state.space}/t", None)]
-    if not isinstance(reply, NoNodeError):
-        link.state.checked(reply, wrote=False)
+    if isinstance(reply, NoNodeError):
+        return False
+    link.state.checked(reply, wrote=False)
+    return True
 
 
-_CHECK_ACCESS: Request[None] = Request("look", _check_access)
+_CHECK_ACCESS: Request[bool] = Request("look", _check_access, bool)
 _CHROOT_EXISTS: Request[bool] = Request("look", _chroot_exists, bool)
 
 
