@@ -119,6 +119,7 @@ class MySqlConnection:
             for statement in SESSION:
                 self.send(statement, (), timeout_s)
             names = (
+                "log_bin",
                 "read_only",
                 "server_id",
                 "server_uuid",
@@ -133,6 +134,7 @@ class MySqlConnection:
                 found.get("server_uuid"),
             )
             """What the servers that have all of each other's confirmed writes have in common, except on Galera."""
+            self.has_binary_log = found.get("log_bin") == "ON"
             self.is_mariadb = "server_uuid" not in found
             self.origin = found.get("server_uuid") or found.get("server_id")
             """The name of this one server, as GTIDs have it."""

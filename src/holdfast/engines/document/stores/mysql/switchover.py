@@ -40,7 +40,8 @@ class Primaries:
     def keep_demoted(self, connection: MySqlConnection) -> None:
         """Take over a connection to a read-only server that is being closed, if that server was the last primary."""
         last = self._last
-        if last is not None and connection.origin == last.origin:
+        # Without a binary log, the server could prove nothing.
+        if last is not None and connection.origin == last.origin and connection.has_binary_log:
             with self._mutex:
                 self.close()
                 self._demoted = connection.handed_over()
