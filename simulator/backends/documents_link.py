@@ -13,7 +13,7 @@ from holdfast.engines.document import links
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.following import Following
 from holdfast.engines.document.link_operations import LinkOperations
-from holdfast.engines.document.steps import LEAST_CALL_S, Alarm, Call, Pause, Step, Steps, Wait
+from holdfast.engines.document.steps import LEAST_CALL_S, Alarm, Call, Sleep, Step, Steps, Wait
 from holdfast.engines.document.store import Document, DocumentStore, DocumentWatch
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
 from holdfast.model import NEVER_S, Turnstile
@@ -81,7 +81,7 @@ class Wire:
             return await self._read_clock(step, wake)
         if isinstance(step, Call):
             self._send(step, wake)
-        elif isinstance(step, Pause):
+        elif isinstance(step, Sleep):
             self.clock.at(self.clock.now() + step.pause_s, self._process, wake)
         else:
             alarm = step.alarm
@@ -151,7 +151,7 @@ class Watch(DocumentWatch):
             found = await self._wire.exchange(step, alarm)
             if isinstance(found, Exception):
                 self._versions = dict.fromkeys(self._versions, "unknown")
-                await self._wire.exchange(Pause(RECONNECT_S))
+                await self._wire.exchange(Sleep(RECONNECT_S))
             elif isinstance(found, dict):
                 for key, document in found.items():
                     if key in self._versions:

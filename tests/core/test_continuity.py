@@ -170,6 +170,30 @@ def test_a_job_waits_out_a_pause_and_is_skipped_only_if_somebody_holds_its_lock(
     api.run(scenario)
 
 
+def test_a_try_does_not_wait_out_a_pause_even_if_its_lock_is_for_jobs(api):
+    async def scenario(hf):
+        watched(hf)
+        forget(hf)
+        began = hf.clock.now()
+        assert await go(hf.lock("x", on_busy="skip").try_acquire()) is None
+        assert hf.clock.now() == began
+
+    api.run(scenario)
+
+
+def test_a_job_still_runs_if_the_server_forgets_it_during_the_pause():
+    async def scenario(hf):
+        watched(hf)
+        forget(hf)
+        job = asyncio.ensure_future(hf.lock("x", on_busy="skip")(Api("aio").function(lambda: "ran"))())
+        await hf.clock.advance(1)
+        forget(hf)
+        await hf.clock.advance(20)
+        assert job.result() == "ran"
+
+    Api("aio").run(scenario)
+
+
 def test_a_timeout_says_that_the_lock_is_held_back_why_and_for_how_long(api):
     async def scenario(hf):
         watched(hf)

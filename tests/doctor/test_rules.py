@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from holdfast.doctor import RULES, access, document, judge, machine, redis_failover, ttl
+from holdfast.doctor import RULES, access, document, judge, machine, pause, redis_failover, ttl
 from holdfast.doctor.findings import SEVERITIES, Finding, by_severity
 from holdfast.engines.common.facts import (
     ClockOffset,
@@ -223,11 +223,17 @@ def test_releases_of_sqlite_with_the_corrected_log_are_fine(release: str) -> Non
 
 
 NOTES: list[tuple[str, Say, Say, str]] = [
+    ("postgres", {"standbys": "2", "sync_standbys": "2"}, {}, "spare_standbys"),
+    ("postgres", {"synchronous_standby_names": "FIRST 1 (a, b)"}, {}, "spare_standbys"),
+    ("postgres", {"synchronous_standby_names": '"a,1"', "standby_applications": "A,1\na,1"}, {}, "spare_standbys"),
     ("redis", {"connected_slaves": "0"}, STANDALONE, "replicas"),
     ("redis", {"maxmemory-policy": "allkeys-lru", "maxmemory": "0"}, {}, "eviction"),
     ("redis", {"min-replicas-to-write": "0"}, {}, "replicas"),
     ("redis", {"latest_fork_usec": "400000"}, {}, "forks"),
     ("redis", {"timeout": "10"}, {}, "idle"),
+    ("redis", {"cluster_size": "1"}, {"deployment": "cluster"}, "shards"),
+    ("redis", {"pause_s": "12", "pause_why": "Redis was flushed"}, {}, "held back"),
+    ("redis", {"pause": None}, {}, "held back"),
     ("quorum", {"appendfsync": "everysec"}, {}, "persistence"),
     ("quorum", {"counts": "not yet"}, {}, "counts"),
     ("etcd", {"wal_fsync_p99_s": "0.032"}, {}, "fsync"),
@@ -247,6 +253,15 @@ def test_what_is_good_to_know_and_not_unsafe_is_a_note(engine: str, changes: Say
     assert bad(findings) == []
     before = {one for one in judge(good(engine)) if one.severity == "note"}
     assert {one.check for one in findings if one.severity == "note" and one not in before} == {check}
+
+
+def test_the_deployments_in_which_a_loss_goes_unnoticed_are_named() -> None:
+    def why(facts: EngineFacts, check: str) -> str:
+        return next(finding.why for finding in judge(facts) if finding.check == check)
+
+    assert "recovery_s" in why(good("redis", {"appendfsync": None}), "persistence")
+    assert "recovery_s" not in why(good("redis", {"appendonly": None}), "persistence")
+    assert "write to a cell" in why(good("redis", {}, {"wait_replicas": None}), "replicas")
 
 
 def test_the_same_of_several_servers_is_said_once_and_says_of_which() -> None:
@@ -401,7 +416,7 @@ def test_the_page_has_every_finding_with_its_severity() -> None:
     told = [(engine, *found) for engine, _, _, found, _ in UNSAFE_OR_RISKY]
     told += [(engine, "note", check) for engine, _, _, check in NOTES]
     for engine, severity, check in told:
-        at = rows(SECTIONS[engine])
+        at = {**rows("Every engine"), **rows(SECTIONS[engine])}
         if engine == "quorum":
             at = {**rows(SECTIONS["redis"]), **at, "persistence": "note"}
         assert check in at, (engine, check)
@@ -428,7 +443,7 @@ CHECKS = [
     *((module, module, SECTIONS[engine]) for engine, module in RULES.items()),
     (redis_failover, RULES["redis"], SECTIONS["redis"]),
     (document, document, "Document stores"),
-    *((module, module, "Every engine") for module in (access, machine, ttl)),
+    *((module, module, "Every engine") for module in (access, machine, pause, ttl)),
 ]
 
 

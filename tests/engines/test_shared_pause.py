@@ -126,6 +126,7 @@ def test_an_operator_sees_the_pause_and_ends_it_for_all(deployment: Deployment) 
     operator.session.engine.continuity.recovery_s = 3600.0
     assert drive(recovery.current_pause(operator.session.renewer)) is not None
     drive(recovery.end_pause(operator.session.renewer))
+    assert drive(recovery.current_pause(operator.session.renewer)) is None
     for name, client in (("first", first), ("idle", idle)):
         client.lock(name).acquire(timeout_s=60).release()
         assert client.session.engine.continuity.noticed_at > 0

@@ -14,7 +14,7 @@ ROOT = Path(holdfast.__file__).parent
 PAGE = """
     __main__ _pyinstaller cli console choose leadership jobs processes status integrations lab store testing compat
     aio sync routing _renewer_process doctor _migration/foreign_locks engines _transport core _runtime fence placement
-    hooks contract continuity model _util/pickling _util/text_input errors _util _migration
+    hooks continuity contract model _util/pickling _util/text_input errors _util _migration
 """
 HOUSE = PAGE.split()
 CLIENTS = {

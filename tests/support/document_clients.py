@@ -12,7 +12,7 @@ from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.links import call_store
 from holdfast.engines.document.requests import Deadline
-from holdfast.engines.document.steps import Pause, Wait
+from holdfast.engines.document.steps import Sleep, Wait
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.errors import Unavailable
 from holdfast.model import NEVER_S, Claim, State, Turnstile
@@ -91,7 +91,7 @@ class Machine:
             while True:
                 if isinstance(step, Wait):
                     step = operation.send(False)
-                elif isinstance(step, Pause):
+                elif isinstance(step, Sleep):
                     self.now += step.pause_s
                     step = operation.send(None)
                 else:

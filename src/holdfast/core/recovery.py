@@ -80,9 +80,10 @@ async def current_pause(caller: Caller) -> Pause | None:
     ended_s = await _learn_of_end(caller)
     mark = await _find(caller, LOSS)
     pauses = [continuity.pause()]
-    if mark is not None and _least_age_s(mark) < min(continuity.longest_pause_s, ended_s):
+    age_s = math.inf if mark is None else _most_age_s(mark, LOSS_KEPT_S)
+    if mark is not None and age_s < min(continuity.longest_pause_s, ended_s):
         why = mark.payload.partition(b" ")[2].decode(errors="replace")
-        pauses.append(Pause(continuity.longest_pause_s - _least_age_s(mark), why))
+        pauses.append(Pause(continuity.longest_pause_s - age_s, why))
     return max(filter(None, pauses), default=None)
 
 

@@ -158,13 +158,14 @@ def spare_standbys(node: NodeFacts) -> Finding | None:
     candidates = max(matching, len(names - {"*"}))
     if candidates <= needed:
         return None
-    return risky(
+    # It is a note, since the usual failover tools stop the former primary, and --strict must keep passing there.
+    return note(
         f"{candidates} standbys may confirm a commit, but it needs only {needed} "
         f"(synchronous_standby_names is '{setting}')",
         "if one standby is promoted while the former primary still runs, the others go on confirming that primary's "
         "commits. Both servers then grant and renew the same locks, and no client can tell",
-        "have your failover tool stop the former primary before it promotes a standby, and then pass "
-        "--accept spare_standbys; or name only as many standbys as must confirm",
+        "have your failover tool stop the former primary before it promotes a standby, "
+        "or name only as many standbys as must confirm",
     )
 
 

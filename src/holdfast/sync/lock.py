@@ -46,6 +46,8 @@ class Lock(Acquired[Lease]):
 
     __slots__ = ("_client", "_spec")
 
+    _is_for_jobs = False
+
     def __init__(self, client: ClientBase, spec: LockSpec) -> None:
         self._client = client
         self._spec = spec
@@ -79,6 +81,7 @@ class Lock(Acquired[Lease]):
         held, waits_s = session.held_leases, spec.timeout_s if timeout_s is None else timeout_s
         strategy = spec.strategy
         lease: Any = None
+        is_job = spec.on_busy == "skip" and (block is not None or self._is_for_jobs)
         try:
             while spec.reentrant and (outer := held.callers(spec.key)) is not None:
                 if (lease := outer._twin())._join(outer):
@@ -91,10 +94,11 @@ class Lock(Acquired[Lease]):
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
                 lease, sticky = StickyLease(session, use := StickyUse(), spec.on_unsure), session.sticky_leases
-                is_held = sticky.reuse(use, spec) or drive(sticky.acquire(use, spec, waits_s, waits=waits))
+                is_held = sticky.reuse(use, spec) or drive(
+                    sticky.acquire(use, spec, waits_s, waits=waits, is_job=is_job)
+                )
             else:
                 lease = Lease(session, claim_state := leases.new_claim_state(session, spec), spec.on_unsure)
-                is_job = spec.on_busy == "skip"
                 if is_held := waits:
                     drive(leases.acquire(session, claim_state, strategy, waits_s, is_job=is_job))
                 else:
@@ -205,6 +209,18 @@ class Lock(Acquired[Lease]):
 
     def __repr__(self) -> str:
         return f"<Lock {self._spec.turnstile.address}>"
+
+
+class JobLock(Lock):
+    """A lock with ``on_busy="skip"`` whose `acquire` and `try_acquire` also wait out a pause, as its decorator does."""
+
+    __slots__ = ()
+
+    _is_for_jobs = True
+
+    @classmethod
+    def like(cls, lock: Lock) -> JobLock:
+        return cls(lock._client, lock._spec)
 
 
 class _Call(Acquired[Lease | None]):

@@ -14,7 +14,7 @@ from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.links import call_store
 from holdfast.engines.document.names import inbox_key
 from holdfast.engines.document.requests import Deadline
-from holdfast.engines.document.steps import Call, Pause
+from holdfast.engines.document.steps import Call, Sleep
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.lab.servers import eventually
 from holdfast.model import WANTED, Signal
@@ -26,7 +26,7 @@ def ring(store: MemoryStore, inbox: str, wall: float) -> None:
         return (yield Call(method, args, 1))
 
     run(
-        blocking_inbox.send(ask, lambda _: Pause(0.0), lambda: "id", wall, inbox, [Signal(WANTED, "claim")]),
+        blocking_inbox.send(ask, lambda _: Sleep(0.0), lambda: "id", wall, inbox, [Signal(WANTED, "claim")]),
         lambda step: call_store(store, step) if isinstance(step, Call) else None,
     )
 
@@ -49,7 +49,7 @@ def test_a_sender_that_never_gets_its_write_in_backs_off_and_stops_at_its_deadli
 
     def exchange(step: Any) -> Any:
         nonlocal now
-        now += step.pause_s if isinstance(step, Pause) else 0.001
+        now += step.pause_s if isinstance(step, Sleep) else 0.001
         return call_store(store, step) if isinstance(step, Call) else None
 
     assert run(holder.engine.leave(LOCK, "a", False).body(client, until), exchange)

@@ -17,7 +17,7 @@ from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.link_operations import LinkOperations
 from holdfast.engines.document.links import call_store
-from holdfast.engines.document.steps import Call, Pause
+from holdfast.engines.document.steps import Call, Sleep
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import NEVER_S, Claim, State, Turnstile
@@ -98,7 +98,7 @@ class Crowd:
                 step = operation.send(reply)
             except StopIteration as end:
                 return end.value
-            if isinstance(step, Pause):
+            if isinstance(step, Sleep):
                 reply = yield self.now + step.pause_s
                 continue
             assert isinstance(step, Call)

@@ -20,7 +20,7 @@ from holdfast.engines.document.link_operations import LinkOperations
 from holdfast.engines.document.links import call_store
 from holdfast.engines.document.names import key_of
 from holdfast.engines.document.requests import Deadline
-from holdfast.engines.document.steps import Call, Pause, Wait
+from holdfast.engines.document.steps import Call, Sleep, Wait
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.errors import Misuse, OutcomeUnknown, Unavailable
 from holdfast.lab.servers import eventually
@@ -120,7 +120,7 @@ def test_a_store_that_refuses_to_wait_is_not_asked_without_a_pause(answer: objec
     for _ in range(6):
         if isinstance(step, Call):
             step = hear.send({"wait": answer, "delete": False, "list": []}[step.method])
-    assert isinstance(step, Pause)
+    assert isinstance(step, Sleep)
     assert step.pause_s >= least_s
 
 

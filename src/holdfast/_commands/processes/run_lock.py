@@ -19,7 +19,7 @@ from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, Unsuppor
 from ...model import UNBOUNDED, ClaimView, Turnstile
 from ...sync.lease import Lease
 from ...sync.lifetime import ClientBase
-from ...sync.lock import Lock
+from ...sync.lock import JobLock
 from .environment import as_name
 from .process_table import ancestors, command_line
 
@@ -127,7 +127,7 @@ class RunLock:
 
     def _take(self, spec: LockSpec, until: float) -> Lease:
         """Acquire ``spec`` by the time ``until``. If it is busy, tell who holds it."""
-        lock = Lock(self._client, spec)
+        lock = JobLock(self._client, spec)  # with on_busy="wait", it is like any other lock
         lease = lock.try_acquire()
         if lease is not None:
             return lease

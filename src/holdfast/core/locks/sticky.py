@@ -60,7 +60,9 @@ class StickyLeases:
             claim_state.report("held")
         return True
 
-    async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None, *, waits: bool = True) -> bool:
+    async def acquire(
+        self, use: StickyUse, spec: LockSpec, timeout_s: float | None, *, waits: bool = True, is_job: bool = False
+    ) -> bool:
         """Acquire a sticky lock for ``use``. Return False if it is taken, or if this ``waits``, raise as any lock."""
         until = deadline(self.session.runtime, timeout_s if waits else None)
         use.life = self.session.new_life()
@@ -70,7 +72,6 @@ class StickyLeases:
                 is_held = True
             if is_held and not await self._take_kept(use, spec, until):
                 claim_state = await self._new_claim_state(use, spec, until)
-                is_job = spec.on_busy == "skip"
                 if waits:
                     left_s = timeout_until(self.session.runtime, until)
                     await leases.acquire(self.session, claim_state, spec.strategy, left_s, is_job=is_job)

@@ -217,9 +217,16 @@ async def outwait_pause(session: Session, claim_state: ClaimState) -> bool:
     while True:
         wait_s = renewer.doubt_s(claim_state)
         state = (await session.renew_one(claim_state)).state
-        if state is not State.WAITING or not wait_s:
+        if state is State.GONE:  # the server has forgotten this claim too
+            return await _try_job_again(session, claim_state)
+        if state is State.ADMITTED or not wait_s:
             return state is State.ADMITTED
         await session.runtime.wait_signal(claim_state.mailbox, session.runtime.now() + renewer.doubt_s(claim_state))
+
+
+async def _try_job_again(session: Session, claim_state: ClaimState) -> bool:
+    state = (await session.enter(claim_state, nowait=True)).state
+    return state is State.ADMITTED or (state is State.WAITING and await outwait_pause(session, claim_state))
 
 
 def held_back(session: Session, turnstile: Turnstile, ttl_s: float) -> str:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from ...errors import HoldfastError
 from ...model import Signal
 from .names import inbox_key
-from .steps import Ask, Call, Pause, Steps
+from .steps import Ask, Call, Sleep, Steps
 from .store import Document
 
 UNHEARD_S = 60.0
@@ -25,7 +25,7 @@ SWEPT = 16
 
 def send(
     ask: Ask,
-    back_off: Callable[[int], Pause | None],
+    back_off: Callable[[int], Sleep | None],
     new_id: Callable[[], str],
     wall: float,
     inbox: str,

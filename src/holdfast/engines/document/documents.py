@@ -16,7 +16,7 @@ from ...model import Signal
 from .blocking_inbox import send
 from .contents import RECENT, Format, Known, from_text, to_text
 from .requests import Deadline, Requests
-from .steps import Pause, Steps
+from .steps import Sleep, Steps
 from .store import Document
 from .timing import Timing
 from .token_floor import TokenFloor
@@ -193,7 +193,7 @@ class Documents:
                 why = f"{name} could not be changed in time: the store is slow, or many clients write to it at once"
                 raise unanswered or (OutcomeUnknown if may_be_done else Unavailable)(why)
 
-    def _back_off(self, until: Deadline, conflicts: int, is_urgent: bool) -> Pause:
+    def _back_off(self, until: Deadline, conflicts: int, is_urgent: bool) -> Sleep:
         """Return the pause after a conflict. A slow backend's does not count against the timeout."""
         read_s = self.requests.read_s
         request_s = max(read_s, self.requests.write_s)  # the refused write shows a sudden crowd, the average does not
@@ -211,7 +211,7 @@ class Documents:
         if not self._environment.waits:
             return
 
-        def back_off(conflicts: int) -> Pause | None:
+        def back_off(conflicts: int) -> Sleep | None:
             return self._back_off(until, conflicts - 1, is_urgent=False) if until.left_s > 0 else None
 
         for inbox in dict.fromkeys(inbox for inbox, _ in signals if inbox and inbox != self._inbox):

@@ -18,7 +18,7 @@ from .client import DocumentClient
 from .documents import Environment
 from .names import inbox_key
 from .requests import Deadline, pause_of
-from .steps import Alarm, Call, Pause, Steps, Wait
+from .steps import Alarm, Call, Sleep, Steps, Wait
 from .store import Document, Throttled
 
 T = TypeVar("T")
@@ -149,7 +149,7 @@ class LinkOperations:
             if (is_refused or isinstance(found, Exception)) and not self.is_closed:
                 log.debug("cannot receive lock notifications from the document store, will try again: %s", found)
                 asked_s = pause_of(found) if isinstance(found, Throttled) else 0.0
-                yield Pause(max(0.5, asked_s) + self._environment.random())
+                yield Sleep(max(0.5, asked_s) + self._environment.random())
                 resync()
 
     @contextlib.contextmanager

@@ -27,7 +27,7 @@ from .advisory_waits import AdvisoryWaits
 from .documents import Environment
 from .following import Following
 from .link_operations import LinkOperations
-from .steps import LEAST_CALL_S, Call, Pause, Step, Steps, Wait
+from .steps import LEAST_CALL_S, Call, Sleep, Step, Steps, Wait
 from .store import Document, DocumentStore
 from .timing import machine_id
 
@@ -115,7 +115,7 @@ class DocumentLink:
                 # The backend would open a new connection, and nobody would close it.
                 return Unavailable("this client is closed")
             return call_store(self._store, step)
-        if isinstance(step, Pause):
+        if isinstance(step, Sleep):
             return time.sleep(step.pause_s)
         rings: ThreadQueue[None] = ThreadQueue()
         step.alarm.on_ring(lambda: rings.put(None))
@@ -211,7 +211,7 @@ class AsyncDocumentLink:
         return await run_async(self._link.operations.call(request, timeout_s), self._exchange)
 
     async def _exchange(self, step: Step) -> Any:
-        if isinstance(step, Pause):
+        if isinstance(step, Sleep):
             return await asyncio.sleep(step.pause_s)
         if isinstance(step, Wait):
             rung = asyncio.Event()

@@ -7,7 +7,7 @@ from typing import Any
 
 from ...errors import OutcomeUnknown, Unavailable
 from ...model import NEVER_S
-from .steps import LEAST_CALL_S, Call, Pause, Steps
+from .steps import LEAST_CALL_S, Call, Sleep, Steps
 from .store import Throttled
 
 LONGEST = 24
@@ -62,11 +62,11 @@ class Deadline:
         self.is_failing = False
         return True
 
-    def pause(self, pause_s: float, share: float = 0.5) -> Pause:
+    def pause(self, pause_s: float, share: float = 0.5) -> Sleep:
         """Return a pause that takes at most ``share`` of the time left, so that a request can follow it."""
         pause_s = min(pause_s, max(LEAST_CALL_S, share * self.left_s))
         self.expected_at = self._clock() + pause_s
-        return Pause(pause_s)
+        return Sleep(pause_s)
 
 
 def pause_of(refusal: Throttled) -> float:

@@ -21,7 +21,7 @@ class Call(NamedTuple):
     timeout_s: float
 
 
-class Pause(NamedTuple):
+class Sleep(NamedTuple):
     pause_s: float
 
 
@@ -54,7 +54,7 @@ class Wait(NamedTuple):
     timeout_s: float
 
 
-Step = Call | Pause | Wait
+Step = Call | Sleep | Wait
 
 Steps = Generator[Step, Any, T]
 

@@ -32,7 +32,7 @@ CHECK_GAP_MS = 2000
 """A client sends a request at most this long after it has checked the marker."""
 
 
-class Node(NamedTuple):
+class Replication(NamedTuple):
     """What INFO says about one server. Ids have no leading zeros, as in the marker."""
 
     run: bytes
@@ -52,7 +52,7 @@ def has_lost_nothing(
     # A client with the marker's layout 1 notes no heir. And the successor may be that of a primary in between.
     if noticed != b"%d" % found.promoted or history != found.former or (successor := (yield from _ask(None))) is None:
         return False
-    predecessor: tuple[RedisTarget, Node] | None = None
+    predecessor: tuple[RedisTarget, Replication] | None = None
     for server in others:
         node = yield from _ask(server)
         if node is not None and node.run == run:
@@ -80,7 +80,7 @@ def has_lost_nothing(
     return is_count_complete and count <= int(vouched)
 
 
-def _has_had_no_more(replica: Node, successor: Node) -> bool:
+def _has_had_no_more(replica: Replication, successor: Replication) -> bool:
     """Return whether a former primary has never written anything that its successor lacks."""
     if replica.history == successor.former_history:  # it has not connected to its successor yet
         return replica.offset < successor.former_offset
@@ -89,16 +89,16 @@ def _has_had_no_more(replica: Node, successor: Node) -> bool:
     return is_continued and replica.former_offset <= successor.former_offset
 
 
-def _ask(server: RedisTarget | None) -> Generator[Query, list[Any], Node | None]:
+def _ask(server: RedisTarget | None) -> Generator[Query, list[Any], Replication | None]:
     return _parse((yield Query(server, INFO, SHARE)))
 
 
-def _parse(replies: Sequence[Any]) -> Node | None:
+def _parse(replies: Sequence[Any]) -> Replication | None:
     if not all(type(reply) is bytes for reply in replies):
         return None
     fields = dict(line.split(b":", 1) for line in b"".join(replies).splitlines() if b":" in line)
     try:
-        return Node(
+        return Replication(
             run=fields[b"run_id"],
             is_primary=fields[b"role"] == b"master",
             history=fields[b"master_replid"].lstrip(b"0"),

@@ -16,6 +16,7 @@ from ..._runtime.threads import drive
 from ..._util.clock import now
 from ..._util.private_files import make_folder
 from ...contract import Capabilities
+from ...core.recovery import ENDED, LOSS
 from ...errors import HoldfastError
 from ...sync import Client, connect
 from .. import history
@@ -195,7 +196,7 @@ def _claims(client: Client) -> dict[str, list[int]]:
     pages = [drive(session.call(session.engine.page("")))]
     while pages[-1].next:
         pages.append(drive(session.call(session.engine.page("", pages[-1].next))))
-    found = [one.turnstile for page in pages for one in page.found]
+    found = [one.turnstile for page in pages for one in page.found if one.turnstile not in (LOSS, ENDED)]
     snapshots = [drive(session.call(session.engine.look(turnstile))) for turnstile in found]
     return {f"{one.kind}:{one.name}": [claim.token for claim in one.claims] for one in snapshots if one.claims}
 

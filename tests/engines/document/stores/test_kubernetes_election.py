@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from holdfast.engines.document.links import call_store
-from holdfast.engines.document.steps import Call, Pause
+from holdfast.engines.document.steps import Call, Sleep
 from holdfast.engines.document.stores.kubernetes import KubernetesStore, lease
 from holdfast.engines.document.stores.kubernetes.api import ApiReply
 from holdfast.errors import OutcomeUnknown, Unavailable
@@ -100,7 +100,7 @@ def ours(world: World) -> Process:
                 if isinstance(step, Call):
                     reply = yield from world.send(lambda step=step: call_store(store, step))
                 else:
-                    assert isinstance(step, Pause)
+                    assert isinstance(step, Sleep)
                     reply = yield step.pause_s
                 machine.now, machine.wall = world.now, world.now + world.wall_s
         except StopIteration as end:

@@ -11,6 +11,7 @@ from typing import Any
 
 from .....errors import LeaseLost, Unavailable
 from .....sync import Lease
+from .....sync.lock import JobLock
 
 _base: Any = import_module("django.core.management.base")
 _db: Any = import_module("django.db")
@@ -53,8 +54,9 @@ class Command(_migrate.Command):  # type: ignore[misc]
         from ... import hf
 
         connection = _db.connections[database]
-        # With "skip", the try waits out a pause, and so fails only if another process has the lock.
-        lock = hf.lock(f"django:migrate:{connection.settings_dict['NAME'] or database}", on_busy="skip")
+        # This try waits out a pause, and so fails only if another process has the lock.
+        name = f"django:migrate:{connection.settings_dict['NAME'] or database}"
+        lock = JobLock.like(hf.lock(name, on_busy="skip"))
         lease = lock.try_acquire()
         if lease is None:
             if verbosity:
