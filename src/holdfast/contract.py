@@ -27,6 +27,7 @@ from functools import partial
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from ._util.pickling import by_name
+from .errors import OutcomeUnknown
 from .model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Signal, Snapshot, Turnstile
 
 T = TypeVar("T")
@@ -99,6 +100,10 @@ class Capabilities:
 
 with_all_features = partial(Capabilities, fair=True, weighted=True, signals=True, cells=True, groups=True)
 """Makes the `Capabilities` of an engine that lacks no feature. What it survives, and its limits, are still to give."""
+
+
+class Switching(OutcomeUnknown):
+    """A server has replied, but is being replaced. Its successor is about to serve, so the retry comes soon."""
 
 
 def _unparsed(reply: Any) -> Any:

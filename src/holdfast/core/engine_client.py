@@ -13,7 +13,7 @@ from .._runtime.interface import Mailbox, Runtime
 from .._util import forks
 from .._util.interruptions import raise_interruption
 from ..continuity import Continuity
-from ..contract import Engine, Request
+from ..contract import Engine, Request, Switching
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable
 from ..model import NEVER_S, Signal, Turnstile
 from .patience import Patience
@@ -24,6 +24,11 @@ T = TypeVar("T")
 
 LEAST_TRY_S = 0.25
 """The shortest timeout for one attempt of a request."""
+
+SWITCH_S = 3.0
+"""For this long, the pauses between the attempts during a planned failover stay below `SWITCH_PAUSE_S`."""
+
+SWITCH_PAUSE_S = 0.05
 
 REQUESTS_AT_ONCE = 512
 """The most requests that `EngineClient.call_many` sends in one batch."""
@@ -116,7 +121,10 @@ class EngineClient:
                     tried = f"tried {'once' if attempts == 1 else f'{attempts} times'} in {now - started:.1f} s"
                     failed = f"the {operation} request to {self.engine.capabilities.engine} failed"
                     raise Unavailable(f"{failed} (the client {tried}): {error}") from error
-            pause_s = min(1.0, 0.01 * 2 ** min(attempts, 7)) * (0.5 + self.runtime.random() / 2)
+                is_switching = isinstance(error, Switching) and now - started < SWITCH_S
+            pause_s = min(SWITCH_PAUSE_S if is_switching else 1.0, 0.01 * 2 ** min(attempts, 7)) * (
+                0.5 + self.runtime.random() / 2
+            )
             await self.runtime.sleep(min(pause_s, until - now))
             left_s, attempts = min(self.patience_s, until - self.runtime.now()), attempts + 1
 

@@ -111,7 +111,9 @@ class LossWatch:
         self._share_at = NEVER_S
         await self.share()
         if self._continuity.pause() is not None:
-            self._share_at = self._now() + SHARE_EVERY_S
+            # A failover that has lost nothing is mostly proven so in its first moments.
+            noticed_s = self._now() - self._continuity.noticed_at
+            self._share_at = self._now() + min(SHARE_EVERY_S, max(SHARE_EVERY_S / 10, noticed_s / 2))
 
     async def _look(self) -> None:
         """Check a sample of the long leases, and all of them if there is any sign of a loss."""

@@ -57,7 +57,7 @@ class NodeWitness(Witness):
     def replicas(self) -> int:
         return self._map.replicas.get(self._node, 0)
 
-    def vouch(self, where: str) -> Generator[Query, list[Any], OutcomeUnknown | None]:
+    def vouch(self, where: str, *, is_heir: bool = False) -> Generator[Query, list[Any], OutcomeUnknown | None]:
         # One is enough, because a primary that reaches only a minority of them stops by itself.
         slots = self._map
         others = [node for node in slots.known_nodes() if node != self._node and node in slots.replicas]

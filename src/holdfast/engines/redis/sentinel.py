@@ -11,6 +11,7 @@ If none answers then, it reuses the connection, because their outage must not ma
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing
 from dataclasses import replace
@@ -26,6 +27,7 @@ from ..._transport.urls import ONLY_SERVICE
 from ..._util.clock import monotonic
 from ..._util.interruptions import raise_interruption
 from ...continuity import Continuity
+from ...contract import Switching
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from .async_links import AsyncRedisLink
@@ -42,6 +44,9 @@ A `Query` with these is sent on a new connection, which the answer has before th
 
 SILENT_S = 5.0
 """For this long, a Sentinel that did not answer is asked only if the others are too few."""
+
+SPREAD_S = 3.0
+"""How long the news of a failover takes to reach all Sentinels, which greet each other every two seconds."""
 
 
 class Opinion(NamedTuple):
@@ -64,6 +69,7 @@ class PrimarySearch:
         self._primary = ""
         self._continuity = continuity or Continuity()
         self.replicas = 0
+        self._successor = "", -math.inf  # a primary that only some Sentinels name yet, and until when to try it first
         self._silent_until: dict[str, float] = {}
         self._without_login: dict[str, RedisTarget] = {}
 
@@ -79,6 +85,9 @@ class PrimarySearch:
         named: dict[str, list[RedisTarget]] = {}
         """By address, the Sentinels that name it as the primary."""
         tried: set[str] = set()
+        successor, until = self._successor
+        if monotonic() < until and (connection := (yield from self._check(successor, [], []))):
+            return connection
         for number, sentinel in enumerate(sentinels):
             reply = yield from self._opinion(sentinel, 1 / (len(sentinels) - number + 1))
             if isinstance(reply, Exception):
@@ -109,11 +118,15 @@ class PrimarySearch:
             f"Sentinel; the errors were: {'; '.join(errors)}"
         )
 
-    def vouch(self, where: str, *, by_any: bool = False) -> Generator[Query, list[Any], OutcomeUnknown | None]:
+    def vouch(
+        self, where: str, *, is_heir: bool = False, by_any: bool = False
+    ) -> Generator[Query, list[Any], OutcomeUnknown | None]:
         """Return None if no failover from ``where`` has begun, and otherwise the error for that server's replies.
 
         An automatic failover needs a majority, so half of the Sentinels rule it out. Of a failover by command, only the
         one Sentinel that got the command knows, so all are asked. ``by_any`` takes the first consent instead.
+
+        The others learn of a failover up to two seconds later. While the new primary ``is_heir``, they need not have.
         """
         now, needed = monotonic(), 1 if by_any else (len(self._sentinels) + 1) // 2
         sentinels = sorted(self._sentinels, key=lambda one: self._silent_until.get(one.where, 0.0) > now)
@@ -130,9 +143,13 @@ class PrimarySearch:
         epoch = max((one.epoch for one in ours), default=-1)
         # One that has missed a failover has a lower epoch.
         if later := [one for one in opinions if one.primary != where and not 0 <= one.epoch <= epoch]:
+            self._successor = later[0].primary, monotonic() + SPREAD_S
             return Replaced(f"Redis at {where} has replied, but Sentinel has replaced it by {later[0].primary}")
         if any(b"failover_in_progress" in one.flags for one in ours):
-            return OutcomeUnknown(f"Redis at {where} has replied, but Sentinel has begun to replace it")
+            return Switching(f"Redis at {where} has replied, but Sentinel has begun to replace it")
+        if is_heir and consents:
+            # One that names the former primary, and finds it healthy, is about to begin no failover of its own.
+            consents += sum(opinion.primary != where and opinion.flags == [b"master"] for opinion in opinions)
         if consents < needed:
             return OutcomeUnknown(
                 f"Redis at {where} has replied, but may have been replaced: not all its replicas confirm that it "

@@ -14,8 +14,10 @@ from typing import Any, NamedTuple, Protocol
 
 from ..._transport.redis.protocol import ASKING, ErrorReply, ScriptCall, exception_for, wait_command
 from ..._transport.redis.target import RedisTarget
+from ..._util import clock
 from ..._util.clock import monotonic
 from ...continuity import LONGEST_PAUSE_S
+from ...contract import Switching
 from ...errors import OutcomeUnknown, Unavailable
 from . import cell_scripts, lock_scripts, marker_scripts, scripts, succession
 from .marker import Markers, Place, Sighting
@@ -27,6 +29,12 @@ CHECK_S = 1.0
 ACK_S = 0.1
 """How long the replicas have to acknowledge a write before the third party is asked."""
 
+
+SEALED_S = LONGEST_PAUSE_S * 2 / 3
+"""For how long after a promotion was noticed a client relies on the seal of the former primary, which lasts longer."""
+
+SETTLING_S = 2.0
+"""For this long after a promotion without a proof, the marker is checked ten times as often as otherwise."""
 
 GRANT_NOTHING = (
     *(scripts.LOOK, scripts.COUNT_CLAIMS, lock_scripts.LOOK_LOCK, lock_scripts.COUNT_IN_LOCKS),
@@ -44,7 +52,7 @@ class Group(NamedTuple):
     """For at least how long the primary has led."""
 
 
-class Replaced(OutcomeUnknown):
+class Replaced(Switching):
     """The server that replied is no longer the primary."""
 
 
@@ -56,8 +64,11 @@ class Overseer(Protocol):
         """How many replicas could take over, as far as it has said."""
         ...
 
-    def vouch(self, where: str) -> Generator[Query, list[Any], OutcomeUnknown | None]:
-        """Return None if the server at ``where`` still leads, and otherwise the error for its replies."""
+    def vouch(self, where: str, *, is_heir: bool = False) -> Generator[Query, list[Any], OutcomeUnknown | None]:
+        """Return None if the server at ``where`` still leads, and otherwise the error for its replies.
+
+        A server ``is_heir`` if it has just taken over, and no grant of its former primary can count any more.
+        """
         ...
 
     def group(self, where: str) -> Generator[Query, list[Any], Group]:
@@ -74,6 +85,7 @@ class Witness:
         """Until this time, a request needs nothing added."""
         self._markers = markers
         self._peer = ""  # the address that the newest connection leads to
+        self._heir = "", -math.inf  # a promoted server, and until when its former primary is known to be sealed
         self._check_at = -math.inf
         self._connected = 0  # the replicas at the last check
         self._most_connected = 0  # since the overseer was last asked, which may not have known of all
@@ -115,7 +127,10 @@ class Witness:
             if acknowledged < awaited:
                 self._awaited = acknowledged  # so a silent replica delays only one request after each check
             if acknowledged < max(overseer.replicas, self._most_connected):
-                error = (yield from overseer.vouch(where)) or (yield from self._count_vouched(where, bodies))
+                is_heir = self._heir[0] == where and monotonic() < self._heir[1]
+                error = (yield from overseer.vouch(where, is_heir=is_heir)) or (
+                    yield from self._count_vouched(where, bodies)
+                )
                 if error is None:
                     self._most_connected = self._connected
         if error is None:
@@ -189,13 +204,22 @@ class Witness:
 
     def _judge_promotion(self, overseer: Overseer, place: Place, found: Sighting) -> Generator[Query, list[Any], None]:
         """End the pause after a promotion that has lost nothing. Without a proof, the next check asks again."""
-        if found.promoted == found.intact or found.age_s(found.promoted) >= LONGEST_PAUSE_S:
+        age_s = found.age_s(found.promoted)
+        if age_s >= LONGEST_PAUSE_S:
             return
-        group = yield from overseer.group(place.where)
-        self._markers.date_promotion(place, found, group.promoted_s)
-        if group.others and (yield from succession.has_lost_nothing(self._markers, place, found, group.others)):
+        sealed_until = monotonic() - (clock.now() - found.sent) - age_s + SEALED_S
+        if found.promoted != found.intact:
+            group = yield from overseer.group(place.where)
+            self._markers.date_promotion(place, found, group.promoted_s)
+            if not group.others or not (
+                yield from succession.has_lost_nothing(self._markers, place, found, group.others)
+            ):
+                if age_s < SETTLING_S:  # the former primary may be just stepping down
+                    self._check_again_at(monotonic() + CHECK_S / 10)
+                return
             self._markers.clear_promotion(place, found.promoted)
             yield Query(None, [self._markers.call(marker_scripts.NOTE, place.part, "intact", found.promoted)])
+        self._heir = place.where, sealed_until
 
     def _check_again_at(self, at: float) -> None:
         self._check_at = at
