@@ -27,7 +27,7 @@ from functools import partial
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from ._util.pickling import by_name
-from .errors import OutcomeUnknown
+from .errors import OutcomeUnknown, Unavailable
 from .model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Signal, Snapshot, Turnstile
 
 T = TypeVar("T")
@@ -104,6 +104,10 @@ with_all_features = partial(Capabilities, fair=True, weighted=True, signals=True
 
 class Switching(OutcomeUnknown):
     """A server has replied, but is being replaced. Its successor is about to serve, so the retry comes soon."""
+
+
+class LongLeasesLost(Unavailable):
+    """The engine cannot answer a look yet, and will serve again before its longest leases would have expired."""
 
 
 def _unparsed(reply: Any) -> Any:

@@ -122,9 +122,8 @@ class EngineClient:
                     failed = f"the {operation} request to {self.engine.capabilities.engine} failed"
                     raise Unavailable(f"{failed} (the client {tried}): {error}") from error
                 is_switching = isinstance(error, Switching) and now - started < SWITCH_S
-            pause_s = min(SWITCH_PAUSE_S if is_switching else 1.0, 0.01 * 2 ** min(attempts, 7)) * (
-                0.5 + self.runtime.random() / 2
-            )
+            longest_s = SWITCH_PAUSE_S if is_switching else 1.0
+            pause_s = min(longest_s, 0.01 * 2 ** min(attempts, 7)) * (0.5 + self.runtime.random() / 2)
             await self.runtime.sleep(min(pause_s, until - now))
             left_s, attempts = min(self.patience_s, until - self.runtime.now()), attempts + 1
 

@@ -13,7 +13,7 @@ import pytest
 from holdfast._transport.operations import run
 from holdfast._transport.redis.nodes.connections import RequestPacker
 from holdfast._transport.redis.protocol import CHANNELS, ErrorReply, pack
-from holdfast.contract import Request
+from holdfast.contract import LongLeasesLost, Request
 from holdfast.engines.quorum import engine as engines
 from holdfast.engines.quorum.engine import QuorumEngine
 from holdfast.engines.quorum.nodes import QuorumNodes, RoundReplies
@@ -323,7 +323,8 @@ def test_an_emptied_majority_ends_long_leases_and_stops_all_locks_for_a_default_
     quorum.databases[0].forget()
     quorum.use(30)
     quorum.databases[1].forget()
-    assert quorum.call(quorum.engine.look(long)).claims == ()
+    with pytest.raises(LongLeasesLost):
+        quorum.call(quorum.engine.look(long))
     (renewal,) = quorum.engine.renew([(long, Claim("long", 1, HOUR_S, "inbox"))])
     assert quorum.call(renewal)["long"].state is State.GONE
     quorum.use(14)

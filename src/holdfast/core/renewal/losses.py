@@ -7,6 +7,7 @@ from collections.abc import Coroutine
 from typing import Any, Protocol
 
 from ...continuity import LONGEST_PAUSE_S
+from ...contract import LongLeasesLost
 from ...errors import HoldfastError
 from ...model import NEVER_S, Snapshot
 from .. import recovery
@@ -51,6 +52,7 @@ class LossWatch:
         self._look_at = NEVER_S
         self._last_checked = -NEVER_S  # the `noticed_at` of the last loss after which all long leases were checked
         self._last_shortening = -NEVER_S  # the `shortened_at` for which the waiters were last woken
+        self._all_lost_at = -NEVER_S  # when the engine last said that it has lost all long leases
         self._is_running = False
         # Any link may be the first to notice a loss, also that for signals. The other clients count from then.
         self._continuity.on_loss(self.follow_pause)
@@ -154,7 +156,7 @@ class LossWatch:
     def _is_proven_lost(self, missing: ClaimState) -> bool:
         # A quorum shows only what a majority reports, and a lease is still safe while one of its nodes is away.
         is_quorum = self._registry.engine.capabilities.engine == "quorum"
-        return not is_quorum or self._continuity.noticed_at > missing.admitted_at
+        return not is_quorum or max(self._continuity.noticed_at, self._all_lost_at) > missing.admitted_at
 
     async def _missing(self, held: list[ClaimState]) -> tuple[list[ClaimState], bool]:
         """Return the leases that the engine does not show as admitted, and whether it has answered for all."""
@@ -163,10 +165,14 @@ class LossWatch:
             replies = await self._registry.runtime.call_many(looks, recovery.CALL_S)
         except HoldfastError:
             return [], False
-        missing = [
-            claim_state
-            for claim_state, reply in zip(held, replies, strict=True)
-            if isinstance(reply, Snapshot) and all(view.id != claim_state.claim.id for view in reply.admitted)
-        ]
-        is_answered = all(isinstance(reply, Snapshot) for reply in replies)
+        missing = [claim_state for claim_state, reply in zip(held, replies, strict=True) if _lacks(reply, claim_state)]
+        if any(isinstance(reply, LongLeasesLost) for reply in replies):
+            self._all_lost_at = self._now()
+        is_answered = all(isinstance(reply, (Snapshot, LongLeasesLost)) for reply in replies)
         return [claim_state for claim_state in missing if claim_state.phase in HOLDING], is_answered
+
+
+def _lacks(reply: Snapshot | Exception, claim_state: ClaimState) -> bool:
+    if isinstance(reply, Snapshot):
+        return all(view.id != claim_state.claim.id for view in reply.admitted)
+    return isinstance(reply, LongLeasesLost)

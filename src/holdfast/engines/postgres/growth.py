@@ -63,6 +63,10 @@ class Growth:
         """Close the new ``connection`` and raise, if the server cannot spare it beside ``open_count`` others."""
         if not self._leaves_room:
             return
+        if connection.pooled:
+            # A pooler's limits cannot be read, and in session mode it makes other clients wait instead of refusing.
+            connection.close()
+            raise Unavailable(f"PostgreSQL at {connection.where} is behind a pooler: set max_connections= for more")
         (reply,) = connection.exchange([(USED_SHARE, ())], OPEN_S)
         if isinstance(reply, Exception):
             connection.close()

@@ -243,6 +243,8 @@ class PostgresListener:
         connection = self._connection
         assert connection is not None
         pg, relay = connection.pg, self._relay
+        if relay is not None:
+            relay.own()
         while not self._closing.is_set():
             if connection.closed:
                 raise Unavailable("a call has found it unusable")

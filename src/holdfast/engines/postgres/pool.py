@@ -209,7 +209,7 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
         # It is idle before the size rises, or the call that is let through would open a connection of its own.
         connection.idle_since = self._now()
         self._idle.append(self._note_open(connection))
-        self._size = min(self._size + 1, len(self._open)) or 1
+        self._size = max(1, min(self._size + 1, len(self._open)))
         if self.closed:
             self.discard_idle()
         self._wake()

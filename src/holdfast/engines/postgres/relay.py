@@ -36,6 +36,10 @@ class Relay:
     def wake(self) -> None:
         self._wake()
 
+    def own(self) -> None:
+        """Make the calling thread the owner."""
+        self._owner = self._system.thread_id()
+
     def exchange(self, calls: Sequence[Call], timeout_s: float, begins: bool) -> list[Any]:
         """Have the owner run `PostgresConnection.exchange`, and return its replies."""
         connection = self._connection
@@ -55,7 +59,6 @@ class Relay:
 
     def serve(self) -> None:
         """Make the oldest call that waits. Only the owner may call this."""
-        self._owner = self._system.thread_id()
         if (job := self._next_job()) is None:
             return
         left_s = max(0.001, job.until - self._system.monotonic())

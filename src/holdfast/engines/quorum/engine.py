@@ -23,7 +23,7 @@ from typing import Any
 from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk, pack_inbox, pack_milliseconds
 from ..._util import clock
 from ...continuity import Continuity
-from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request
+from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, LongLeasesLost, Request
 from ...errors import OutcomeUnknown, Unavailable, Unsupported
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, State, Turnstile
 from . import cell_openings, cell_reads, cells, listing, protocol, scripts
@@ -191,11 +191,11 @@ class QuorumEngine:
     def _look(self, nodes: QuorumNodes, turnstile: Turnstile) -> Operation[Snapshot]:
         try:
             return (yield from listing.look(nodes.size, turnstile, self._base_keys(turnstile)))
-        except (Unavailable, OutcomeUnknown):
+        except (Unavailable, OutcomeUnknown) as error:
             # The holder of a long lease learns of its loss by a look, which it must do before the nodes are back.
-            if not (yield from nodes.has_lost_long_leases()):
-                raise
-            return Snapshot(turnstile.kind, turnstile.name, 0, ())
+            if (yield from nodes.has_lost_long_leases()):
+                raise LongLeasesLost(str(error)) from error
+            raise
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         choice = cell_openings.ChosenCopy()

@@ -115,7 +115,7 @@ class QuorumLosses:
             self._maybe_restored.add(node)
         # A lease from after this time is still on a majority, or on a node that makes the others sit out.
         at, deciding = sorted((at, number) for number, at in enumerate(self._forgot_at))[-self._majority]
-        if at == -math.inf:
+        if now - at >= self.continuity.longest_pause_s:
             return
         moved_since = self._moved_since.get(deciding)
         if moved_since is None:

@@ -207,7 +207,8 @@ class Witness:
         age_s = found.age_s(found.promoted)
         if age_s >= LONGEST_PAUSE_S:
             return
-        sealed_until = monotonic() - (clock.now() - found.sent) - age_s + SEALED_S
+        since_sent_s = clock.now() - found.sent
+        noticed_at = monotonic() - since_sent_s - age_s
         if found.promoted != found.intact:
             group = yield from overseer.group(place.where)
             self._markers.date_promotion(place, found, group.promoted_s)
@@ -219,7 +220,7 @@ class Witness:
                 return
             self._markers.clear_promotion(place, found.promoted)
             yield Query(None, [self._markers.call(marker_scripts.NOTE, place.part, "intact", found.promoted)])
-        self._heir = place.where, sealed_until
+        self._heir = place.where, noticed_at + SEALED_S
 
     def _check_again_at(self, at: float) -> None:
         self._check_at = at

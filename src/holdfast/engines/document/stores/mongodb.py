@@ -99,7 +99,9 @@ class MongoStore(ServerStore):
             known_ids = self._election_ids
             found = documents.find_one({"_id": key})
             election_ids = _election_ids(documents.database.client)
-            if known_ids not in (None, election_ids) and None not in election_ids:
+            has_new_primary = known_ids is not None and known_ids != election_ids
+            is_replica_set = None not in election_ids
+            if has_new_primary and is_replica_set:
                 # Until its own first write has a majority, a new primary may show less than the old one had confirmed.
                 # That would look like a loss of data. A linearizable read waits for such a write.
                 found = documents.with_options(read_concern=ReadConcern("linearizable")).find_one({"_id": key})
