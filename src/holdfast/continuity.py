@@ -25,6 +25,9 @@ DRIFT = 1.02
 LONGEST_PAUSE_S = 15.0
 """The longest wait without ``recovery_s``. The holder of a longer lease looks at its claim three times as often."""
 
+RECENT_S = 2 * LONGEST_PAUSE_S
+"""A client that has heard from a server within this time knows that a loss which it notices is recent."""
+
 
 class Loss(NamedTuple):
     """One event in which claims may have been lost. Times are on the client's clock."""
@@ -37,6 +40,8 @@ class Loss(NamedTuple):
     life: str
     heard_at: float | None
     """When the client last heard from a server before the loss. It is None if the server has dated the loss."""
+    binds: bool
+    """Whether clients that have noticed nothing are to wait as well."""
 
 
 class Pause(NamedTuple):
@@ -125,6 +130,7 @@ class Continuity:
         most_s: float = math.inf,
         life: str = "",
         name: Hashable = None,
+        binds: bool = False,
     ) -> None:
         """Record that claims may have been lost, at least ``age_s`` ago. ``why`` completes "because …".
 
@@ -132,10 +138,13 @@ class Continuity:
         - ``life``: a text that all clients compute alike for the server's present history. Clients that report the
           same one share the time of the first report.
         - ``name``: what the server calls a loss that it has dated. A second report of it changes nothing.
+        - ``binds``: whether new clients are to wait too, once their engine has made them `suspect` a loss.
         """
         now = self._now()
         is_dated = age_s > 0 or name is not None
-        loss = Loss(now - age_s, why, covers, most_s, life, None if is_dated else self.heard_at)
+        # A client that was idle may be late by hours. What it notices must not stop those that have noticed nothing.
+        is_recent = now - self.heard_at < RECENT_S
+        loss = Loss(now - age_s, why, covers, most_s, life, None if is_dated else self.heard_at, binds and is_recent)
         for old_key, old in list(self._losses.items()):
             if not self._left_s(old, math.inf, now):
                 self._losses.pop(old_key, None)
@@ -143,10 +152,14 @@ class Continuity:
         key = part, object() if name is None else name
         is_ended = loss.at <= max(self._ended_at.get(part, -math.inf), self._ended_at.get(None, -math.inf))
         if self._left_s(loss, math.inf, now) and not is_ended and self._losses.setdefault(key, loss) is loss:
-            self.noticed_at = now
-            for follower in self._followers:
-                if (method := follower()) is not None:
-                    method()
+            self.suspect()
+
+    def suspect(self) -> None:
+        """Record that there may have been a loss. No admission counts until the client has read what others noted."""
+        self.noticed_at = self._now()
+        for follower in self._followers:
+            if (method := follower()) is not None:
+                method()
 
     def refute(self, name: Hashable, *, part: Hashable = None) -> None:
         """Record that the loss of this ``name`` has turned out to be none."""

@@ -21,7 +21,9 @@ from ..model import MARK, Claim, ClaimView, State, Turnstile
 T = TypeVar("T")
 
 LOSS = Turnstile(MARK, "loss", 1)
-"""Has the mark of the last loss. Its payload is a digest of the server's life, a space, and the reason."""
+"""Has the mark of the last loss. Its payload is a digest of the server's life, "!" if new clients are to
+wait too, a space, and the reason.
+"""
 
 ENDED = Turnstile(MARK, "loss-ended", 1)
 """Has a mark for a short time after an operator has ended the pause. Its payload is its TTL in seconds."""
@@ -62,8 +64,11 @@ async def share(caller: Caller) -> None:
             await _call(caller, continuity.board.share())
         elif _keeps_loss_marks(caller.engine.capabilities):
             await _learn_of_end(caller)
-            for loss in continuity.undated():
+            undated = continuity.undated()
+            for loss in undated:
                 await _date(caller, loss)
+            if not undated and continuity.pause() is None:
+                await _join_pause(caller)
 
 
 async def current_pause(caller: Caller) -> Pause | None:
@@ -113,6 +118,15 @@ async def _learn_of_end(caller: Caller) -> float:
     return age_s
 
 
+async def _join_pause(caller: Caller) -> None:
+    """Keep the pause that another client has begun, although this one has noticed no loss."""
+    if (mark := await _find(caller, LOSS)) is None:
+        return
+    life, _, why = mark.payload.partition(b" ")
+    if life.endswith(b"!"):
+        caller.continuity.lost(why.decode(errors="replace"), _least_age_s(mark), name=mark.id)
+
+
 async def _date(caller: Caller, loss: Loss) -> None:
     """Count ``loss`` from when another client has noticed it, or else leave a mark for the others."""
     life = b"%08x" % zlib.crc32(loss.life.encode())
@@ -124,7 +138,8 @@ async def _date(caller: Caller, loss: Loss) -> None:
         if is_same_loss:
             caller.continuity.date(loss, _least_age_s(mark))
             return
-    await _replace(caller, LOSS, mark, LOSS_KEPT_S, b"%b %b" % (life, loss.why.encode()[:200]))
+    payload = life + (b"! " if loss.binds else b" ") + loss.why.encode()[:200]
+    await _replace(caller, LOSS, mark, LOSS_KEPT_S, payload)
     caller.continuity.date(loss, 0.0)
 
 

@@ -148,6 +148,7 @@ def test_a_promotion_keeps_others_out_unless_commits_waited_for_a_standby(
     promote(standby, server)
     server.kill()
     assert is_let_in(client, "another") is is_synchronous
+    assert is_let_in(connect(standby.url, patience_s=30.0), "new") is is_synchronous  # by the mark of the first client
 
 
 def shut_down(server: LivePostgres) -> None:

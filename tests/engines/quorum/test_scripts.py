@@ -5,6 +5,7 @@ The nodes are databases of the simulator's Redis server, whose clock the tests s
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection
 from typing import Any, TypeVar
 
@@ -87,7 +88,8 @@ class Quorum:
         """Make a call each second."""
         for _ in range(seconds):
             self.now += 1.0
-            self.claims()
+            with contextlib.suppress(LongLeasesLost):
+                self.claims()
 
 
 @pytest.fixture

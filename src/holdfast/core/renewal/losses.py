@@ -21,6 +21,8 @@ LOOK_EVERY_S = LONGEST_PAUSE_S / 3
 
 LOOKS_AT_ONCE = 256
 
+MOST_NAMED = 10_000
+
 
 class Registry(recovery.Caller, Protocol):
     """What `LossWatch` needs of the renewer."""
@@ -52,6 +54,7 @@ class LossWatch:
         self._look_at = NEVER_S
         self._last_checked = -NEVER_S  # the `noticed_at` of the last loss after which all long leases were checked
         self._last_shortening = -NEVER_S  # the `shortened_at` for which the waiters were last woken
+        self._named = -NEVER_S, set[str]()  # the `noticed_at` of a loss, and the locks that were logged as held back
         self._all_lost_at = -NEVER_S  # when the engine last said that it has lost all long leases
         self._is_running = False
         # Any link may be the first to notice a loss, also that for signals. The other clients count from then.
@@ -66,6 +69,16 @@ class LossWatch:
         if self._share_at == NEVER_S:
             self._share_at = self._now()
             self._registry.wake()
+
+    def is_news(self, address: str) -> bool:
+        """Note that a lock is held back, and return whether the log still lacks that for the last loss."""
+        noticed_at, named = self._named
+        if noticed_at != self._continuity.noticed_at or len(named) >= MOST_NAMED:
+            named = set[str]()
+            self._named = self._continuity.noticed_at, named
+        is_new = address not in named
+        named.add(address)
+        return is_new
 
     def may_learn(self) -> bool:
         """Return whether `share` may show that the pause is over. What a board has dated, it has told already."""

@@ -105,9 +105,10 @@ class ClaimRegistry(ABC):
         wait_s, why = self.continuity.doubt(claim_state.turnstile, claim_state.claim.ttl_s)
         if not wait_s or claim_state.admitted or not claim_state.guards:
             return 0.0
-        message = "%s is held back until a lease that the engine may have lost has run out: %s"
-        until = datetime.fromtimestamp(self.runtime.wall() + wait_s, UTC)
-        self.warn(message, claim_state.turnstile.address, f"{why} (until {until:%H:%M:%S} UTC at the latest)")
+        if self.losses.is_news(claim_state.turnstile.address):
+            message = "%s is held back until a lease that the engine may have lost has run out: %s"
+            until = datetime.fromtimestamp(self.runtime.wall() + wait_s, UTC)
+            self.warn(message, claim_state.turnstile.address, f"{why} (until {until:%H:%M:%S} UTC at the latest)")
         if (life := claim_state.life) is not None:
             life.step("held_back", claim_state.turnstile, claim_state.claim, claim_state.token, why, wait_s)
         self.losses.follow_pause()

@@ -155,7 +155,7 @@ class PostgresConnection:
             raise errors.statement_pooling(self.where)
         if exists != b"t":
             self._create_schema(until)
-        state = self._row(history.STATE.replace("@schema@", f'"{schema}"'), until)
+        state = self._row(self.target.history.state_query(schema), until)
         if (layout := state[0].decode() or "unknown") != str(LAYOUT):
             raise other_layout(f'the PostgreSQL schema "{schema}"', layout, LAYOUT)
         lineage = [self._value_if_allowed(text, until) for text in history.LINEAGE]

@@ -18,6 +18,7 @@ from urllib.parse import quote
 
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, Request, with_all_features
 from ...core import turnstile as rule
+from ...core.recovery import LOSS
 from ...model import (
     MARK,
     NEVER_S,
@@ -78,6 +79,7 @@ class PostgresEngine:
         self.identity = f"{self.target.identity}#{namespace}"
         self.continuity = self.target.history.continuity
         self._space = f"{quote(namespace, safe='')}:"
+        self.target.history.loss_address = self._key(LOSS.address)
         self._tied = _bool(self.target.ends_with_connection)
 
     @property

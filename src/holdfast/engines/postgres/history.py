@@ -12,7 +12,8 @@ STATE = f"""SELECT version, {WITNESS}, pg_catalog.txid_snapshot_xmax(pg_catalog.
   pg_catalog.concat('@schema@.meta'::regclass::oid, ' ', pg_catalog.date_part('epoch', created)),
   CASE WHEN pg_catalog.current_setting('synchronous_commit') = 'off'
     THEN pg_catalog.date_part('epoch', pg_catalog.pg_stat_get_bgwriter_stat_reset_time()) END,
-  pg_catalog.date_part('epoch', pg_catalog.now() - greatest(created, pg_catalog.pg_postmaster_start_time()))
+  pg_catalog.date_part('epoch', pg_catalog.now() - greatest(created, pg_catalog.pg_postmaster_start_time())),
+  EXISTS (SELECT FROM @schema@.turnstile WHERE address = pg_catalog.decode('@loss@', 'hex') AND admitted > 0)
 FROM (
   SELECT max(version) AS version, max(pg_catalog.to_jsonb(m) ->> 'created')::timestamptz AS created FROM @schema@.meta m
 ) meta"""
@@ -53,16 +54,21 @@ class ServerHistory:
         self.continuity = Continuity()
         self.life = b""
         """Names the schema, and the run of the server, that the newest connection found. No other's word counts."""
+        self.loss_address = b""
+        """The address of the turnstile in which clients leave the mark of a loss."""
         self._is_replicated = False
         self._server: _Primary | None = None
         self._transaction = 0  # the highest id of a transaction that granted or renewed something
+
+    def state_query(self, schema: str) -> str:
+        return STATE.replace("@schema@", f'"{schema}"').replace("@loss@", self.loss_address.hex())
 
     def meet(self, place: tuple[str, str], state: list[bytes], lineage: list[bytes]) -> bytes:
         """Judge the primary at ``place`` by the results of `STATE` and `LINEAGE`, and return its life.
 
         Raises `Unavailable` if one at another place has succeeded it. At the same place, it has been restored.
         """
-        _, life, commits, _, next_transaction, schema, recovered, age_s = state
+        _, life, commits, _, next_transaction, schema, recovered, age_s, has_loss_mark = state
         last = self._server
         system, timeline = lineage
         new = _Primary(place, system, schema, timeline, recovered)
@@ -73,6 +79,8 @@ class ServerHistory:
             self._compare(new, last, life, lacks_commits)
         if life != self.life:
             self._note_commits(commits)
+            if has_loss_mark == b"t":
+                self.continuity.suspect()
         if last is not None and not _is_replaced(new, last):
             # With listen_url=, the connection for signals may have other settings and rights than those for calls.
             new = new._replace(
@@ -89,7 +97,8 @@ class ServerHistory:
         # Clients share the time of a loss if they give it the same name, whichever sign of it each has seen.
         branch = (new.system, new.schema, new.timeline)
         if _is_replaced(new, last):
-            self._lost("its database or schema was replaced", *branch)
+            # A test suite does this, and then makes new clients. A client that is left over must not stop those.
+            self._lost("its database or schema was replaced", *branch, binds=False)
         elif has_earlier_timeline and new.place != last.place:
             raise Unavailable(
                 f"PostgreSQL at {':'.join(new.place)} is a former primary, which {':'.join(last.place)} has "
@@ -104,9 +113,9 @@ class ServerHistory:
             # A restored copy may hold the mark of an earlier loss on the same branch.
             self._lost("it has gone back to an earlier state", *branch, life)
 
-    def _lost(self, why: str, *name: bytes) -> None:
+    def _lost(self, why: str, *name: bytes, binds: bool = True) -> None:
         # The server's own age says nothing: another may have granted leases until just now.
-        self.continuity.lost(why, life=b" ".join(name).decode())
+        self.continuity.lost(why, life=b" ".join(name).decode(), binds=binds)
         self._transaction = 0
 
     def _note_commits(self, level: bytes) -> None:

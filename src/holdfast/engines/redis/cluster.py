@@ -101,10 +101,15 @@ class NodeWitness(Witness):
             return Group(None)
         # A failed primary without slots may have led this shard in between. A node's line has slots after 8 fields.
         lines = [line.split() for line in nodes.splitlines()]
-        if any(b"master" in line[2] and b"fail" in line[2] and len(line) == 8 for line in lines):
+        without_slots = [line for line in lines if b"master" in line[2] and len(line) == 8]
+        if any(b"fail" in line[2] for line in without_slots):
             return Group(None)
         shards = (shard for _, shard in self._map.ranges(ranges, self._node) if shard[0] == self._node)
-        return Group([self._map.cluster.node.at(*replica) for replica in next(shards, [])[1:]])
+        replicas = next(shards, [])[1:]
+        # The successor hears only some seconds later that its former primary has become its replica.
+        strangers = [self._map.parse_address(line[1].partition(b"@")[0].decode(), self._node) for line in without_slots]
+        at = self._map.cluster.node.at
+        return Group([at(*node) for node in replicas], strangers=[at(*node) for node in strangers])
 
 
 class ClusterNodes(ServerLink[L, S]):

@@ -20,7 +20,7 @@ from ..._transport.redis.nodes.handshake import GET_SYNCING, is_synced
 from ..._transport.redis.protocol import ErrorReply, ScriptCall, bulk, pack
 from ..._transport.redis.script import Script
 from ..._util import clock
-from ...continuity import DRIFT, LONGEST_PAUSE_S, Continuity, Covers
+from ...continuity import DRIFT, RECENT_S, Continuity, Covers
 from ...contract import Request
 from ...model import Turnstile
 from .keys import RedisKeys
@@ -267,7 +267,7 @@ def _passed_ms(known: Sighting) -> float:
 
 
 def _is_recent(known: Sighting) -> bool:
-    return _passed_ms(known) < 2 * LONGEST_PAUSE_S * 1000
+    return _passed_ms(known) < RECENT_S * 1000
 
 
 def _is_restarted(known: Sighting, found: Sighting) -> bool:

@@ -45,18 +45,23 @@ class Replication(NamedTuple):
 
 
 def has_lost_nothing(
-    markers: Markers, place: Place, found: Sighting, others: Sequence[RedisTarget]
+    markers: Markers, place: Place, found: Sighting, others: Sequence[RedisTarget], strangers: Sequence[RedisTarget]
 ) -> Generator[Query, list[Any], bool]:
-    """Return whether the promotion in ``found`` is proven harmless. ``others`` are all other servers of its group."""
+    """Return whether the promotion in ``found`` is proven harmless.
+
+    ``others`` are all other servers that are known to be in its group. ``strangers`` may be in it too.
+    """
     noticed, run, history, vouched = found.heir.split(b" ") if found.heir else (b"",) * 4
     # A client with the marker's layout 1 notes no heir. And the successor may be that of a primary in between.
     if noticed != b"%d" % found.promoted or history != found.former or (successor := (yield from _ask(None))) is None:
         return False
     predecessor: tuple[RedisTarget, Replication] | None = None
-    for server in others:
+    for server in (*others, *strangers):
         node = yield from _ask(server)
         if node is not None and node.run == run:
             predecessor = server, node
+        elif node is not None and server in strangers and history not in (node.history, node.former_history):
+            continue  # such as a new node that has no slots yet
         elif node is None or node.is_primary or node.history not in (history, successor.history):
             return False  # it may have been the primary in between
     if predecessor is None or successor.former_history != history:

@@ -50,6 +50,8 @@ class Group(NamedTuple):
     """All its servers but the primary, or None if one of them is unknown or down."""
     promoted_s: float = 0.0
     """For at least how long the primary has led."""
+    strangers: Sequence[RedisTarget] = ()
+    """Servers that belong to no group as far as is known. One may be the former primary."""
 
 
 class Replaced(Switching):
@@ -212,9 +214,8 @@ class Witness:
         if found.promoted != found.intact:
             group = yield from overseer.group(place.where)
             self._markers.date_promotion(place, found, group.promoted_s)
-            if not group.others or not (
-                yield from succession.has_lost_nothing(self._markers, place, found, group.others)
-            ):
+            proof = succession.has_lost_nothing(self._markers, place, found, group.others or (), group.strangers)
+            if group.others is None or not (yield from proof):
                 if age_s < SETTLING_S:  # the former primary may be just stepping down
                     self._check_again_at(monotonic() + CHECK_S / 10)
                 return
