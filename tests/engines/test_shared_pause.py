@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 import shutil
 import warnings
 from collections.abc import Callable, Iterator
@@ -96,6 +97,7 @@ def is_let_in(client: Any, name: str) -> bool:
 @pytest.mark.parametrize("deployment", [on_etcd, on_zookeeper, on_mysql], indirect=True)
 def test_an_idle_client_and_its_forked_child_do_not_wait_anew(deployment: Deployment) -> None:
     first, idle = deployment.connect(), deployment.connect()
+    time.sleep(2)  # etcd rounds ages to seconds, and a mark that may be older than the last call is ignored
     deployment.lose_data()
     first.lock("x", ttl_s=5).acquire(timeout_s=60).release()
     assert first.session.engine.continuity.noticed_at > 0
@@ -111,6 +113,24 @@ def test_an_idle_client_and_its_forked_child_do_not_wait_anew(deployment: Deploy
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     assert is_let_in(idle, "parent")
     assert idle.session.engine.continuity.noticed_at > 0
+
+
+@pytest.mark.parametrize("deployment", [on_etcd], indirect=True)
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_forked_child_notices_a_loss_that_its_parent_would_have(deployment: Deployment, is_first: bool) -> None:
+    parent, busy = deployment.connect(), deployment.connect()
+    deployment.lose_data()
+    if not is_first:  # each refused try raises the revision, and at last beyond the parent's
+        assert not any(is_let_in(busy, f"try {number}") for number in range(10))
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)  # about the threads of the parent
+        child = os.fork()
+    if not child:
+        try:
+            os._exit(1 if is_let_in(parent, "child") else 0)
+        finally:
+            os._exit(2)
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
 
 
 @pytest.mark.parametrize("deployment", [on_etcd, on_zookeeper, on_mysql, on_mongodb], indirect=True)

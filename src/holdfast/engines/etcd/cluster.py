@@ -44,7 +44,7 @@ class JoinedCluster:
         is_unopposed = set(ids) == {id} and turn - votes[member][1] >= self._addresses
         if id != self.id and (2 * ids.count(id) > self._addresses or (is_unopposed and 2 * size >= self._addresses)):
             if self.id is not None:
-                self.continuity.lost("another etcd cluster has taken its place", life=repr(id))
+                self.continuity.lost("another etcd cluster has taken its place", life=repr(id), binds=True)
                 self._begin_life()
             self.continuity.saw(id)
             self.id = id
@@ -65,7 +65,7 @@ class JoinedCluster:
 
     def report_loss(self, why: str) -> None:
         # As `Continuity.saw` names it, so that clients share a loss however each has noticed it.
-        self.continuity.lost(why, life=repr(self.id))
+        self.continuity.lost(why, life=repr(self.id), binds=True)
 
     def _begin_life(self) -> None:
         self.life += 1

@@ -6,6 +6,7 @@ decides by its own clock when a lease has expired. A waiter watches the keys of 
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
@@ -15,6 +16,7 @@ from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence,
 from ..common.batches import by_turnstile
 from ..common.cell_change import PutArguments
 from .cells import check_size
+from .cluster import JoinedCluster
 from .links import AsyncEtcdLink, EtcdLink
 from .listing import list_page, look
 from .queue import space_of
@@ -46,6 +48,8 @@ class EtcdEngine:
         self._space = space_of(namespace)
         self.identity = f"{self.target.identity}#{namespace}"
         self.continuity = Continuity()
+        self._newest: JoinedCluster | None = None  # what the newest link knows, and the process that has made it
+        self._pid = 0
         self.capabilities = with_all_features(
             engine="etcd",
             scope="fleet",
@@ -62,10 +66,23 @@ class EtcdEngine:
         )
 
     def blocking_link(self) -> BlockingLink:
-        return EtcdLink(self.target, self._space, self.continuity)
+        link = EtcdLink(self.target, self._space, self.continuity)
+        self._inherit(link.state.cluster)
+        return link
 
     def async_link(self) -> AsyncLink:
-        return AsyncEtcdLink(self.target, self._space, self.continuity)
+        link = AsyncEtcdLink(self.target, self._space, self.continuity)
+        self._inherit(link.state.cluster)
+        return link
+
+    def _inherit(self, cluster: JoinedCluster) -> None:
+        """Let the first link of a forked child notice a loss that its parent would have noticed."""
+        if self._newest is not None and self._pid != os.getpid():
+            cluster.latest = self._newest.latest
+            # After a loss, others may have raised the revision beyond the parent's. But they have left a mark.
+            self.continuity.suspect()
+        self._newest = cluster
+        self._pid = os.getpid()
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda link: _ping())
