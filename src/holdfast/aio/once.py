@@ -44,7 +44,7 @@ class _RunLock(Lock):
             return await lock._exit(entry, error)
         entry.lease._stop_cancelling(None)  # asyncio only
         self._run.handle = releasing.end_block(entry, self._spec.turnstile.address)
-        entry.held.lend(self._spec.key, entry.lease)
+        entry.held.lend(self._spec.key, entry.lease, self._run)
         return None
 
 

@@ -8,6 +8,7 @@ certainly never end.
 from __future__ import annotations
 
 import contextlib
+import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
@@ -236,11 +237,17 @@ class HeldLeases:
         if earlier:
             self.push(earlier[-1].key, lease, block, traced=earlier[-1].origin is not None)
 
-    def lend(self, key: str, lease: Any) -> None:
-        """Record that the running work has finished with ``lease``, which its transaction keeps until the commit."""
+    def lend(self, key: str, lease: Any, keeper: object) -> None:
+        """Record that the running work has finished with ``lease``, which ``keeper`` keeps for its transaction."""
         kept = self.push(key, lease)
         kept.is_given_back = True  # no call of `release()` is meant for it
         kept.is_lent = True
+        # A transaction that is dropped frees its lease by being collected, which this record must not prevent.
+        weakref.finalize(keeper, self._drop, kept).atexit = False
+
+    def _drop(self, kept: Acquisition) -> None:
+        kept.lease = None
+        self.remove(kept)
 
     def lent(self, key: str) -> Any:
         """Return the lease that the running work's transaction keeps, or None. A wait for it could never end."""

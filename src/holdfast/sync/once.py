@@ -45,7 +45,7 @@ class _RunLock(Lock):
         if not self._run.keeps_lease:
             return lock._exit(entry, error)
         self._run.handle = releasing.end_block(entry, self._spec.turnstile.address)
-        entry.held.lend(self._spec.key, entry.lease)
+        entry.held.lend(self._spec.key, entry.lease, self._run)
         return None
 
 
