@@ -66,12 +66,6 @@ EXCUSES = (
         (LOST,),
         "PostgreSQL confirms a commit before an asynchronous standby has it.",
     ),
-    Excuse(
-        ("postgres-async",),
-        ("failover", "rolling"),
-        (PAUSED,),
-        "A promoted asynchronous standby cannot prove that it has every commit. A synchronous one costs no pause.",
-    ),
 )
 
 
