@@ -325,6 +325,8 @@ class _PeerLink(RedisLink):
 
 def peer_of(sock: Any) -> str:
     """Return the address at the other end of a socket, as Redis would write its own, or nothing if it is not known."""
+    if sock is None:  # a transport of asyncio need not name its socket
+        return ""
     try:
         peer = sock.getpeername()
     except OSError as error:
