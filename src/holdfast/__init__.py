@@ -68,7 +68,7 @@ _NAMES = {
 
 TYPE_CHECKING = False  # Type checkers take it for True. Importing `typing` would double the time of this import.
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable, Generator, Iterator
 
     from . import aio as aio
     from . import testing as testing
@@ -216,6 +216,7 @@ class _ImportGate:
 
     WAIT_S = 10.0
     """How long one side waits for the other, which may need a lock of the waiting thread."""
+    NAP_S = 0.001
 
     def __init__(self) -> None:
         self._importers: dict[object, int] = {}
@@ -223,17 +224,21 @@ class _ImportGate:
         self.before_fork: list[Callable[[], object]] = []
         """Python's own list would leave out a hook that an import registers while the fork waits for it."""
 
+    def _naps(self) -> Iterator[bool]:
+        """Return True for each nap of one wait. They are counted, since a test may have frozen the clock."""
+        return (True for _ in range(round(self.WAIT_S / self.NAP_S)))
+
     @contextlib.contextmanager
     def importing(self) -> Generator[None, None, None]:
         """Make forks of other threads wait for the block, which imports something."""
         thread_id = _thread.get_ident()
         key = object()
-        until = time.monotonic() + self.WAIT_S
+        naps = self._naps()
         try:
             self._importers[key] = thread_id
-            while self._forkers - {thread_id} and time.monotonic() < until:
+            while self._forkers - {thread_id} and next(naps, False):
                 self._importers.pop(key, None)
-                time.sleep(0.001)
+                time.sleep(self.NAP_S)
                 self._importers[key] = thread_id
             yield
         finally:
@@ -241,15 +246,15 @@ class _ImportGate:
 
     def prepare_fork(self) -> None:
         """Wait for the imports of other threads, call the hooks, and hold back new imports."""
-        until = time.monotonic() + self.WAIT_S
+        naps = self._naps()
         # The hooks take mutexes, and wait for threads that may have to import. So the gate is open while they run.
-        self._close(until)
+        self._close(naps)
         self.open()
         hooks = list(self.before_fork)
         try:
             self._call(hooks)
         finally:
-            self._close(until)
+            self._close(naps)
             self._call(self.before_fork[len(hooks) :])
 
     @staticmethod
@@ -259,12 +264,12 @@ class _ImportGate:
             for hook in hooks:
                 stack.callback(hook)
 
-    def _close(self, until: float) -> None:
+    def _close(self, naps: Iterator[bool]) -> None:
         thread_id = _thread.get_ident()
         self._forkers.add(thread_id)
-        while set(self._importers.copy().values()) - {thread_id} and time.monotonic() < until:
+        while set(self._importers.copy().values()) - {thread_id} and next(naps, False):
             self._forkers.discard(thread_id)
-            time.sleep(0.001)
+            time.sleep(self.NAP_S)
             self._forkers.add(thread_id)
 
     def open(self) -> None:
