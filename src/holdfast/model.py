@@ -246,4 +246,4 @@ CHANGED = "changed"  # a claim entered or left a watched turnstile
 UNSURE = "unsure"  # the connection that keeps the client's leases alive broke, so they may be lost
 GONE = "gone"  # the engine no longer has this claim
 LOST = "lost"  # from the client itself: the lease was lost
-NUDGE = "nudge"  # from the client itself: this only wakes a thread or task
+NUDGE = "nudge"  # this grants nothing, and only wakes a thread or task

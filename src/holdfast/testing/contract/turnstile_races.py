@@ -11,7 +11,7 @@ import time
 import pytest
 
 from ..._util.clock import monotonic
-from ...model import ADMITTED, State, Turnstile
+from ...model import ADMITTED, NUDGE, Signal, State, Turnstile
 from .cell_races import race as race
 from .raced_queue import LONG_S, RacedQueue
 from .racing import TRIES, Race, Racer, RaceRound
@@ -29,7 +29,9 @@ def test_an_enter_that_races_a_leave_gets_its_turn(race: Race, ahead: int) -> No
         queue.fill(*[holder] * (1 + ahead))
         round.run(lambda: queue.leave(holder, "a"), lambda: queue.enter(other, "new"))
         if is_told and queue.told[queue.id("new")].status.state is State.WAITING:
-            other.hears(ADMITTED, queue.id("new"))
+            # An engine that cannot name the token in its signal nudges the waiter, which then asks for its state.
+            signals = {Signal(kind, queue.id("new")) for kind in (ADMITTED, NUDGE)}
+            eventually(lambda: not signals.isdisjoint(other.signals), what=f"none of {signals} has come")
         queue.check_and_empty(holder)
 
     race.repeat(play)
