@@ -73,6 +73,12 @@ def connections(server: ServerProcess | None) -> int:
     return len(ours & {f"socket:[{row[9]}]" for row in rows if row[2].endswith(to) and row[3] == established})
 
 
+@pytest.fixture(autouse=True)
+def no_looks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The periodic check of a long lease is no cost of a waiter or a hand-over, as a renewal is none."""
+    monkeypatch.setattr("holdfast.core.renewal.losses.LOOK_EVERY_S", 3600.0)
+
+
 # -- the tasks of one process
 
 

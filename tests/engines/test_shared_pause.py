@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
-import time
 import shutil
+import time
 import warnings
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple

@@ -312,7 +312,8 @@ def test_the_functions_of_an_earlier_release_are_replaced_under_its_holders_and_
 
     holder = start(release)
     token, theirs = holder.do("acquire", "x", TTL_S), functions()
-    assert [name for name in theirs if name.startswith("revision")] == (["revision_4"] if release == "third" else [])
+    revisions = {"third": ["revision_4"], "fourth": ["revision_4", "revision_5"]}.get(release, [])
+    assert sorted(name for name in theirs if name.startswith("revision")) == revisions
     assert hf.lock("x").try_acquire() is None
     ours = functions()
     assert "revision_5" in ours

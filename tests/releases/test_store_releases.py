@@ -139,7 +139,7 @@ def test_what_an_older_release_has_deleted_is_purged_by_agreement_while_it_runs(
         for key in ("stays", "gone"):
             older.call("set", key, "old")
         older.call("delete", "gone")
-        assert max(lifetimes()) > 0
+        assert (max(lifetimes()) > 0) == (release != "fourth")  # earlier releases let the mark of a deletion expire
         admin.repair()
         assert lifetimes() == [-1] * 3
         monkeypatch.setattr(copying, "GRACE_MS", -10_000)

@@ -27,15 +27,15 @@ class Group(NamedTuple):
 GROUPS = (
     Group("protocols", 75, ("core", "runtime")),
     Group("both APIs", 15, ("api", "testing")),
-    Group("contract", 20, ("contract",), r"\[(memory|redis|sqlite-blocking|store-blocking)\b"),
+    Group("contract", 16, ("contract",), r"\[(memory|redis|sqlite-blocking|store-blocking)\b"),
     Group("Redis", 20, ("engines/redis", "engines/common")),
-    Group("placement", 40, ("placement",)),
+    Group("placement", 37, ("placement",)),
     Group("routing", 15, ("routing/test_router.py", "routing/test_routes.py", "routing/test_outcomes.py")),
-    Group("store", 25, ("store/client", "store/data", "store/node", "store/protocol")),
+    Group("store", 24, ("store/client", "store/data", "store/node", "store/protocol")),
     Group("simulator", 20, ("simulator/test_seeds.py",), r"\[(memory|store)-(?!redis).*-1\]"),
     Group("one process", 25, ("one_process",)),
-    Group("ownership", 15, ("programs/test_drawn.py", "programs/test_ownership.py")),
-    Group("examples", 10, ("docs/test_examples.py", "docs/test_guarantees.py")),
+    Group("ownership", 5, ("programs/test_drawn.py", "programs/test_ownership.py")),
+    Group("examples", 9, ("docs/test_examples.py", "docs/test_guarantees.py")),
 )
 OVERHEAD = Group("collection and servers", 55, ())
 

@@ -50,6 +50,7 @@ CALLERS = {
     "engines/redis/lock_scripts.py": ("engines/redis/locks.py", ""),
     "engines/redis/scripts.py": ("engines/redis/engine.py", "_enter_call|_look_call"),
     "engines/redis/cell_scripts.py": ("engines/redis/engine.py", "open|put|read"),
+    "engines/redis/marker_scripts.py": ("engines/redis/marker.py", "call"),
     "engines/quorum/scripts.py": ("engines/quorum/protocol.py", ""),
     "engines/quorum/cell_scripts.py": ("engines/quorum/cell_copies.py", ""),
     "engines/postgres/cell.sql": ("engines/postgres/engine.py", "open|put|read"),

@@ -40,7 +40,7 @@ def may_end_elsewhere(exit_call: object, *, stops_loop: bool) -> bool:
 
 def _may_be_handed_on(holder: Any, *, stops_loop: bool) -> bool:
     """Return whether another thread or task may get to the exit that ``holder`` has."""
-    kind = cast(object, type(holder))
+    kind = cast(Any, type(holder))
     if kind in (FrameType, CoroutineType) or (kind is AsyncGeneratorType and stops_loop):
         return False
     if kind not in (GeneratorType, AsyncGeneratorType):
@@ -59,7 +59,8 @@ def _exit_of_helper(generator: object) -> object:
     """
     referrers = gc.get_referrers(generator)
     # An object refers to its attributes directly, or through a dictionary.
-    if attributes := [found for found in referrers if type(found) is dict and "gen" in found]:
+    attributes: list[object] = [found for found in referrers if type(found) is dict and "gen" in found]
+    if attributes:
         referrers += gc.get_referrers(*attributes)
     helpers = [found for found in referrers if type(found).__module__ == "contextlib"]
     for found in gc.get_referrers(*helpers) if helpers else ():

@@ -95,7 +95,7 @@ async def _refuse(connection: HTTPConnection, error: Exception) -> JSONResponse 
     busy = isinstance(error, AcquireTimeout)
     detail = "another request holds the lock" if busy else "locks are not available"
     if isinstance(error, AcquireTimeout) and error.held_back_s:
-        detail = "the lock is held back after a failure of the lock server"
+        detail = "the lock is held back after a failure of its engine"
     return JSONResponse({"detail": detail}, 409 if busy else 503, {"Retry-After": "1"})
 
 

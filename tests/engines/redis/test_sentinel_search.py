@@ -10,6 +10,7 @@ pytest.importorskip("redis")
 
 from holdfast._transport.operations import run
 from holdfast._transport.redis.protocol import ErrorReply
+from holdfast.contract import Switching
 from holdfast.engines.redis.deployments import SentinelAddresses, deployment_at
 from holdfast.engines.redis.sentinel import ROLE_AND_PING, PrimarySearch
 from holdfast.engines.redis.witness import Query, Replaced
@@ -127,7 +128,7 @@ OLDER, BUSY, DOWN = {"config-epoch": "0"}, {"flags": "master,failover_in_progres
         pytest.param("baa", {"s0:1": OLDER}, type(None), id="one has missed the failover to it"),
         pytest.param("aaa", {"s2:1": BUSY | {"ip": "b"}}, type(None), id="the failover to it is being finished"),
         pytest.param("a--", {}, OutcomeUnknown, id="cut off with one"),
-        pytest.param("aaa", {"s2:1": BUSY}, OutcomeUnknown, id="the last has begun a failover"),
+        pytest.param("aaa", {"s2:1": BUSY}, Switching, id="the last has begun a failover"),
         pytest.param("aaa", {"s0:1": DOWN, "s1:1": DOWN}, OutcomeUnknown, id="most cannot reach it"),
         pytest.param("aab", {"s0:1": OLDER, "s1:1": OLDER}, Replaced, id="most have missed the failover from it"),
         pytest.param("aab", {f"s{n}:1": {"refuses": ""} for n in range(3)}, Replaced, id="none tells its epoch"),

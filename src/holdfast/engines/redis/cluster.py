@@ -105,7 +105,7 @@ class NodeWitness(Witness):
         if any(b"fail" in line[2] for line in without_slots):
             return Group(None)
         shards = (shard for _, shard in self._map.ranges(ranges, self._node) if shard[0] == self._node)
-        replicas = next(shards, [])[1:]
+        replicas = next((shard[1:] for shard in shards), ())
         # The successor hears only some seconds later that its former primary has become its replica.
         strangers = [self._map.parse_address(line[1].partition(b"@")[0].decode(), self._node) for line in without_slots]
         at = self._map.cluster.node.at
