@@ -236,7 +236,7 @@ class _ImportGate:
         naps = self._naps()
         try:
             self._importers[key] = thread_id
-            while self._forkers - {thread_id} and next(naps, False):
+            while not self._forkers <= {thread_id} and next(naps, False):
                 self._importers.pop(key, None)
                 time.sleep(self.NAP_S)
                 self._importers[key] = thread_id
@@ -267,7 +267,7 @@ class _ImportGate:
     def _close(self, naps: Iterator[bool]) -> None:
         thread_id = _thread.get_ident()
         self._forkers.add(thread_id)
-        while set(self._importers.copy().values()) - {thread_id} and next(naps, False):
+        while not set(self._importers.copy().values()) <= {thread_id} and next(naps, False):
             self._forkers.discard(thread_id)
             time.sleep(self.NAP_S)
             self._forkers.add(thread_id)

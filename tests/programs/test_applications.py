@@ -234,13 +234,24 @@ def test_a_sender_locks_and_the_worker_releases_after_the_task(hf):
     assert send() is not None
 
 
-def test_a_callback_of_a_future_releases_the_permit(client):
-    slots = client.semaphore("uploads", permits=2)
-    with ThreadPoolExecutor(2) as pool:
-        for number in range(6):
-            lease = slots.acquire(timeout_s=30)
-            pool.submit(str, number).add_done_callback(lambda _, lease=lease: lease.release())
-    assert client.semaphore("uploads", permits=2, weight=2).try_acquire() is not None
+@pytest.mark.fails_on("second")
+def test_a_callback_of_a_future_releases_the_permit(url):
+    all_taken = threading.Event()
+
+    def note_wait(event):
+        if event.kind == "waiting":
+            all_taken.set()
+
+    with holdfast.connect(url, hooks=[note_wait]) as client:
+        slots = client.semaphore("uploads", permits=2)
+        with ThreadPoolExecutor(2) as pool:
+            try:
+                for _ in range(6):
+                    lease = slots.acquire(timeout_s=30)
+                    pool.submit(all_taken.wait).add_done_callback(lambda _, lease=lease: lease.release())
+            finally:
+                all_taken.set()
+        assert client.semaphore("uploads", permits=2, weight=2).try_acquire() is not None
 
 
 @pytest.mark.fails_on("second")

@@ -69,7 +69,9 @@ def test_asyncio_reads_what_a_thread_wrote(store, nodes):
 
 @pytest.mark.slow
 def test_a_store_grows_while_it_is_in_use(client, nodes, tmp_path):
-    admin = holdfast.StoreAdmin.create(client, "grows", dict(zip("abc", nodes, strict=True)))
+    from holdfast.store.admin import StoreAdmin
+
+    admin = StoreAdmin.create(client, "grows", dict(zip("abc", nodes, strict=True)))
     with holdfast.ShardedStore(client, name="grows", within_s=30) as store:
         store.set("user:7", b"Ada")
         admin.apply(admin.plan(add={"d": f"sqlite:///{tmp_path}/d.db"}))

@@ -15,6 +15,7 @@ PUBLIC_MODULES = (
     "holdfast.hooks",
     "holdfast.integrations",
     "holdfast.placement",
+    "holdfast.store.admin",  # the first two releases have `StoreAdmin` only here
     "holdfast.testing",
 )
 
