@@ -273,7 +273,9 @@ def test_where_config_is_forbidden_only_a_restart_without_a_log_is_a_loss(
 def test_without_info_the_marker_stays_and_gives_the_age_of_the_server(server: LiveRedis, connect: Connect) -> None:
     server.client.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~*", "&*", "+@all", "-info")
     url = server.url.replace("://", "://app:pw@") + "?recovery_s=600"
-    assert not is_let_in(connect(url))
+    # This client must end first. It looks at the marker during its pause, and would take the changed birth for a flush.
+    with holdfast.connect(url) as first:
+        assert not is_let_in(first)
     assert server.client.ttl(MARKER) == -1
     age_marker(server, 700, "born")
     assert is_let_in(connect(url))
