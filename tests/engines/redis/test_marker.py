@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 import shutil
+import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -58,6 +60,18 @@ def is_let_in(client: Any, name: str = "x", ttl_s: float = 600.0) -> bool:
     if lease is not None:
         lease.release()
     return lease is not None
+
+
+def is_let_in_once(url: str, ttl_s: float = 600.0) -> bool:
+    """Do the same with a client that ends at once, so that the marker can be changed by hand afterwards.
+
+    An open client looks at the marker during its pause. It would take the change for another loss, and note that there.
+    """
+    earlier_threads = set(threading.enumerate())
+    with holdfast.connect(url) as client:
+        was_let_in = is_let_in(client, ttl_s=ttl_s)
+    eventually(lambda: earlier_threads.issuperset(threading.enumerate()))  # close() does not wait for a look under way
+    return was_let_in
 
 
 def test_after_a_restart_without_data_a_waiter_gets_the_lock_only_when_the_lost_lease_is_over(
@@ -164,7 +178,7 @@ def test_a_promotion_is_known_to_every_client_with_its_age_and_a_new_replica_del
             eventually(lambda: info(replica.port, "INFO REPLICATION")["master_link_status"] == "up")
             assert is_let_in(client)
             ask(replica.port, "REPLICAOF", "NO", "ONE")
-            assert not is_let_in(connect(replica.url))
+            assert not is_let_in_once(replica.url)
             ask(replica.port, "HINCRBY", MARKER, "promoted", -3_000)
             proxy.target = ("127.0.0.1", replica.port)
             proxy.cut()
@@ -196,10 +210,10 @@ def age_marker(server: Any, seconds: float, *fields: str) -> None:
 
 
 def test_no_wait_is_longer_than_a_default_lease_unless_recovery_s_says_so(server: LiveRedis, connect: Connect) -> None:
-    assert is_let_in(connect(server.url))
+    assert is_let_in_once(server.url)
     server.client.save()
     server.restart()
-    assert not is_let_in(connect(server.url), ttl_s=3600)
+    assert not is_let_in_once(server.url, ttl_s=3600)
     age_marker(server, 15, "started")
     assert is_let_in(connect(server.url), ttl_s=3600)
     assert not is_let_in(connect(f"{server.url}?recovery_s=3600"), ttl_s=3600)
@@ -238,12 +252,12 @@ def test_a_proven_promotion_does_not_erase_an_earlier_one_that_may_have_lost_a_c
 ) -> None:
     server.client.config_set("repl-diskless-sync-delay", 0)
     (tmp_path / "replica").mkdir()
-    assert is_let_in(connect(server.url))
+    assert is_let_in_once(server.url)
     server.client.hset(MARKER, "promoted", server.client.hget(MARKER, "seen"))
     with RedisServer(tmp_path / "replica", "--replicaof", "127.0.0.1", str(server.port)) as replica:
         eventually(lambda: info(replica.port, "INFO REPLICATION")["master_link_status"] == "up")
         ask(replica.port, "REPLICAOF", "NO", "ONE")
-        assert is_let_in(connect(f"{replica.url}?recovery_s=0"))
+        assert is_let_in_once(f"{replica.url}?recovery_s=0")
         ask(replica.port, "HSET", MARKER, "intact", ask(replica.port, "HGET", MARKER, "promoted"))
         assert not is_let_in(connect(f"{replica.url}?recovery_s=600"))
         assert not is_let_in(connect(replica.url))
@@ -273,9 +287,7 @@ def test_where_config_is_forbidden_only_a_restart_without_a_log_is_a_loss(
 def test_without_info_the_marker_stays_and_gives_the_age_of_the_server(server: LiveRedis, connect: Connect) -> None:
     server.client.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~*", "&*", "+@all", "-info")
     url = server.url.replace("://", "://app:pw@") + "?recovery_s=600"
-    # This client must end first. It looks at the marker during its pause, and would take the changed birth for a flush.
-    with holdfast.connect(url) as first:
-        assert not is_let_in(first)
+    assert not is_let_in_once(url)
     assert server.client.ttl(MARKER) == -1
     age_marker(server, 700, "born")
     assert is_let_in(connect(url))
@@ -301,12 +313,14 @@ def test_an_empty_server_counts_from_its_start_only_if_it_has_the_place_of_the_f
         assert is_let_in(client)
         server.restart()
         with RedisServer(tmp_path / "next") as following:
-            eventually(lambda: int(info(following.port, "INFO SERVER")["uptime_in_seconds"]) >= 2)
+            # Redis counts its uptime in whole seconds. After this wait, every check dates a start before the present.
+            rounding_over_at = time.time() + marker.UPTIME_ROUNDING_MS / 1000
+            eventually(lambda: time.time() > rounding_over_at)
             proxy.target = ("127.0.0.1", following.port)
             proxy.cut()
             assert not is_let_in(client)
             born, lost = map(int, ask((following if has_moved else server).port, "HMGET", MARKER, "born", "lost"))
-            assert lost == born if has_moved else lost <= born - 1000
+            assert lost == born if has_moved else 0 < lost < rounding_over_at * 1000 <= born + 1
 
 
 def test_a_client_that_notices_a_loss_later_counts_from_the_first(
