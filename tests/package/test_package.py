@@ -16,7 +16,8 @@ import pytest
 from holdfast.errors import install_command
 from tests.support import ROOT
 
-MOST_BYTES = 1_850_000
+MOST_OTHER_BYTES = 85_000
+"""The most that the wheel may have beside its source: the compiled kernel, the console's page, figures and licences."""
 BUILD = "import sys; from setuptools import build_meta as b; getattr(b, 'build_' + sys.argv[1])(sys.argv[2])"
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--isolated")
 OFFLINE = ("--quiet", "--no-index", "--no-compile")  # so whatever it needed besides would be missed
@@ -127,9 +128,14 @@ def test_an_installation_outside_the_checkout_runs_the_readme(built: Built, tmp_
     assert (tmp_path / "runs").read_text() == "ran\n"
 
 
-def test_the_wheel_stays_small_and_has_no_sources_of_the_kernel(built: Built) -> None:
-    assert built.wheel.stat().st_size < MOST_BYTES
-    names = zipfile.ZipFile(built.wheel).namelist()
+def test_the_wheel_has_little_beside_its_python_and_sql_and_no_sources_of_the_kernel(built: Built) -> None:
+    with zipfile.ZipFile(built.wheel) as wheel:
+        entries = wheel.infolist()
+    names = [entry.filename for entry in entries]
+    # RECORD lists the files, and so it grows with the source.
+    others = [entry for entry in entries if not entry.filename.endswith((".py", ".sql", "/RECORD"))]
+    assert sum(entry.compress_size for entry in others) < MOST_OTHER_BYTES
+    assert all((ROOT / "src" / name).is_file() for name in names if name.endswith((".py", ".sql")))
     kinds = {Path(name).suffix for name in names if name.startswith("holdfast/")}
     assert not kinds & {".c", ".h", ".pyc"}
     assert not any(name.startswith("holdfast/lab/sim/") for name in names)
