@@ -4,11 +4,13 @@ A process keeps its file locked with flock as long as it lives. The kernel relea
 Checking process ids would be unsafe, because they are reused, and differ between containers.
 
 An flock is shared by all copies of the file descriptor. So a child process that is deliberately given the descriptor
-keeps the file locked. A forked child closes its copy as soon as it notices the fork.
+keeps the file locked. A forked child closes its copy as soon as it notices the fork. Windows has neither forks nor flock,
+and its own locks take the place of flock.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
 import time
@@ -21,14 +23,18 @@ from ..._util.chance import chance
 from ..._util.private_files import give_to_owner
 
 if sys.platform == "win32":
-    import msvcrt
+    from . import windows_locks
 
-    def _try_lock(fd: int, shared: bool) -> bool:
-        try:
-            msvcrt.locking(fd, msvcrt.LK_NBLCK, 1)
-        except OSError:
-            return False
-        return True
+    _try_lock = windows_locks.try_lock
+
+    def _close(fd: int, delete: Path | None = None) -> None:
+        windows_locks.unlock(fd)  # closing unlocks too, but Windows does not promise when
+        os.close(fd)
+        if delete is not None:
+            # Windows deletes no file that is open. So this cannot hit a file that its owner has locked meanwhile. If
+            # anybody else has it open, it stays until the next search for dead processes.
+            with contextlib.suppress(PermissionError):
+                delete.unlink(missing_ok=True)
 
 else:
     import fcntl
@@ -40,12 +46,21 @@ else:
             return False
         return True
 
+    def _close(fd: int, delete: Path | None = None) -> None:
+        try:
+            if delete is not None:
+                delete.unlink(missing_ok=True)  # while it is locked, so that its owner cannot lock it meanwhile
+        finally:
+            os.close(fd)
+
 
 SUFFIX = ".alive"
 MAX_STALE_CHECKS = 64
 """The most lock files to check in one search for dead processes. If there are more, a random sample is checked."""
 MAX_OPEN = 64
 """The most lock files of other processes that are kept open for the next check."""
+MAX_DENIALS = 100
+"""How often Windows may refuse to open a lock file. It does so while another process deletes the file."""
 
 
 def _is_at(path: Path, fd: int) -> bool:
@@ -53,6 +68,14 @@ def _is_at(path: Path, fd: int) -> bool:
         return os.path.samestat(os.fstat(fd), os.stat(path))
     except FileNotFoundError:
         return False
+
+
+def _create(path: Path, mode: int) -> int:
+    for _ in range(MAX_DENIALS if sys.platform == "win32" else 0):
+        with contextlib.suppress(PermissionError):
+            return os.open(path, os.O_RDWR | os.O_CREAT, mode)
+        time.sleep(0.005)
+    return os.open(path, os.O_RDWR | os.O_CREAT, mode)
 
 
 class LivenessLock:
@@ -71,7 +94,7 @@ class LivenessLock:
 
     def _open_and_lock(self, mode: int) -> int:
         while True:
-            fd = os.open(self._path, os.O_RDWR | os.O_CREAT, mode)
+            fd = _create(self._path, mode)
             # Try again if another process deleted the new file before this process locked it.
             if _try_lock(fd, shared=False) and _is_at(self._path, fd):
                 if sys.platform != "win32":
@@ -92,10 +115,8 @@ class LivenessLock:
         Keep the file if this client may still have claims: other processes take it for a crash, and remove them.
         """
         if self.fd >= 0:
-            if remove:
-                self._path.unlink(missing_ok=True)
             fd, self.fd = self.fd, -1
-            os.close(fd)
+            _close(fd, delete=self._path if remove else None)
 
 
 class OpenFile:
@@ -108,7 +129,7 @@ class OpenFile:
 
     def __del__(self) -> None:
         if self.fd >= 0:
-            os.close(self.fd)
+            _close(self.fd)
 
 
 def _let_go(file: LivenessLock | OpenFile) -> None:
@@ -166,14 +187,15 @@ def dead_processes(folder: Path, among: list[str] | None = None) -> Iterator[str
             fd = os.open(path, os.O_RDWR)
         except OSError:
             continue
+        is_needed = True
         try:
             # The file may have been deleted meanwhile, and made anew by a process that was only about to lock it.
             if _try_lock(fd, shared=False) and _is_at(path, fd):
                 yield inbox
                 # The caller has now cleaned up after the dead process, so its lock file is no longer needed.
-                path.unlink(missing_ok=True)
+                is_needed = False
         finally:
-            os.close(fd)
+            _close(fd, delete=None if is_needed else path)
 
 
 _locks: weakref.WeakSet[LivenessLock] = weakref.WeakSet()
