@@ -161,12 +161,28 @@ def test_an_item_that_asks_in_the_background_gets_its_answer_after_fg(desk: Desk
     desk.see("got yes")
 
 
-def test_a_hang_up_ends_every_step(desk: Desk) -> None:
+@pytest.mark.parametrize("verb", VERBS)
+def test_a_hang_up_ends_every_step(desk: Desk, verb: str) -> None:
     desk.log_in()
-    desk.type(line("run", "sh", "script") + "\n")
+    desk.type(line(verb, "sh", "script") + "\n")
     steps = [desk.pid(step) for step in STEPS]
     desk.hang_up()
     eventually(lambda: not any(map(is_running, steps)))
+
+
+def test_the_second_sighup_of_a_hang_up_does_not_cut_short_the_grace_of_items(desk: Desk) -> None:
+    """The shell sends one, and the kernel another when the shell has ended."""
+    cleans_up = "trap 'echo $$ > asked.pid; while [ ! -e go ]; do sleep 0.05; done; : > clean; exit' TERM; " + STEP
+    process = desk.start(*VERBS["each"], "sh", "-c", cleans_up, "{}", "plain")
+    desk.pid("plain")
+    process.send_signal(signal.SIGHUP)
+    desk.pid("asked")
+    process.send_signal(signal.SIGHUP)
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        process.wait(0.5)
+    (desk.folder / "go").touch()
+    assert process.wait(60) == 128 + signal.SIGHUP
+    assert (desk.folder / "clean").exists()
 
 
 BAR_BESIDE_A_QUESTION = """

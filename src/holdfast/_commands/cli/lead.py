@@ -32,11 +32,11 @@ whatever its exit code is. With --once, this command ends instead.
 
 When CMD has to stop, it gets SIGTERM with all processes that it started. SIGKILL follows after --grace, or earlier if
 the lease ends earlier. SIGTERM to this command stops CMD and lets another machine lead. HUP, USR1 and USR2 are
-forwarded to CMD.
+forwarded to CMD. But if the terminal closes, this command stops CMD and ends, unless it runs under nohup.
 
 \b
-Exit codes: 0 stopped by SIGTERM; 130 stopped by Ctrl-C; 126 CMD cannot be executed; 127 CMD not found;
-with --once the one of CMD.
+Exit codes: 0 stopped by SIGTERM; 129 the terminal closed; 130 stopped by Ctrl-C;
+126 CMD cannot be executed; 127 CMD not found; with --once the one of CMD.
 """
 
 

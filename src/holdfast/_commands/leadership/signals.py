@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator, Sequence
 
 from ..._util.clock import monotonic
 from ..processes.signals import handling, signals_named
+from .hang_up import HangUpWatch
 
 STOPPING = signals_named("SIGTERM", "SIGINT", "SIGQUIT")
 FORWARDED = signals_named("SIGHUP", "SIGUSR1", "SIGUSR2")
@@ -28,10 +29,11 @@ class SignalHandler:
     def __init__(self) -> None:
         self.stopped_by: int | None = None
         self.forward: Callable[[int], object] | None = None
-        """Called with each SIGHUP, SIGUSR1 and SIGUSR2, if it is set."""
+        """Called with each SIGUSR1 and SIGUSR2, and each SIGHUP that is no hang-up, if it is set."""
 
         self._interruptible = False
         self._reader = self._writer = -1
+        self._hang_up = HangUpWatch()
 
     @contextlib.contextmanager
     def handled(self) -> Generator[None]:
@@ -39,7 +41,7 @@ class SignalHandler:
         for end in (self._reader, self._writer):
             os.set_blocking(end, False)
         try:
-            with handling((*STOPPING, *FORWARDED, *CHILD_ENDED), self._handle):
+            with handling((*STOPPING, *FORWARDED, *CHILD_ENDED), self._handle), self._hang_up.watching():
                 yield
         finally:
             os.close(self._reader)
@@ -81,7 +83,11 @@ class SignalHandler:
 
     def _handle(self, signum: int, frame: object) -> None:
         self.wake()
-        if signum in STOPPING:
+        is_hang_up = False
+        if signum == signal.SIGHUP:
+            self._hang_up.note_signal()
+            is_hang_up = self._hang_up.has_just_closed()
+        if signum in STOPPING or is_hang_up:
             self.stopped_by = self.stopped_by or signum
             if self._interruptible:
                 # A second signal must not interrupt the clean-up.
