@@ -21,6 +21,7 @@ etcdctl                             etcd-client
 memcached                           memcached             memcached
 mariadbd                            mariadb-server        mariadb
 /usr/bin/chromium*                  chromium
+ps                                  procps
 kube-apiserver                      kubernetes-server
 mongod                              mongodb
 minio                               minio-server

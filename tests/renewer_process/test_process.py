@@ -335,6 +335,7 @@ def test_the_default_engine_and_the_one_of_the_environment_can_be_helped(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Any
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("HOME", str(tmp_path))  # macOS has no such variable
     monkeypatch.delenv("HOLDFAST_URL", raising=False)
     for url in ("", f"sqlite:///{tmp_path}/named.db"):
         if url:

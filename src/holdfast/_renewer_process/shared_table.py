@@ -19,6 +19,10 @@ from .._util.descriptors import nameless_file
 from ..core.claim_state import REFUTED
 from ..model import Claim, Turnstile
 
+if not hasattr(os, "memfd_create"):
+    # `nameless_file` then needs this at the first lease, which may be taken where an import can fail.
+    import tempfile  # noqa: F401  # pyright: ignore[reportUnusedImport]
+
 ROWS = 1 << 15
 """The most leases that a helper renews. Rows that were never written take no memory."""
 

@@ -107,7 +107,10 @@ def watch_pauses(watch_s: float) -> Pauses:
 
 def suspended_s() -> float | None:
     """Return how long this machine has been suspended since it started, or None if it does not tell."""
-    # CLOCK_MONOTONIC stops while the machine is suspended, but CLOCK_BOOTTIME does not.
+    if sys.platform == "darwin":
+        # These two clocks differ only in that the second one stops while the machine sleeps.
+        return max(0.0, time.clock_gettime(time.CLOCK_MONOTONIC_RAW) - time.clock_gettime(time.CLOCK_UPTIME_RAW))
+    # On Linux, CLOCK_MONOTONIC stops while the machine is suspended, but CLOCK_BOOTTIME does not.
     if not hasattr(time, "CLOCK_BOOTTIME"):
         return None
     return max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC))

@@ -16,6 +16,9 @@ from .partitions import PrintTurn
 MOST_LATE = 20
 """How many outputs stay open for background processes of finished commands. Beyond that, the oldest is ended."""
 
+OPEN_MAX = 10240
+"""The soft limit on open files that macOS accepts by default."""
+
 FILES_PER_WORKER, FILES = 12, 200
 """Upper estimates of the descriptors that a thread needs to start a command, and that the rest of the process needs."""
 
@@ -106,4 +109,8 @@ def allow_files(workers: int) -> None:
         wanted = workers * FILES_PER_WORKER + FILES
         if soft != resource.RLIM_INFINITY and soft < wanted:
             limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            try:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+            except (ValueError, OSError):  # macOS has a bound of its own, even if the hard limit is infinite
+                with contextlib.suppress(ValueError, OSError):
+                    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(limit, OPEN_MAX)), hard))

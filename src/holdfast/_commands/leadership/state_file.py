@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import sys
 import threading
 from typing import Any, Literal, NamedTuple
 
@@ -12,7 +13,7 @@ from ..._util.clock import monotonic
 from ..._util.private_files import replace_file
 from ..._util.text_input import read_small_file
 from ...errors import Misuse
-from ..processes.process_table import process_space, process_start
+from ..processes.process_table import process_space, process_start, send
 
 Wanted = Literal["ready", "leading", "alive"]
 
@@ -88,4 +89,6 @@ def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
 
 def _has_ended(pid: int, start: str | None, space: int | None) -> bool:
     """Return whether ``pid`` has certainly ended. ``start`` tells a reused id, and ``space`` another container's."""
+    if sys.platform == "darwin" and space is None:
+        return not send(pid, 0)  # macOS has one space of process ids, and a container's file names another
     return space is not None and space == process_space() and process_start(pid) != start

@@ -90,9 +90,11 @@ class Child:
         if self.process.returncode is not None or not hasattr(os, "waitid"):
             return self.process.poll() is not None
         try:
-            return os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+            found = os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
         except ChildProcessError:
             return True
+        # macOS also reports a command that is only suspended.
+        return found is not None and found.si_code in (os.CLD_EXITED, os.CLD_KILLED, os.CLD_DUMPED)
 
     def send(self, signum: int) -> None:
         """Send a signal to the command itself. `Popen.send_signal` could take its exit code from the waiting thread."""

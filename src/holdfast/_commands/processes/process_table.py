@@ -126,7 +126,8 @@ class Family:
                 self._terminated.add(one.pid)
                 if not group or one.group != group:
                     send(one.pid, signal.SIGTERM)
-                if one.is_stopped:
+                # A suspended process cannot handle SIGTERM. Without a table, any member may be suspended.
+                if one.is_stopped or table is None:
                     send(one.pid, signal.SIGCONT)
         # One table can miss a process whose parent forked and ended while it was read.
         was_empty, self._was_empty = self._was_empty, not members

@@ -19,7 +19,8 @@ from .http2 import Http2Connection, NotHttp2
 from .members import ClusterMembers
 from .requests import EtcdRequest
 
-KEEPALIVE = (("TCP_KEEPIDLE", 5), ("TCP_KEEPINTVL", 2), ("TCP_KEEPCNT", 3))
+KEEPALIVE = (("TCP_KEEPIDLE", 5), ("TCP_KEEPALIVE", 5), ("TCP_KEEPINTVL", 2), ("TCP_KEEPCNT", 3))
+"""The options for probes of a silent connection. TCP_KEEPALIVE is the name that macOS has for TCP_KEEPIDLE."""
 
 
 def set_options(sock: socket.socket) -> None:

@@ -13,8 +13,11 @@ import functools
 import sys
 from pathlib import Path
 
-from ..._util import clock, forks
+from ..._util import clock
 from ...errors import Unsupported
+
+if sys.platform == "darwin":
+    from . import macos
 
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
@@ -37,9 +40,5 @@ def boot_id() -> str:
         except OSError as error:
             raise Unsupported(f"{BOOT_ID} cannot be read, so holdfast cannot notice a reboot: mount /proc") from error
     if sys.platform == "darwin":
-        with forks.importing():
-            import subprocess
-
-        command = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]
-        return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
+        return macos.boot_id()
     return "wall clock"

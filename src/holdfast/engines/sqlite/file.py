@@ -11,13 +11,15 @@ import sys
 from collections.abc import Callable, Generator
 from pathlib import Path
 
-from ..._util import forks
 from ..._util.private_files import give_to_owner, make_file, make_folder
 from ...contract import LAYOUT
 from ...errors import Misuse, Unsupported, other_layout
 from ...model import MARK
 from . import clock
 from .liveness import LivenessChecks, clients
+
+if sys.platform == "darwin":
+    from . import macos
 
 APPLICATION_ID = 0x486F6C64  # SQLite's `application_id` marks a file as holdfast's. The value is "Hold" in ASCII.
 
@@ -153,6 +155,8 @@ def open_file(path: Path) -> sqlite3.Connection:
         # Only a crash of the machine loses commits then, and it ends their holders too. Tokens still rise, since they
         # come from the wall clock.
         connection.execute("PRAGMA synchronous = NORMAL")
+        # On macOS, a plain fsync lets the drive reorder writes. A power failure could then damage the file.
+        connection.execute("PRAGMA checkpoint_fullfsync = ON")
         # `SqliteFile` runs all checkpoints itself, because SQLite's would not lock `CHECKPOINT`.
         connection.execute("PRAGMA wal_autocheckpoint = 0")
         connection.execute(f"PRAGMA journal_size_limit = {LOG_BYTES}")
@@ -280,11 +284,7 @@ def refuse_network(path: Path) -> None:
         except OSError:  # without /proc, the kind of the file system is unknown
             return
     elif sys.platform == "darwin":
-        with forks.importing():
-            import subprocess
-
-        mounts = subprocess.run(["/sbin/mount"], capture_output=True, text=True, check=False).stdout
-        kind = _longest(os.path.realpath(path), re.findall(r" on (.+) \(([^,)]+)", mounts))
+        kind = _longest(os.path.realpath(path), macos.mounts())
     elif str(path).startswith("\\\\"):
         kind = "smbfs"
     if kind in NETWORK or (kind.startswith("fuse.") and kind != "fuse.fuse-overlayfs"):

@@ -167,6 +167,7 @@ def _open_file(path: Path) -> sqlite3.Connection:
     try:
         # With the value FULL, data survives a power failure.
         connection.execute("PRAGMA synchronous = FULL")
+        connection.execute("PRAGMA fullfsync = ON")  # on macOS, a plain fsync leaves the data in the drive's cache
         with first_transaction(connection, path, SCHEMA, APPLICATION_ID, LAYOUT):
             return connection
     except BaseException:

@@ -12,6 +12,7 @@ import contextlib
 import math
 import select
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -25,7 +26,7 @@ from ...contract import Deliver
 from ...errors import Unavailable
 from ...model import Signal
 from .claims import ATTACHED
-from .signals import FULL, SignalPort
+from .signals import DATAGRAM_BYTES, FULL, SignalPort
 from .watcher import TICK_S, ProcessWatcher
 
 if TYPE_CHECKING:
@@ -35,8 +36,6 @@ log = get_logger("holdfast.sqlite")
 
 IDLE_TICKS = 50
 """The background thread ticks this many more times after a wait, so that a wait that follows need not wake it."""
-
-DATAGRAM_BYTES = 1 << 16
 
 MISSED = "missed"
 """The kind of a signal that stays within this engine: other signals for the receiver may have been lost."""
@@ -98,9 +97,12 @@ class SignalListener:
     def rebind(self, signal_socket: SignalPort) -> None:
         """Create a new socket, because the old one was deleted."""
         old = signal_socket.receiver
-        self._start(signal_socket.bind())
+        new = signal_socket.bind()
+        self._start(new)
         if old is not None:
             with contextlib.suppress(OSError):
+                if sys.platform == "darwin":
+                    old.connect(new.getsockname())  # macOS shuts down only a socket that is connected
                 # Shutting down the old socket wakes the thread that is blocked reading it. That thread then closes it.
                 old.shutdown(socket.SHUT_RD)
         self._resync()

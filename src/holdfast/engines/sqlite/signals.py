@@ -11,6 +11,7 @@ import errno
 import importlib
 import os
 import socket
+import sys
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
@@ -36,6 +37,9 @@ SEPARATOR = "\udcff"
 FULL = 8
 """A receiver that finds this many datagrams waiting assumes that some were lost. Linux queues only 10 or 11."""
 
+DATAGRAM_BYTES = 1 << 16
+"""More than any datagram has."""
+
 PEERS = 64
 """The most connected sockets to keep, one for each receiver. Each saves the kernel a path lookup per signal."""
 
@@ -43,6 +47,11 @@ WAKE = b"."
 """A datagram that only wakes the reader. An empty one would look like a closed socket."""
 
 _NO_RECEIVER = (errno.ENOENT, errno.ECONNREFUSED)
+
+
+def _is_full(error: OSError) -> bool:
+    """Return whether a send has failed because the receiver's queue is full. macOS reports that as ENOBUFS."""
+    return isinstance(error, BlockingIOError) or error.errno == errno.ENOBUFS
 
 
 class SignalPort(ABC):
@@ -76,10 +85,10 @@ class SignalPort(ABC):
             text = SEPARATOR.join([part for signal in signals[start : start + PER_DATAGRAM] for part in signal])
             try:
                 self._send(inbox, text.encode(errors="surrogateescape"))
-            except BlockingIOError:
-                # The datagram is lost, but the receiver notices that its queue was full.
-                return True
             except OSError as error:
+                if _is_full(error):
+                    # The datagram is lost, but the receiver notices that its queue was full.
+                    return True
                 if error.errno in _NO_RECEIVER:
                     return False
                 raise
@@ -115,6 +124,11 @@ class SignalSocket(SignalPort):
     def _socket(self) -> socket.socket:
         made = socket.socket(socket.AF_UNIX if self._unix else socket.AF_INET, socket.SOCK_DGRAM)
         made.setblocking(False)
+        if sys.platform == "darwin":
+            # By default, a datagram has at most 2 KiB there, and a queue of 4 KiB can be full with fewer than `FULL`.
+            with contextlib.suppress(OSError):
+                made.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, DATAGRAM_BYTES)
+                made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, FULL * DATAGRAM_BYTES)
         descriptors.watch_socket(made)
         return made
 
@@ -159,10 +173,10 @@ class SignalSocket(SignalPort):
             try:
                 peer.send(data)
                 return
-            except BlockingIOError:
-                raise
-            except OSError:  # the receiving process has ended, or has replaced its socket
-                self._disconnect(inbox)
+            except OSError as error:
+                if _is_full(error):
+                    raise
+                self._disconnect(inbox)  # the receiving process has ended, or has replaced its socket
         peer = self._socket()
         try:
             peer.connect(self._address(inbox))
@@ -196,6 +210,10 @@ class SignalSocket(SignalPort):
             self.receiver.close()
 
     def _address(self, inbox: str) -> str:
+        if self._short != self._folder and not os.path.islink(self._short):
+            # macOS deletes temporary files after a few days. Without the symlink, all receivers would seem to be gone.
+            with contextlib.suppress(Misuse):
+                self._short = _short_path(self._folder, len(inbox) + len(SUFFIX) + 1)
         return f"{self._short}/{inbox}{SUFFIX}"
 
 

@@ -10,6 +10,7 @@ import pwd
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 from types import TracebackType
@@ -169,6 +170,11 @@ class PostgresServer(Unprivileged):
         """Return the process ids of the server's main process and its children."""
         assert self.process is not None
         pid = self.process.pid
+        if sys.platform != "linux":
+            return [
+                pid,
+                *(int(child) for child, parent in _ps("-A", "-o", "pid=", "-o", "ppid=") if int(parent) == pid),
+            ]
         return [pid, *map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
 
     def _signal(self, number: int) -> None:
@@ -194,10 +200,18 @@ class PostgresServer(Unprivileged):
 
 def alive(pid: int) -> bool:
     """Return whether a process is running."""
+    if sys.platform != "linux":
+        return any(not state.startswith("Z") for (state,) in _ps("-p", str(pid), "-o", "stat="))
     try:
         return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] not in "ZX"
     except OSError:
         return False
+
+
+def _ps(*options: str) -> list[list[str]]:
+    """Return the words of each line that ``ps`` prints."""
+    done = subprocess.run(["ps", *options], capture_output=True, text=True, check=False)
+    return [line.split() for line in done.stdout.splitlines()]
 
 
 class PgBouncer(Unprivileged):

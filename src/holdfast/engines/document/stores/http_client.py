@@ -270,7 +270,8 @@ class HttpConnection:
         """Prepare the socket for a long wait: set its timeout, and turn on TCP keepalive."""
         self._socket.settimeout(timeout_s)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for option, value in (("TCP_KEEPIDLE", 15), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3)):
+        # TCP_KEEPALIVE is the name that macOS has for TCP_KEEPIDLE.
+        for option, value in (("TCP_KEEPIDLE", 15), ("TCP_KEEPALIVE", 15), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3)):
             if hasattr(socket, option):
                 self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
