@@ -12,8 +12,8 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial, update_wrapper
-from types import MethodType
-from typing import Any
+from types import FunctionType, MethodType
+from typing import Any, Self
 
 from .._util.messages import get_logger
 from ..errors import HoldfastError
@@ -114,6 +114,43 @@ def _follows_entry_by_hand(manager: object, kind: Any) -> bool:
     return type(block.manager) is kind and manager in (None, block.manager) and block.owner is strands.running()
 
 
+class LikeFunction:
+    """A callable that `inspect` and `unittest.mock` take for the function in its attribute ``__wrapped__``.
+
+    A mock expects ``self``, and can be awaited, only if what it replaces is an instance of `FunctionType`.
+    """
+
+    __slots__ = ()
+
+    __class__ = FunctionType  # pyright: ignore[reportAssignmentType]
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "__wrapped__"), name)
+
+
+class _ExitOfClass(LikeFunction):
+    """An exit that was looked up on a class, as by an `ExitStack` or by `unittest.mock.patch`."""
+
+    __slots__ = ("__call__", "__dict__", "__weakref__")  # as a slot, `__call__` adds no frame to the stack
+
+    def __init__(self, call: Callable[..., Any], declared: Callable[..., Any]) -> None:
+        self.__call__ = call
+        update_wrapper(self, declared)
+
+    def __get__(self, manager: Any, kind: Any = None) -> Any:
+        return self if manager is None else MethodType(self, manager)
+
+
+class _AsyncExit(partial[Any]):
+    """An ``__aexit__`` that was looked up on an object. A mock of that object needs to know that it is awaited."""
+
+    __slots__ = ()
+
+    @staticmethod
+    async def func(*error: Any) -> None:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+        """Show `inspect` a coroutine function. A call of the `partial` does not read this attribute."""
+
+
 class BlockExit(partial[Any]):
     """A decorator for ``__exit__``. That then serves only the blocks that were entered by hand, and ``_exit`` the rest.
 
@@ -121,25 +158,29 @@ class BlockExit(partial[Any]):
     """
 
     is_guarded = False
+    by_hand: Callable[..., Any]
+    bind: type[partial[Any]]
 
     @classmethod
-    def of(cls, method: Callable[..., Any], *, is_guarded: bool) -> BlockExit:
-        made = cls(method)
+    def of(cls, method: Callable[..., Any], *, is_guarded: bool, as_async: Callable[..., Any] | None = None) -> Self:
+        """Decorate ``method``. For an ``__aexit__``, ``as_async`` is the coroutine function that mocks are to see."""
+        made = cls(as_async or method)
         made.is_guarded = is_guarded
-        update_wrapper(made, method)
+        made.by_hand = method
+        made.bind = partial if as_async is None else _AsyncExit
+        update_wrapper(made, made.func)
         return made
 
     def __get__(self, manager: Any, kind: Any = None) -> Any:
         if _local.by_hand is not None and _follows_entry_by_hand(manager, kind):
             # This may be for the block that is open already, as in `ExitStack.push`, and not for the next.
-            return self.func if manager is None else MethodType(self.func, manager)
+            return _ExitOfClass(self.by_hand, self.func) if manager is None else MethodType(self.by_hand, manager)
         if manager is None:
             block = Block(kind)
-            call = partial(block.exit, self.func)
-            update_wrapper(call, self.func)
+            call: object = _ExitOfClass(partial(block.exit, self.by_hand), self.func)
         else:
             block = Block(id(manager), True, self.is_guarded)
-            call = partial(block.exit, self.func, manager)  # unlike a bound method, it lives until its call is over
+            call = self.bind(block.exit, self.by_hand, manager)  # unlike a bound method, it lives until its call ends
         block.exit_call = weakref.ref(call)
         _local.blocks.append(block)
         return call

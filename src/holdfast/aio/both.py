@@ -29,7 +29,7 @@ class Both(Acquired[Lease]):
     function that creates one as ``old``. That function is called for each `acquire`. See docs/migrating.md.
     """
 
-    __slots__ = ("_new", "_old")
+    __slots__ = ("__dict__", "_new", "_old")
 
     def __init__(self, old: Any, new: Lock) -> None:
         if not isinstance(new, Lock):  # pyright: ignore[reportUnnecessaryIsInstance]

@@ -22,7 +22,7 @@ class Cell:
     key and a value in bytes.
     """
 
-    __slots__ = ("_client", "_name")
+    __slots__ = ("__dict__", "_client", "_name")
 
     def __init__(self, client: AsyncClientBase, name: str) -> None:
         self._client, self._name = client, name
@@ -80,7 +80,7 @@ class OpenCell(cells.OpenCellBase):
     As soon as a later holder of the lock calls `Cell.open`, all methods of this handle raise `StaleToken`.
     """
 
-    __slots__ = ("_lock", "_session")
+    __slots__ = ("__dict__", "_lock", "_session")
 
     def __init__(self, session: Session, opening: cells.CellOpening) -> None:
         self._session, self._opening, self._lock = session, opening, new_lock(session)

@@ -26,7 +26,7 @@ class Election:
     Candidates lead in the order in which they began to campaign.
     """
 
-    __slots__ = ("_client", "_rules")
+    __slots__ = ("__dict__", "_client", "_rules")
 
     def __init__(self, client: AsyncClientBase, rules: ElectionRules) -> None:
         self._client, self._rules = client, rules

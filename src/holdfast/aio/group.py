@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 class Group:
     """A named group that processes join, so that others can list which of them are alive. Made by `Client.group`."""
 
-    __slots__ = ("_client", "_turnstile")
+    __slots__ = ("__dict__", "_client", "_turnstile")
 
     def __init__(self, client: AsyncClientBase, turnstile: Turnstile) -> None:
         self._client, self._turnstile = client, turnstile

@@ -43,7 +43,7 @@ class Lock(Acquired[Lease]):
     All tasks may share one `Lock` object. Each task that acquires it gets its own lease.
     """
 
-    __slots__ = ("_client", "_spec")
+    __slots__ = ("__dict__", "_client", "_spec")
 
     _is_for_jobs = False
 
@@ -279,7 +279,7 @@ class RWLock:
     in which they came, so no stream of readers keeps a writer waiting for ever.
     """
 
-    __slots__ = ("_client", "_name", "_options")
+    __slots__ = ("__dict__", "_client", "_name", "_options")
 
     def __init__(self, client: AsyncClientBase, name: str, options: LockOptions) -> None:
         self._client, self._name, self._options = client, name, options

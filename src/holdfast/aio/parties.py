@@ -11,7 +11,7 @@ from .lifetime import AsyncClientBase
 class Barrier:
     """A meeting point that lets its parties go on when all are there, round after round. Made by `Client.barrier`."""
 
-    __slots__ = ("_client", "_rules")
+    __slots__ = ("__dict__", "_client", "_rules")
 
     def __init__(self, client: AsyncClientBase, rules: BarrierRules) -> None:
         self._client, self._rules = client, rules
@@ -37,7 +37,7 @@ class Barrier:
 class Latch:
     """A gate that opens when enough parties have counted down, and stays open. Made by `Client.latch`."""
 
-    __slots__ = ("_client", "_rules")
+    __slots__ = ("__dict__", "_client", "_rules")
 
     def __init__(self, client: AsyncClientBase, rules: latch.LatchRules) -> None:
         self._client, self._rules = client, rules

@@ -26,7 +26,7 @@ class Partitions:
     Each partition has at most one owner at a time.
     """
 
-    __slots__ = ("_client", "_ttl_s", "_turnstile")
+    __slots__ = ("__dict__", "_client", "_ttl_s", "_turnstile")
 
     def __init__(self, client: AsyncClientBase, turnstile: Turnstile, ttl_s: float) -> None:
         self._client, self._turnstile, self._ttl_s = client, turnstile, ttl_s
@@ -189,7 +189,7 @@ class Share(StaysInProcess):
     `Partitions.join` returns this object. Leaving an ``async with`` block on it releases the partitions.
     """
 
-    __slots__ = ("_share",)
+    __slots__ = ("__dict__", "_share")
 
     def __init__(self, share: ShareBase[PartitionLease]) -> None:
         self._share = share

@@ -10,7 +10,7 @@ from .lifetime import AsyncClientBase
 class RateLimit:
     """A limit on the calls that all processes together make in a period of time. Made by `Client.rate_limit`."""
 
-    __slots__ = ("_client", "_rules")
+    __slots__ = ("__dict__", "_client", "_rules")
 
     def __init__(self, client: AsyncClientBase, rules: RateLimitRules) -> None:
         self._client, self._rules = client, rules

@@ -10,7 +10,7 @@ from contextlib import AbstractAsyncContextManager
 from types import MethodType
 from typing import Any, NoReturn, Protocol, TypeVar, cast
 
-from .._runtime.blocks import BlockExit
+from .._runtime.blocks import BlockExit, LikeFunction
 from .._runtime.interface import Runtime
 from ..core.claim_state import lost_message
 from ..core.locks.lease import LeaseBase
@@ -86,7 +86,14 @@ def check_function(function: F) -> F:
 
 def block_exit(method: F) -> F:
     """Decorate an ``__aexit__``, so that it knows its block. A cancellation cannot skip it."""
-    return cast(F, BlockExit.of(method, is_guarded=False))
+
+    # The method may be a plain function that returns a coroutine. A mock of such a function could not be awaited.
+    async def as_async(self: object, kind: object, error: BaseException | None, trace: object) -> None:
+        await method(self, kind, error, trace)
+
+    functools.update_wrapper(as_async, method)
+    del as_async.__dict__["__wrapped__"]  # or mock, from Python 3.13 on, would look at the plain function
+    return cast(F, BlockExit.of(method, is_guarded=False, as_async=as_async))
 
 
 def begins_at_call(begin: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[[F], F]:
@@ -100,7 +107,7 @@ def begins_at_call(begin: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[[
     return decorate
 
 
-class _BegunAtCall(functools.partial[Any]):
+class _BegunAtCall(LikeFunction, functools.partial[Any]):
     """An async method with another beginning. As a `partial` of it, it is a coroutine function to `inspect` too."""
 
     begin: Callable[..., Coroutine[Any, Any, Any]]

@@ -34,6 +34,8 @@ class GroupRing(PlacementView, StaysInProcess):
     raise `Unavailable` while there is no node, and `Misuse` in a forked child.
     """
 
+    algorithm = ""  # each ring has its own; this one is for a mock of the class
+
     def __init__(
         self,
         session: Session,

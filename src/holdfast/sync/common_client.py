@@ -81,6 +81,10 @@ class CommonClient(pickling.OneInProcess, ABC):
     def _forget_sessions(self) -> None:
         """Begin without a session, as a new client does and one in a forked child."""
 
+    def __dir__(self) -> list[str]:
+        # `unittest.mock` reads each listed attribute of a spec. Reading `session` connects, or needs an event loop.
+        return [name for name in super().__dir__() if name != "session"]
+
     def __reduce__(self) -> tuple[Any, ...]:
         """Support `pickle`: another process gets a client with the same settings. The leases stay with this client."""
         if self.capabilities.scope == "process":

@@ -44,7 +44,7 @@ class Lock(Acquired[Lease]):
     All threads may share one `Lock` object. Each thread that acquires it gets its own lease.
     """
 
-    __slots__ = ("_client", "_spec")
+    __slots__ = ("__dict__", "_client", "_spec")
 
     _is_for_jobs = False
 
@@ -260,7 +260,7 @@ class RWLock:
     in which they came, so no stream of readers keeps a writer waiting for ever.
     """
 
-    __slots__ = ("_client", "_name", "_options")
+    __slots__ = ("__dict__", "_client", "_name", "_options")
 
     def __init__(self, client: ClientBase, name: str, options: LockOptions) -> None:
         self._client, self._name, self._options = client, name, options

@@ -35,7 +35,7 @@ class Leases(several.LeasesBase[Lease], Released):
 class LockSet(Acquired[Leases]):
     """Locks that are acquired together, all or none. `Client.locks` returns one, and all threads may share it."""
 
-    __slots__ = ("_client", "_options", "_specs")
+    __slots__ = ("__dict__", "_client", "_options", "_specs")
 
     def __init__(self, client: ClientBase, names: Iterable[str], options: dict[str, Any]) -> None:
         self._client = client

@@ -13,7 +13,7 @@ from .lifetime import ClientBase
 class Barrier:
     """A meeting point that lets its parties go on when all are there, round after round. Made by `Client.barrier`."""
 
-    __slots__ = ("_client", "_rules")
+    __slots__ = ("__dict__", "_client", "_rules")
 
     def __init__(self, client: ClientBase, rules: BarrierRules) -> None:
         self._client, self._rules = client, rules
@@ -39,7 +39,7 @@ class Barrier:
 class Latch:
     """A gate that opens when enough parties have counted down, and stays open. Made by `Client.latch`."""
 
-    __slots__ = ("_client", "_rules")
+    __slots__ = ("__dict__", "_client", "_rules")
 
     def __init__(self, client: ClientBase, rules: latch.LatchRules) -> None:
         self._client, self._rules = client, rules

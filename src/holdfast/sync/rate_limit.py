@@ -12,7 +12,7 @@ from .lifetime import ClientBase
 class RateLimit:
     """A limit on the calls that all processes together make in a period of time. Made by `Client.rate_limit`."""
 
-    __slots__ = ("_client", "_rules")
+    __slots__ = ("__dict__", "_client", "_rules")
 
     def __init__(self, client: ClientBase, rules: RateLimitRules) -> None:
         self._client, self._rules = client, rules

@@ -192,6 +192,8 @@ class AsyncFakeClient(aio.Client):
     Call ``client.clock.advance`` to move time forward, and ``client.engine.unavailable`` to simulate a server outage.
     """
 
+    __slots__ = ("clock", "engine")  # so that a mock of this class has them
+
     def __init__(
         self, engine: ScriptedEngine, clock: AsyncClock, patience_s: float | None, hooks: Sequence[Hook]
     ) -> None:

@@ -165,7 +165,7 @@ def hand_out(lease: L) -> L:
 class LeaseBase(OneInProcess):
     """A lease on a lock, which its holder uses to renew and release it."""
 
-    __slots__ = ("__weakref__", "_claim_state", "_first", "_on_unsure", "_session", "_shares")
+    __slots__ = ("__dict__", "__weakref__", "_claim_state", "_first", "_on_unsure", "_session", "_shares")
 
     _first: LeaseBase
 

@@ -202,6 +202,10 @@ class StickyBase(LeaseBase):
             "token: use sticky=False, or keep your data in Client.cell(), which needs no token from you"
         )
 
+    def __dir__(self) -> list[str]:
+        # `unittest.mock` reads each listed attribute of a spec, and `token` would raise.
+        return [name for name in super().__dir__() if name != "token"]
+
     @property
     def _is_ending(self) -> bool:
         return self._claim_state.is_ending
