@@ -7,6 +7,7 @@ import inspect
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager
+from contextvars import Context
 from random import Random
 from typing import Any, Protocol, TypeVar
 
@@ -165,7 +166,7 @@ class SimulatedRuntime:
         if interrupt is not None:
             raise interrupt
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> Task:
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None) -> Task:
         task = Task(self._scheduler, self._process, protocol)
         if name.startswith("holdfast"):
             task.local_values[_BACKGROUND] = True

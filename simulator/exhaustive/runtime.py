@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 from collections.abc import Callable, Coroutine, Generator, Sequence
+from contextvars import Context
 from dataclasses import dataclass
 from typing import Any
 
@@ -170,7 +171,7 @@ class ChosenRuntime:
         if interrupt is not None:
             raise interrupt
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> object:
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None) -> object:
         self.tasks.append(Task(protocol, RENEWER, self.main))
         return protocol
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine
+from contextvars import Context
 from typing import Any
 
 from holdfast import aio, sync
@@ -103,13 +104,13 @@ class InterruptedThreads(ThreadRuntime):
             if threading.current_thread() is self._subject and self._spawned == spawned:
                 cleanup.close()
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> Any:
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None) -> Any:
         try:
             self.point()
         except BaseException:
             protocol.close()
             raise
-        thread = super().spawn(protocol, name)
+        thread = super().spawn(protocol, name, context)
         if threading.current_thread() is self._subject:
             self._spawned += 1
         self.point()

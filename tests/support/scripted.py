@@ -10,6 +10,7 @@ import itertools
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
+from contextvars import Context
 from typing import Any, NamedTuple, TypeVar
 
 from holdfast._runtime.strands import Strand
@@ -206,7 +207,7 @@ class Runtime:
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
         await cleanup
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> object:
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None) -> object:
         """Run the renewer's requests at once. Its loop, and all other background tasks, never run."""
         if name in ("holdfast-renewal", "holdfast-release"):
             drive(protocol)

@@ -8,10 +8,13 @@ import contextlib
 import inspect
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextvars import Context, copy_context
+from functools import partial
 from operator import methodcaller
 from typing import Any, TypeVar
 
 from .._util import clock
+from .._util.contexts import BackgroundThread, in_context, in_empty_context
 from .._util.modules import imported
 from ..contract import AsyncLink, Deliver, Request
 from ..errors import Misuse
@@ -192,12 +195,15 @@ class AsyncioRuntime(SystemRuntime):
         if cancelled is not None:
             raise cancelled
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None] | None:
+    def spawn(
+        self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None
+    ) -> asyncio.Task[None] | None:
         """Run a coroutine as a task. Drop it if the loop is closed."""
         if self._loop.is_closed():
             protocol.close()
             return None
-        return self._start(self._loop, protocol, name)
+        # `create_task` has an argument for this, but some task factories of applications do not take it.
+        return in_context(context, self._start, self._loop, protocol, name)
 
     def _start(
         self, loop: asyncio.AbstractEventLoop, protocol: Coroutine[Any, Any, None], name: str
@@ -225,12 +231,13 @@ class AsyncioRuntime(SystemRuntime):
                 if inspect.iscoroutine(result := callback(*args)):
                     await result
 
-            threading.Thread(target=lambda: asyncio.run(call()), name="holdfast-callback", daemon=True).start()
+            run = partial(copy_context().run, lambda: asyncio.run(call()))
+            BackgroundThread(target=run, name="holdfast-callback", daemon=True).start()
 
     def _notify(self, callback: Callable[..., Any], args: tuple[Any, ...]) -> None:
         result = callback(*args)
         if inspect.iscoroutine(result):
-            self.spawn(result, "holdfast-callback")
+            self.spawn(result, "holdfast-callback", copy_context())
 
     def is_over(self) -> bool:
         """Return whether the event loop was closed."""
@@ -259,7 +266,7 @@ class AsyncioRuntime(SystemRuntime):
                 self.spawn(close(), "holdfast-close")
 
         with contextlib.suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._loop.call_later, IDLE_POLL_S, poll)
+            in_empty_context(self._loop.call_soon_threadsafe, self._loop.call_later, IDLE_POLL_S, poll)
 
     def _has_application_tasks(self) -> bool:
         return any(not task.get_name().startswith("holdfast-") for task in asyncio.all_tasks(self._loop))

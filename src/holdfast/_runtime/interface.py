@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager
+from contextvars import Context
 from typing import Any, Protocol, TypeVar
 
 from .._util import clock
@@ -96,12 +97,15 @@ class Runtime(Protocol):
         during that wait, it is raised afterwards.
         """
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> object:
-        """Run the coroutine ``protocol`` in the background, in a thread or task called ``name``."""
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None) -> object:
+        """Run the coroutine ``protocol`` in the background, in a thread or task called ``name``.
+
+        It sees the variables of ``context``, and by default none: never those of the caller.
+        """
         ...
 
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
-        """Call a user's function in the background, so that it cannot delay the caller."""
+        """Call a user's function with the caller's context, but in the background, so that it delays nobody."""
         ...
 
 

@@ -9,10 +9,12 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Coroutine, Sequence
+from contextvars import Context, copy_context
 from typing import Any, Protocol, TypeVar
 
 from .._util import clock, descriptors
 from .._util.clock import monotonic
+from .._util.contexts import BackgroundThread, in_context
 from .._util.thread_queue import ThreadQueue, longest_sleep_s
 from ..contract import BlockingLink, Deliver, Request
 from ..errors import Unsupported
@@ -124,7 +126,7 @@ class ThreadMailbox:
             reading.wait(min(left_s, LONGEST_S, longest_sleep_s()))
 
 
-class _Background(threading.Thread):
+class _Background(BackgroundThread):
     """One of holdfast's own threads, which never takes over the reading of signals."""
 
     def run(self) -> None:
@@ -215,10 +217,12 @@ class ThreadRuntime(SystemRuntime):
         if interrupt is not None:
             raise interrupt
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> threading.Thread:
-        thread = _Background(target=drive, args=(protocol,), name=name, daemon=True)
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None) -> threading.Thread:
+        thread = _Background(target=in_context, args=(context, drive, protocol), name=name, daemon=True)
         thread.start()
         return thread
 
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
-        threading.Thread(target=callback, args=args, name="holdfast-callback", daemon=True).start()
+        BackgroundThread(
+            target=copy_context().run, args=(callback, *args), name="holdfast-callback", daemon=True
+        ).start()

@@ -10,6 +10,7 @@ import collections
 import contextlib
 import inspect
 from collections.abc import Callable, Coroutine, Sequence
+from contextvars import Context, copy_context
 from typing import Any, TypeVar
 
 import trio
@@ -119,14 +120,16 @@ class TrioRuntime(SystemRuntime):
         with trio.CancelScope(shield=True, deadline=trio.current_time() + timeout_s):
             await cleanup
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> trio.CancelScope | None:
+    def spawn(
+        self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None
+    ) -> trio.CancelScope | None:
         """Run a coroutine as a system task of trio, until ``trio.run`` ends. Drop it if that is happening."""
         if self._has_stopped:
             protocol.close()
             return None
-        return self._start(protocol, name)
+        return self._start(protocol, name, Context() if context is None else context.copy())
 
-    def _start(self, protocol: Coroutine[Any, Any, None], name: str) -> trio.CancelScope:
+    def _start(self, protocol: Coroutine[Any, Any, None], name: str, context: Context) -> trio.CancelScope:
         scope = trio.CancelScope()
         self._background.add(scope)
 
@@ -139,12 +142,12 @@ class TrioRuntime(SystemRuntime):
             finally:
                 self._background.discard(scope)
 
-        trio.lowlevel.spawn_system_task(whole, name=name)
+        trio.lowlevel.spawn_system_task(whole, name=name, context=context)
         return scope
 
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
         """Call a user's function in trio's event loop. If it returns a coroutine, run that as a task."""
-        self._run.run_sync_soon(self._notify, callback, args)
+        self._run.run_sync_soon(copy_context().run, self._notify, callback, args)
 
     def _notify(self, callback: Callable[..., Any], args: tuple[Any, ...]) -> None:
         try:
@@ -153,7 +156,7 @@ class TrioRuntime(SystemRuntime):
             log.exception("a callback of the application raised an exception")
             return
         if inspect.iscoroutine(result):
-            self._start(result, "holdfast-callback")
+            self._start(result, "holdfast-callback", copy_context())
 
     def is_over(self) -> bool:
         """Return whether ``trio.run`` has ended."""

@@ -7,11 +7,11 @@ Until it expires it is still held, and a later loop may release it.
 from __future__ import annotations
 
 import contextlib
-import threading
 import time
 import weakref
 
 from .._runtime.strands import Strand
+from .._util.contexts import BackgroundThread
 from ..core.renewal.renewer import CLOSED, Renewer
 from ..core.session import Session
 from ..errors import HoldfastError
@@ -34,7 +34,7 @@ def watch(session: Session) -> None:
     if session.claim_states and not session.renewer.closing and session not in _watched:
         _watched.add(session)
         with contextlib.suppress(RuntimeError):  # no thread can be started while the interpreter shuts down
-            threading.Thread(target=_watch, args=(session,), name="holdfast-stranded", daemon=True).start()
+            BackgroundThread(target=_watch, args=(session,), name="holdfast-stranded", daemon=True).start()
 
 
 def recover(renewer: Renewer, cancelled: object) -> None:

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
+from .._util.contexts import in_context
 from .._util.messages import get_logger
 from ..errors import AcquireTimeout, Misuse, shown
 from ..model import NEVER_S, Signal, Turnstile
@@ -74,14 +75,15 @@ async def _wait_for_request(
         return None, NEVER_S
 
     warning = "this process leads %s, but cannot check whether another process has asked it to resign: %s"
+    warn = partial(in_context, claim_state.context, log.warning, warning, claim_state.turnstile.address)
     watch = Watch(session, turnstile, read)
     ender = _WatchEnder(watch, claim_state)
     claim_state.watchers.append(ender)
     try:
         while not (claim_state.ended or watch.has_ended or session.renewer.closing):
-            found = await watch.next_or_rest(partial(log.warning, warning, claim_state.turnstile.address))
+            found = await watch.next_or_rest(warn)
             if found is not None and found[0] is not None and not claim_state.ended:
-                session.runtime.notify(callback, found[0])
+                in_context(claim_state.context, session.runtime.notify, callback, found[0])
                 return
     finally:
         with contextlib.suppress(ValueError):

@@ -20,6 +20,7 @@ from .._runtime import call_stack, moved_blocks
 from .._runtime.blocks import Block
 from .._runtime.call_stack import Entrant, Origin
 from .._runtime.strands import Strand
+from .._util.contexts import in_context
 from .._util.messages import get_logger
 from ..model import NEVER_S, Signal
 from . import work
@@ -116,7 +117,9 @@ class Acquisition:
         self._wanted_at = self._wanted_at or now
         if now >= self._wanted_at + lease._claim_state.claim.ttl_s and self.asker.has_ended():
             self._wanted_at = NEVER_S
-            log.warning(
+            in_context(
+                lease._claim_state.context,
+                log.warning,
                 "others wait for %s, but the thread or task that acquired it has ended: unless it has passed its lease "
                 "on, call the lock's release() from any thread or task of this process",
                 lease._claim_state.turnstile.address,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable
+from contextvars import Context, copy_context
 from typing import Any, Protocol
 
 from .. import model
@@ -32,7 +33,8 @@ class Listeners:
     """The base of `ClaimState`, which any code may change."""
 
     __slots__ = (
-        "__weakref__", "handle", "life", "mailbox", "observer", "on_lost", "pin", "scheduled_at", "users", "watchers"
+        "__weakref__", "context", "handle", "life", "mailbox", "observer", "on_lost", "pin", "scheduled_at", "users",
+        "watchers",
     )  # fmt: skip
 
     def __init__(self, mailbox: Mailbox) -> None:
@@ -42,6 +44,12 @@ class Listeners:
         """These are nudged at the end, when others want the lease, and when an extended lease is renewed."""
         self.observer: ClaimObserver | None = None
         self.life: LeaseLife | None = None
+        self.context: Context | None = copy_context()
+        """The context variables of the code that asks for the lease, for its `on_lost` callbacks and its log lines.
+
+        It is None once the claim's end has been told. A variable may refer to an earlier lease, so a program that
+        acquires in a loop would otherwise keep a chain of all its leases.
+        """
         self.on_lost: list[Callable[[], object]] = []
         self.users: set[Strand] = set()
         """The threads and tasks that are known to work under the lease."""

@@ -307,7 +307,8 @@ class Session(EngineClient):
             was_there = await self.runtime.call(request, self.patience_s / 2)
         except (Unavailable, OutcomeUnknown) as error:
             claim_state.unanswered()
-            self.renewer.warn("release of %s failed, retrying: %s", claim_state.turnstile.address, error)
+            address = claim_state.turnstile.address
+            self.renewer.warn("release of %s failed, retrying: %s", address, error, claim_state.context)
             self.renewer.drop(claim_state, CLEANUP_S)
             await self._leave(claim_state, min(give_up_at, claim_state.deadline))
         else:

@@ -7,8 +7,10 @@ import threading
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
+from contextvars import Context, ContextVar, Token, copy_context
 from typing import NamedTuple
 
+from .._util.contexts import in_context
 from .._util.interruptions import raise_interruption
 from .._util.messages import get_logger
 from ..model import Claim, Turnstile
@@ -107,6 +109,8 @@ class HeldBackEvent(Event):
 Hook = Callable[[Event], None]
 """A function that is called with each event, in the thread or event loop where the event happened.
 
+It sees the context variables of the code that has asked for the lease.
+
 It should return quickly. Errors that it raises are logged and ignored."""
 
 
@@ -130,6 +134,18 @@ class WithHeldBack(HearsHeldBack):
 _ids = itertools.count(1)
 # A hook can itself cause events, as by releasing a lock. These wait in `_this_thread.postponed` until it returns.
 _this_thread = threading.local()
+_probe = ContextVar[None]("holdfast.hooks")
+
+
+def _call_hooks(hooks: tuple[Hook, ...], event: Event) -> None:
+    for hook in hooks:
+        try:
+            hook(event)
+        except Exception as error:
+            raise_interruption(error)
+            log.exception(
+                "a hook raised an error while handling the event %s of %s", event.kind, event.turnstile.address
+            )
 
 
 class LeaseLife:
@@ -139,7 +155,10 @@ class LeaseLife:
     queue their events for it, and do not wait.
     """
 
-    __slots__ = ("_delivering", "_engine", "_hooks", "_id", "_is_over", "_now", "_reported", "_since", "_steps")
+    __slots__ = (
+        "_context", "_delivering", "_engine", "_hooks", "_id", "_is_over", "_now", "_reported", "_since", "_steps",
+        "_token",
+    )  # fmt: skip
 
     def __init__(self, hooks: tuple[Hook, ...], engine: str, now: Callable[[], float]) -> None:
         self._id = next(_ids)
@@ -152,6 +171,9 @@ class LeaseLife:
         self._is_over = False
         self._steps: deque[tuple[str, Turnstile, Claim, int, str, float]] = deque()
         self._delivering = threading.Lock()
+        # The context of the code that asks for the lease: a copy, and a token that is valid only in the original.
+        self._context: Context | None = copy_context()
+        self._token: Token[None] | None = _probe.set(None)
 
     def step(
         self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "", left_s: float = 0.0
@@ -193,12 +215,27 @@ class LeaseLife:
             event = HeldBackEvent(*event)
             event.left_s = left_s
             hooks = tuple(hook for hook in hooks if isinstance(hook, HearsHeldBack))
-        for hook in hooks:
-            try:
-                hook(event)
-            except Exception as error:
-                raise_interruption(error)
-                log.exception("a hook raised an error while handling the event %s of %s", kind, turnstile.address)
+        context = self._context
+        is_own_context = self._is_in_own_context()
+        if self._is_over:
+            self._context = self._token = None  # the application may keep an ended lease for a long time
+        if is_own_context:
+            # No copy is used here, since a hook may set a variable for the code under the lock, such as a span.
+            _call_hooks(hooks, event)
+        else:
+            in_context(context, _call_hooks, hooks, event)
+
+    def _is_in_own_context(self) -> bool:
+        """Return whether the running code has the very context in which the lease was asked for."""
+        if self._token is None:
+            return False
+        # Python does not give out the running context. But it refuses a token that another context has made.
+        try:
+            _probe.reset(self._token)
+        except (ValueError, RuntimeError):  # RuntimeError: an interruption has come before the next line
+            return False
+        self._token = _probe.set(None)
+        return True
 
     def _next_kind(self, kind: str) -> str:
         """Return the kind to report, or "" for a duplicate or an event out of order.

@@ -11,6 +11,7 @@ import contextlib
 import inspect
 import threading
 from collections.abc import Callable, Sequence
+from contextvars import Context
 from typing import Any
 
 from .._runtime import call_stack
@@ -18,6 +19,7 @@ from .._runtime.strands import Strand
 from .._runtime.threads import drive
 from .._util import exits
 from .._util.clock import monotonic
+from .._util.contexts import in_context
 from ..contract import Engine, Request
 from ..core.claim_state import ClaimState, Effects
 from ..core.locks.lease import LeaseBase
@@ -84,12 +86,12 @@ def _tell_all(
             report.append((claim_state, effects))
             with contextlib.suppress(IndexError):
                 while True:
-                    told.append(_tell(session, claim_state.on_lost.pop(0)))
+                    told.append(_tell(session, claim_state.on_lost.pop(0), claim_state.context))
     return told, report
 
 
-def _tell(session: Session, callback: Callable[[], object]) -> _thread.LockType:
-    """Start ``callback``, and return a lock that is released when it has returned."""
+def _tell(session: Session, callback: Callable[[], object], context: Context | None) -> _thread.LockType:
+    """Start ``callback`` in ``context``, and return a lock that is released when it has returned."""
     told = _held_lock()
 
     async def call() -> None:
@@ -101,9 +103,9 @@ def _tell(session: Session, callback: Callable[[], object]) -> _thread.LockType:
 
     with contextlib.suppress(RuntimeError):  # no thread can be started any more
         if session.runtime.blocks:
-            _thread.start_new_thread(drive, (call(),))
+            _thread.start_new_thread(in_context, (context, drive, call()))
         else:
-            session.runtime.notify(call)
+            in_context(context, session.runtime.notify, call)
     return told
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Sequence
+from contextvars import Context
 from typing import Any, TypeVar
 
 from .. import aio
@@ -173,9 +174,11 @@ class FakeTasks(AsyncioRuntime):
         ours = asyncio.current_task() in self._background
         return await self._clock.wait(mailbox, deadline, NEVER_S if ours else REAL_S)
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None] | None:
+    def spawn(
+        self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None
+    ) -> asyncio.Task[None] | None:
         self._clock.use()
-        return super().spawn(protocol, name)
+        return super().spawn(protocol, name, context)
 
 
 class AsyncFakeSession(Session):

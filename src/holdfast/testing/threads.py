@@ -9,12 +9,14 @@ import threading
 import weakref
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Sequence
+from contextvars import Context, copy_context
 from types import FrameType
 from typing import Any, TypeVar
 
 from .. import model, sync
 from .._runtime.threads import ThreadRuntime, drive
 from .._util.clock import monotonic, wall
+from .._util.contexts import BackgroundThread, in_context
 from ..contract import Request
 from ..core.claim_state import ClaimState
 from ..core.locks.lease import LeaseBase
@@ -279,8 +281,8 @@ class FakeThreads(ThreadRuntime):
 
             await super().shield(whole(), timeout_s)
 
-    def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> threading.Thread:
-        thread = threading.Thread(target=drive, args=(protocol,), name=name, daemon=True)
+    def spawn(self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None) -> threading.Thread:
+        thread = BackgroundThread(target=in_context, args=(context, drive, protocol), name=name, daemon=True)
         self._clock.start(thread)
         return thread
 
@@ -296,7 +298,7 @@ class FakeThreads(ThreadRuntime):
                 finally:
                     mailbox.post(Signal(model.NUDGE))
 
-            thread = threading.Thread(target=call, name="holdfast-callback", daemon=True)
+            thread = BackgroundThread(target=copy_context().run, args=(call,), name="holdfast-callback", daemon=True)
             thread.start()
             thread.join(REAL_S)
 
@@ -314,6 +316,8 @@ class FakeClient(sync.Client):
 
     ``clock.advance`` lets time pass. ``engine`` is the fake engine, and ``engine.unavailable`` makes it fail.
     """
+
+    __slots__ = ("clock", "engine")  # so that a mock of this class has them
 
     def __init__(self, engine: ScriptedEngine, clock: Clock, patience_s: float | None, hooks: Sequence[Hook]) -> None:
         super().__init__(engine, patience_s=patience_s, hooks=hooks)

@@ -4,6 +4,9 @@
 
 from __future__ import annotations
 
+from contextvars import copy_context
+
+from ..._util.contexts import in_context
 from ..._util.messages import get_logger
 from ...errors import HoldfastError
 from ..claim_state import ClaimState
@@ -100,6 +103,7 @@ class _Rejoiner(ClaimObserver):
         self._session = membership._session
         self._first = first = membership._claim_state
         self.key = first.turnstile.address, first.claim.payload
+        self._context = copy_context()  # that of the code which has joined; it owns the later claims too
         self._followed: ClaimState | None = None
         self._is_stopped = False
         self.has_unreported_loss = False
@@ -148,12 +152,16 @@ class _Rejoiner(ClaimObserver):
         session, address = self._session, lost.turnstile.address
         has_warned = False
         while self._is_wanted:
-            claim_state = group.new_member(session, lost.turnstile, lost.claim.payload, lost.claim.ttl_s)
+            claim = lost.claim
+            claim_state = in_context(
+                self._context, group.new_member, session, lost.turnstile, claim.payload, claim.ttl_s
+            )
             try:
                 await group.join(session, claim_state)
             except HoldfastError as error:
                 if self._is_wanted and not has_warned:
-                    log.warning("cannot join %s again yet, and will keep trying: %s", address, error)
+                    warning = "cannot join %s again yet, and will keep trying: %s"
+                    in_context(self._context, log.warning, warning, address, error)
                     has_warned = True
                 await session.runtime.sleep(pause_s(session.runtime, lost))
                 continue
@@ -161,6 +169,6 @@ class _Rejoiner(ClaimObserver):
                 if not self._is_stopped:
                     self.follow(claim_state)
                     self._membership._rejoined(claim_state)
-                    log.info("joined %s again (token %d)", address, claim_state.token)
+                    in_context(self._context, log.info, "joined %s again (token %d)", address, claim_state.token)
                     return
             await session.release_quietly(claim_state)

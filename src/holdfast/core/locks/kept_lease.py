@@ -43,6 +43,7 @@ class StickyUse:
     turnstile, claim, token, why = map(_of_claim, ("turnstile", "claim", "token", "why"))
     deadline, hold_until, renews, max_hold_s = map(_of_claim, ("deadline", "hold_until", "renews", "max_hold_s"))
     wanted, unsure, watchers = map(_of_claim, ("wanted", "unsure", "watchers"))
+    context = _of_claim("context")
 
     def __init__(self) -> None:
         # Empty while the lock is being acquired or held, and otherwise "not begun", "released" or "given up".
@@ -168,6 +169,7 @@ class KeptLease:
                 claim_state.on_lost = []
             # The next line may give the lease to another thread or task, whose events are its own.
             claim_state.life = None
+            claim_state.context = None
             self._pass_on(use, claim_state)
             use.over = "released"
         if use.life is not None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import weakref
+from contextvars import copy_context
 from typing import TYPE_CHECKING
 
 from ..._util import forks
@@ -53,6 +54,7 @@ class StickyLeases:
                 return False
             use.kept_lease, use.claim_state, use.over, kept.user = kept, claim_state, "", use
             claim_state.users = use.users
+            claim_state.context = copy_context()
         if effects := claim_state.use(now):
             self.session.renewer.carry_out(claim_state, effects)
         if self.session.hooks:
@@ -135,6 +137,7 @@ class StickyLeases:
                     kept.keep(claim_state)
         if usable:
             claim_state.life, claim_state.users = use.life, use.users
+            claim_state.context = copy_context()
             self.session.mark_held(claim_state)
         else:
             await self.session.release_quietly(claim_state)

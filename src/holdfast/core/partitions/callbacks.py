@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 from collections import deque
 from collections.abc import Callable
+from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
@@ -70,6 +71,7 @@ class PartitionCallbacks(Generic[L]):
         self._on_assigned = on_assigned
         self._on_revoked = on_revoked
         self._wake = wake
+        self._context = copy_context()  # that of the code which joins
         self._waiting: deque[HeldPartition[L]] = deque()
         # When each callback that counts towards `MAX_RUNNING` began.
         self._running: dict[HeldPartition[L], float] = {}
@@ -136,7 +138,7 @@ class PartitionCallbacks(Generic[L]):
             self._running[held] = self._runtime.now()
             call = self._call(held)
             try:
-                self._runtime.spawn(call, "holdfast-partition")
+                self._runtime.spawn(call, "holdfast-partition", self._context)
             except RuntimeError as error:  # No thread is free. Its entry in `_running` makes `check_at` due.
                 call.close()
                 self._waiting.appendleft(held)

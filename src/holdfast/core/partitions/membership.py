@@ -10,9 +10,12 @@ import base64
 import functools
 import json
 from collections.abc import Iterable
+from contextvars import copy_context
+from functools import partial
 from typing import NamedTuple
 
 from ..._runtime.interface import Mailbox
+from ..._util.contexts import in_context
 from ..._util.messages import get_logger
 from ...contract import Capabilities
 from ...errors import HoldfastError, Misuse, Unsupported, shown
@@ -148,6 +151,7 @@ class Membership:
         self._apart_until = 0.0
         self._info = info
         self._mailbox = mailbox
+        self._context = copy_context()  # the background loop joins again for the code that has joined first
         self._claim_state: ClaimState | None = None
 
     @property
@@ -168,9 +172,8 @@ class Membership:
     async def join(self) -> None:
         """Join the group. Raises `Misuse` if its members use another number of partitions."""
         session, self._claim_state = self._session, None
-        claim_state = session.new_claim_state(
-            self._turnstile, 0, self._ttl_s, payload=self._info.dump(), mailbox=self._mailbox
-        )
+        new_claim_state = partial(session.new_claim_state, payload=self._info.dump(), mailbox=self._mailbox)
+        claim_state = in_context(self._context, new_claim_state, self._turnstile, 0, self._ttl_s)
         try:
             await join(session, claim_state)
         except Misuse as refusal:

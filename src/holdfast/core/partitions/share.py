@@ -7,10 +7,12 @@ two owners, even if their assignments are outdated. It has none while it passes 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextvars import copy_context
 from typing import Any, Generic, TypeVar
 
 from ... import model
 from ..._runtime.interface import Mailbox
+from ..._util.contexts import in_context
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost, Misuse, shown
 from ...model import NEVER_S, Signal, State, Turnstile
@@ -56,6 +58,7 @@ class ShareBase(Generic[L]):
         if not 0 < revoke_timeout_s < NEVER_S:
             raise Misuse(f"revoke_timeout_s must be a finite number of seconds above 0, not {shown(revoke_timeout_s)}")
         self.session = session
+        self._context = copy_context()  # that of the code which joins; it owns the leases on partitions
         self._turnstile = turnstile
         self._ttl_s = ttl_s
         self._make_lease = make_lease
@@ -247,7 +250,9 @@ class ShareBase(Generic[L]):
             return
         session = self.session
         claim_states = [
-            session.new_claim_state(
+            in_context(
+                self._context,
+                session.new_claim_state,
                 partition_turnstile(self._turnstile.name, partition),
                 1,
                 self._ttl_s,
@@ -327,7 +332,9 @@ class ShareBase(Generic[L]):
         now = self.session.runtime.now()
         for held in self._held.values():
             if now >= held.release_by and held not in going:
-                log.error(
+                in_context(
+                    self._context,
+                    log.error,
                     "partition %d of %s is handed over to its next owner by force, because the application "
                     "did not give it up within %g s; this process can no longer save its progress on it",
                     held.partition,

@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextvars import Context
 
+from ..._util.contexts import in_context
 from ..._util.messages import get_logger
 
 log = get_logger("holdfast.renewer")
@@ -25,12 +27,12 @@ class ClaimWarnings:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._waiting: deque[tuple[str, str, str]] = deque()
+        self._waiting: deque[tuple[str, str, str, Context | None]] = deque()
         self._next_at = 0.0
 
-    def add(self, message: str, claim: str, why: object) -> None:
+    def add(self, message: str, claim: str, why: object, context: Context | None = None) -> None:
         """Buffer a warning. ``claim`` and ``why`` fill the two ``%s`` of ``message``."""
-        self._waiting.append((message, claim, str(why)))
+        self._waiting.append((message, claim, str(why), context))
 
     @property
     def due_at(self) -> float:
@@ -44,18 +46,20 @@ class ClaimWarnings:
 
     def write_all(self) -> None:
         """Log the buffered warnings now."""
-        kinds: dict[str, dict[str, list[str]]] = {}
+        kinds: dict[str, dict[str, list[tuple[str, Context | None]]]] = {}
         with contextlib.suppress(IndexError):
             # Another thread may empty the queue meanwhile.
             for _ in range(len(self._waiting)):
-                message, claim, why = self._waiting.popleft()
+                message, claim, why, context = self._waiting.popleft()
                 reasons = kinds.setdefault(message, {})
                 if why not in reasons and len(reasons) == REASONS:
                     why = next(iter(reasons))
-                reasons.setdefault(why, []).append(claim)
+                reasons.setdefault(why, []).append((claim, context))
         for message, reasons in kinds.items():
             for why, claims in reasons.items():
-                log.warning(message, some_of(claims), why)
+                # A line about several claims belongs to none of the requests that have made them.
+                context = claims[0][1] if len(claims) == 1 else None
+                in_context(context, log.warning, message, some_of([name for name, _ in claims]), why)
         self._next_at = self._now() + EVERY_S
 
 

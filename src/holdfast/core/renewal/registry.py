@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
+from contextvars import Context, copy_context
 from datetime import UTC, datetime
 
 from ... import model
 from ..._runtime.interface import Runtime
+from ..._util.contexts import in_context
 from ...continuity import LONGEST_PAUSE_S
 from ...contract import Engine
 from ...model import NEVER_S, ClaimStatus, Signal, State
@@ -82,12 +84,12 @@ class ClaimRegistry(ABC):
             self._wake_at = now
             self._mailbox.post(Signal(model.NUDGE))
 
-    def warn(self, message: str, claim: str, why: object) -> None:
+    def warn(self, message: str, claim: str, why: object, context: Context | None = None) -> None:
         """Buffer a warning, so that similar ones share a line.
 
-        ``claim`` and ``why`` fill the two ``%s`` of ``message``.
+        ``claim`` and ``why`` fill the two ``%s`` of ``message``. ``context`` is that of the claim.
         """
-        self.warnings.add(message, claim, why)
+        self.warnings.add(message, claim, why, context)
         if self.closing:
             self.warnings.write_all()
         else:
@@ -108,7 +110,8 @@ class ClaimRegistry(ABC):
         if self.losses.is_news(claim_state.turnstile.address):
             message = "%s is held back until a lease that the engine may have lost has run out: %s"
             until = datetime.fromtimestamp(self.runtime.wall() + wait_s, UTC)
-            self.warn(message, claim_state.turnstile.address, f"{why} (until {until:%H:%M:%S} UTC at the latest)")
+            reason = f"{why} (until {until:%H:%M:%S} UTC at the latest)"
+            self.warn(message, claim_state.turnstile.address, reason, claim_state.context)
         if (life := claim_state.life) is not None:
             life.step("held_back", claim_state.turnstile, claim_state.claim, claim_state.token, why, wait_s)
         self.losses.follow_pause()
@@ -233,7 +236,8 @@ class ClaimRegistry(ABC):
         claim_state.report("renewed")
 
     def _warn(self, claim_state: ClaimState) -> None:
-        self.warn("renewal of %s failed, retrying: %s", claim_state.turnstile.address, claim_state.trouble)
+        address = claim_state.turnstile.address
+        self.warn("renewal of %s failed, retrying: %s", address, claim_state.trouble, claim_state.context)
         claim_state.report("unsure", claim_state.trouble)
 
     def _want(self, claim_state: ClaimState) -> None:
@@ -257,18 +261,24 @@ class ClaimRegistry(ABC):
             nudge(claim_state.watchers)
         if claim_state.phase is LOST:  # also here, which is repeated after an interruption
             self.run_lost_callbacks(claim_state)
+        else:  # a loss is still to be logged, by `_tell`
+            claim_state.context = None
         if claim_state.life is not None:
             how = claim_state.ended
             step = "gave_up" if how == "given up" else how
             claim_state.report("handed_over" if how == "released" and claim_state.wanted else step, claim_state.why)
 
     def _tell(self, claim_state: ClaimState) -> None:
-        self.warn("lost %s: %s", f"{claim_state.turnstile.address} (token {claim_state.token})", claim_state.why)
+        lease = f"{claim_state.turnstile.address} (token {claim_state.token})"
+        self.warn("lost %s: %s", lease, claim_state.why, claim_state.context)
         self.run_lost_callbacks(claim_state)
+        claim_state.context = None
         claim_state.mailbox.post(Signal(model.LOST, claim_state.claim.id))
 
     def run_lost_callbacks(self, claim_state: ClaimState) -> None:
         """Run each ``on_lost`` callback once, also if two threads come here."""
+        # A callback that is added after the loss was told runs in the context of the code that adds it.
+        context = copy_context() if (of_claim := claim_state.context) is None else of_claim
         with contextlib.suppress(IndexError):
             while True:
-                self.runtime.notify(claim_state.on_lost.pop(0))
+                in_context(context, self.runtime.notify, claim_state.on_lost.pop(0))

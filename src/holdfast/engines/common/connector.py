@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
+from ..._util.contexts import in_empty_context
 from ...errors import Misuse, Unavailable
 
 C = TypeVar("C")
@@ -22,7 +23,9 @@ class Connector(Generic[C]):
     async def connect(self, attempt: Callable[[float], Coroutine[Any, Any, C]], where: str, timeout_s: float) -> C:
         task = self._task
         if task is None or task.done():
-            task = self._task = asyncio.create_task(attempt(timeout_s), name=f"holdfast-{self._engine.lower()}-connect")
+            task = self._task = in_empty_context(
+                asyncio.create_task, attempt(timeout_s), name=f"holdfast-{self._engine.lower()}-connect"
+            )
             task.add_done_callback(self._forget)
         await asyncio.wait([task], timeout=timeout_s)
         if self._closed:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 from typing import TypeVar
 
+from ..._util.contexts import BackgroundThread
 from ..._util.thread_queue import ThreadQueue
 
 T = TypeVar("T")
@@ -26,7 +26,7 @@ def in_own_thread(function: Callable[[], T]) -> T:
             done.put((None, error))
 
     try:
-        threading.Thread(target=call, name="holdfast-opening", daemon=True).start()
+        BackgroundThread(target=call, name="holdfast-opening", daemon=True).start()
     except RuntimeError:  # no thread can be started while the interpreter shuts down
         return function()
     result, error = done.get()

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ..._util.clock import monotonic
+from ..._util.contexts import BackgroundThread
 from ..._util.messages import get_logger
 from ..._util.thread_queue import ThreadQueue
 from ...errors import HoldfastError
@@ -79,7 +80,7 @@ class AdvisoryWaits:
             self._place, self._has_left, self._is_idle = WaitingClaim(turnstile, claim_id), False, False
             self._places.put(self._place)
             if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="holdfast-advisory", daemon=True)
+                self._thread = BackgroundThread(target=self._run, name="holdfast-advisory", daemon=True)
                 self._thread.start()
             return True
 

@@ -10,12 +10,12 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from ..._transport.operations import run, run_async
 from ..._util import clock
 from ..._util.chance import chance
+from ..._util.contexts import BackgroundThread
 from ..._util.interruptions import raise_interruption
 from ..._util.messages import get_logger
 from ..._util.thread_queue import ThreadQueue
@@ -23,6 +23,7 @@ from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...model import NEVER_S, Turnstile
 from ..common.own_thread import in_own_thread
+from ..common.thread_pool import ThreadPool
 from .advisory_waits import AdvisoryWaits
 from .documents import Environment
 from .following import Following
@@ -150,7 +151,7 @@ class DocumentLink:
                     except Exception as error:
                         replies[number] = error
 
-        helpers = [threading.Thread(target=send, daemon=True) for _ in range(min(AT_ONCE, len(requests)) - 1)]
+        helpers = [BackgroundThread(target=send, daemon=True) for _ in range(min(AT_ONCE, len(requests)) - 1)]
         for helper in helpers:
             helper.start()
         send()
@@ -161,7 +162,7 @@ class DocumentLink:
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         loops = self.operations.listen(deliver, resync)
         for loop in loops:
-            threading.Thread(target=self._run_in_background, args=(loop,), name="holdfast-signals", daemon=True).start()
+            BackgroundThread(target=self._run_in_background, args=(loop,), name="holdfast-signals", daemon=True).start()
         return bool(loops)
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
@@ -194,9 +195,9 @@ class AsyncDocumentLink:
         if self._is_async:
             # Waiters poll, since releasing an advisory lock would block the event loop.
             self._link.operations.client.observed.waker = None
-        self._threads = ThreadPoolExecutor(AT_ONCE, "holdfast-document")
+        self._threads = ThreadPool(AT_ONCE, "holdfast-document")
         # Batches of lease renewals get their own thread pool, so that they never wait behind other calls.
-        self._batch_threads = ThreadPoolExecutor(BATCHES, "holdfast-batches")
+        self._batch_threads = ThreadPool(BATCHES, "holdfast-batches")
 
     @property
     def inbox(self) -> str:

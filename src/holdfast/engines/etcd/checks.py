@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from ..._util.chance import chance
 from ..._util.clock import monotonic
+from ..._util.contexts import in_empty_context
 from ..._util.messages import get_logger
 from ...errors import HoldfastError
 from ...model import State
@@ -134,7 +135,7 @@ class ClaimChecks:
     def _start(self) -> None:
         due, self._due = self._due, []
         for claims in _batches(due):
-            task = self._loop.create_task(self._check(claims))
+            task = in_empty_context(self._loop.create_task, self._check(claims))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 

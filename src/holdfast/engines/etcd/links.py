@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from ..._transport.operations import ParallelOperations, in_batches, operation_on, run, run_async
 from ..._util.clock import monotonic
+from ..._util.contexts import BackgroundThread
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import Misuse, Unavailable
@@ -103,7 +104,7 @@ class EtcdLink(EtcdLinkBase):
                 return False
             self._loop = asyncio.new_event_loop()
             watcher = ClaimWatcher(self.state, AsyncEtcdCalls(self._members), self._loop, deliver)
-            threading.Thread(target=_run_loop, args=(self._loop,), name="holdfast-etcd-signals", daemon=True).start()
+            BackgroundThread(target=_run_loop, args=(self._loop,), name="holdfast-etcd-signals", daemon=True).start()
             self._set_watcher(watcher)
             return True
 

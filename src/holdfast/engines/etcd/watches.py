@@ -15,6 +15,7 @@ from typing import Any
 
 from ..._util.chance import chance
 from ..._util.clock import monotonic
+from ..._util.contexts import in_empty_context
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, Unavailable
 from .calls import AsyncEtcdCalls
@@ -116,7 +117,7 @@ class KeyWatches:
         self._watches[new.id] = new
         # The application may have cancelled the task, with all others of its loop.
         if not self._is_closed and (self._task is None or self._task.done()):
-            self._task = self._loop.create_task(self._run(), name="holdfast-etcd-signals")
+            self._task = in_empty_context(self._loop.create_task, self._run(), name="holdfast-etcd-signals")
         else:
             self._send(new.start_request)
         return new

@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from ..._runtime.threads import refuse_subinterpreter
 from ..._transport.operations import run_async, unwrap
+from ..._util.contexts import in_empty_context
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Turnstile
@@ -84,7 +85,9 @@ class AsyncPostgresLink(PostgresLinkBase):
     def _clean_up(self, shared: SharedPostgresConnection) -> None:
         call = self._cleanup.due()
         if call is not None and not shared.closed:
-            self._cleaning = asyncio.create_task(self._run_cleanup(shared, call), name="holdfast-postgres-sweep")
+            self._cleaning = in_empty_context(
+                asyncio.create_task, self._run_cleanup(shared, call), name="holdfast-postgres-sweep"
+            )
 
     async def _run_cleanup(self, shared: SharedPostgresConnection, call: Call) -> None:
         (reply,) = await shared.exchange([call], TIMEOUT_S, self._replies.begins)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from ..._util.contexts import in_empty_context
 from ..._util.messages import get_logger
 from ...errors import Misuse
 from ..common.connector import Connector
@@ -54,7 +55,7 @@ class AsyncPostgresPool:
             subject = subject_of(call)
             chosen = min(connections, key=lambda shared: (subject not in shared.awaited, len(shared.awaited)))
         if chosen.awaited and self._review_timer is None:
-            self._review_timer = chosen.loop.call_later(growth.REVIEW_S, self._review)
+            self._review_timer = in_empty_context(chosen.loop.call_later, growth.REVIEW_S, self._review)
         return None if chosen.closed else chosen
 
     async def first(self, timeout_s: float) -> SharedPostgresConnection:
@@ -90,7 +91,9 @@ class AsyncPostgresPool:
             return
         if not self._tasks and all(map(self._has_queue, connections)):
             for _ in range(self._growth.allowed(len(connections))):
-                task = asyncio.create_task(self._open_another(len(connections)), name="holdfast-postgres-opening")
+                task = in_empty_context(
+                    asyncio.create_task, self._open_another(len(connections)), name="holdfast-postgres-opening"
+                )
                 self._tasks.add(task)
                 task.add_done_callback(self._tasks.discard)
         for shared in connections[1:]:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any
 
+from ..._util.contexts import in_empty_context
 from ..._util.messages import get_logger
 from ...contract import Deliver
 from . import listener
@@ -84,7 +85,7 @@ class LoopListener:
             self._timer.cancel()
         pause_s = self._pause_s * (1 + self._system.random()) / 2
         delay_s = pause_s if shared.closed else listener.PING_S - shared.quiet_s
-        self._timer = shared.loop.call_later(max(0.0, delay_s), self._tend, shared)
+        self._timer = in_empty_context(shared.loop.call_later, max(0.0, delay_s), self._tend, shared)
 
     def _tend(self, shared: SharedPostgresConnection) -> None:
         if shared.closed:
@@ -92,12 +93,12 @@ class LoopListener:
         elif shared.quiet_s < listener.PING_S - 0.001:  # a timer may be a little early
             self._plan()
         elif shared.awaited:  # that call's own timeout tests the connection
-            self._timer = shared.loop.call_later(listener.PING_S, self._tend, shared)
+            self._timer = in_empty_context(shared.loop.call_later, listener.PING_S, self._tend, shared)
         else:
             self._start_task(self._ping(shared))
 
     def _start_task(self, work: Coroutine[Any, Any, None]) -> None:
-        self._task = asyncio.create_task(work, name="holdfast-postgres-signals")
+        self._task = in_empty_context(asyncio.create_task, work, name="holdfast-postgres-signals")
         self._task.add_done_callback(self._task_ended)
 
     def _task_ended(self, task: asyncio.Task[None]) -> None:

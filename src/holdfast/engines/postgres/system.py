@@ -14,6 +14,7 @@ from typing import Any
 
 from ..._util import clock, descriptors
 from ..._util.chance import chance
+from ..._util.contexts import BackgroundThread
 from ..._util.thread_queue import ThreadQueue
 from ..common import own_thread
 from . import connecting
@@ -65,7 +66,7 @@ class System:
 
     def thread(self, function: Callable[[], None], name: str) -> threading.Thread:
         """Return a daemon thread that has not been started."""
-        return threading.Thread(target=function, name=name, daemon=True)
+        return BackgroundThread(target=function, name=name, daemon=True)
 
     # These look their classes up at each call, since gevent may patch `threading` after this module was imported.
 

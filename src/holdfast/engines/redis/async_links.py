@@ -13,6 +13,7 @@ from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
 from ..._transport.redis.protocol import WaitCommand
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
+from ..._util.contexts import in_empty_context
 from ...contract import LISTEN_S, Deliver
 from ...errors import OutcomeUnknown, Unavailable
 from ...model import Turnstile
@@ -71,7 +72,10 @@ class AsyncRedisLink(ServerLink["AsyncRedisLink", AsyncSubscriber[str]], AsyncRe
         # With a WAIT for each request, all tasks together would make one request for each round trip to the replicas.
         if self._next_batch is None or self._next_batch[1].done() or self._next_batch[0].connection is not connection:
             batch = _Batch(connection, [], began)
-            self._next_batch = batch, asyncio.create_task(self._send_batch(witness, batch), name="holdfast-redis-batch")
+            self._next_batch = (
+                batch,
+                in_empty_context(asyncio.create_task, self._send_batch(witness, batch), name="holdfast-redis-batch"),
+            )
         batch, task = self._next_batch
         start, received_at = len(batch.bodies), connection.received_at
         batch.bodies += bodies

@@ -9,7 +9,6 @@ Changes of a turnstile use sharded Pub/Sub if the servers support it (Redis 7).
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -21,6 +20,7 @@ from ..._transport.redis.nodes.subscribers import Subscriber
 from ..._transport.redis.protocol import ErrorReply, pack
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
+from ..._util.contexts import BackgroundThread
 from ..._util.thread_queue import ThreadQueue
 from ...contract import LISTEN_S, Deliver
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
@@ -211,7 +211,7 @@ class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
 
         for one in enumerate(batches):
             # Each node gets its own thread, so that a silent node does not delay the other nodes.
-            threading.Thread(target=send, args=one, name="holdfast-redis-node", daemon=True).start()
+            BackgroundThread(target=send, args=one, name="holdfast-redis-node", daemon=True).start()
         until = monotonic() + timeout_s + 1
         for _ in batches:
             done.wait(until - monotonic())

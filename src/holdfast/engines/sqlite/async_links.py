@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
+from ..._util.contexts import in_empty_context
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError
 from ...model import Turnstile
+from ..common.thread_pool import ThreadPool
 from .file_locks import FileBusy
 from .links import LongOperation
 from .process import SqliteProcess
@@ -33,9 +34,9 @@ class AsyncSqliteLink:
     def __init__(self, process: SqliteProcess) -> None:
         self._process = process
         self.inbox = process.inbox
-        self._threads = ThreadPoolExecutor(THREADS, "holdfast-sqlite")
+        self._threads = ThreadPool(THREADS, "holdfast-sqlite")
         # Batches have threads of their own, so that a renewal does not queue behind the calls that found the file busy.
-        self._batch_threads = ThreadPoolExecutor(THREADS, "holdfast-batches")
+        self._batch_threads = ThreadPool(THREADS, "holdfast-batches")
         self._calls_left = CALLS_IN_A_ROW
 
     @property
@@ -82,7 +83,7 @@ class AsyncSqliteLink:
         receiver = listener.bind(signal_socket, deliver, resync)
         if receiver is None:
             return False
-        if not listener.run_on(asyncio.get_running_loop(), receiver):
+        if not in_empty_context(listener.run_on, asyncio.get_running_loop(), receiver):
             listener.run_in_thread(receiver)
         return True
 

@@ -11,13 +11,13 @@ from __future__ import annotations
 import contextlib
 import os
 import sqlite3
-import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
 from ..._util import exits
 from ..._util.clock import monotonic
+from ..._util.contexts import BackgroundThread
 from ..._util.interruptions import raise_interruption
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from .file import LOG_BYTES, create_file, is_missing, open_empty, open_file
@@ -87,7 +87,7 @@ class SqliteFile(ProcessConnection):
         if is_overdue or self._commits >= CHECKPOINT_EVERY:
             self._commits = 0
             # Always in a thread, where no interruption can leave `CHECKPOINT` locked.
-            checkpoint = threading.Thread(target=self._checkpoint, name="holdfast-checkpoint", daemon=True)
+            checkpoint = BackgroundThread(target=self._checkpoint, name="holdfast-checkpoint", daemon=True)
             with contextlib.suppress(RuntimeError):  # no thread can be started while the interpreter shuts down
                 checkpoint.start()
                 if is_overdue:

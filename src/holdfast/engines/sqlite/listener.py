@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 from ... import model
 from ..._util.clock import monotonic
+from ..._util.contexts import BackgroundThread, in_empty_context
 from ..._util.messages import get_logger
 from ..._util.thread_queue import ThreadQueue
 from ...contract import Deliver
@@ -199,7 +200,7 @@ class SignalListener:
     def run_in_thread(self, receiver: socket.socket) -> None:
         """Start the background thread that reads ``receiver``."""
         self._wake, self._start = self._wake_thread, self.run_in_thread
-        threading.Thread(target=self._run, args=(receiver,), name="holdfast-signals", daemon=True).start()
+        BackgroundThread(target=self._run, args=(receiver,), name="holdfast-signals", daemon=True).start()
 
     def _wake_thread(self) -> None:
         self._wakeups.put(None)
@@ -290,4 +291,4 @@ def _wait_function(receiver: socket.socket) -> Callable[[float | None], object]:
 
 def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
     with contextlib.suppress(RuntimeError):  # the event loop is closed
-        loop.call_soon_threadsafe(callback)
+        in_empty_context(loop.call_soon_threadsafe, callback)

@@ -17,6 +17,7 @@ from importlib import import_module
 from typing import Any, ClassVar
 
 from ..._transport.tls import reason
+from ..._util.contexts import BackgroundThread
 from ..._util.messages import get_logger
 from ...continuity import Continuity
 from .connection import HUNG_UP, BufferedSocket, ZooKeeperClient
@@ -68,7 +69,7 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
     stop = start
 
     def spawn(self, func: Callable[..., Any], *args: Any, **kwargs: Any) -> threading.Thread:
-        self.thread = threading.Thread(target=func, args=args, kwargs=kwargs, name="holdfast-zookeeper", daemon=True)
+        self.thread = BackgroundThread(target=func, args=args, kwargs=kwargs, name="holdfast-zookeeper", daemon=True)
         self.thread.start()
         return self.thread
 

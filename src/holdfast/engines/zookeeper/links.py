@@ -19,6 +19,7 @@ from typing import Any, Self, TypeVar
 from ..._runtime.threads import drive
 from ..._transport.operations import ParallelOperations, operation_on, run_async
 from ..._util.clock import monotonic
+from ..._util.contexts import BackgroundThread
 from ..._util.interruptions import raise_interruption
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
@@ -193,7 +194,7 @@ class ZooKeeperLinkBase:
     def _end_sessions(self) -> None:
         with self.state.lock:
             self._closed = True
-            others = [threading.Thread(target=link.session.close) for link in self._others.values()]
+            others = [BackgroundThread(target=link.session.close) for link in self._others.values()]
         for thread in others:
             thread.start()
         self.session.close()
@@ -256,7 +257,7 @@ class ZooKeeperLink(ZooKeeperLinkBase):
         return drive(self._call_many(requests, timeout_s))
 
     async def _side_by_side(self, calls: Sequence[Coroutine[Any, Any, None]]) -> None:
-        threads = [threading.Thread(target=drive, args=(call,), daemon=True) for call in calls]
+        threads = [BackgroundThread(target=drive, args=(call,), daemon=True) for call in calls]
         for thread in threads:
             thread.start()
         for thread in threads:

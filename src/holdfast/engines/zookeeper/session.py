@@ -14,6 +14,7 @@ from typing import Any
 
 from ... import model
 from ..._util.clock import monotonic
+from ..._util.contexts import BackgroundThread
 from ..._util.messages import get_logger
 from ...continuity import Continuity
 from ...errors import HoldfastError, Misuse, Unavailable
@@ -158,7 +159,7 @@ class ZooKeeperSession:
             with self._lock:
                 client, self.client = self.client, None
             # The session would otherwise stay open as long as the kazoo client exists.
-            threading.Thread(target=_end, args=(client,), name="holdfast-zookeeper-close", daemon=True).start()
+            BackgroundThread(target=_end, args=(client,), name="holdfast-zookeeper-close", daemon=True).start()
             self._finish(Misuse(
                 f"ZooKeeper at {self.target.where} allows a session timeout of {granted_s:g} s at most, but "
                 f"ttl_s={self.target.ttl_s:g} needs {needed_s:g} s: use a ttl_s of "
@@ -280,7 +281,7 @@ class ZooKeeperSession:
         self._finish(Misuse("this client is closed"))
         if client is None:
             return
-        ending = threading.Thread(target=_end, args=(client,), name="holdfast-zookeeper-close", daemon=True)
+        ending = BackgroundThread(target=_end, args=(client,), name="holdfast-zookeeper-close", daemon=True)
         ending.start()
         ending.join(CLOSE_S if was_ready else 0.1)
         break_connection(client)  # in case the server has not answered

@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from ..._util.clock import monotonic, wall
+from ..._util.contexts import BackgroundThread
 from ..._util.messages import get_logger
 from ...core.hand_over import HandOverRequest
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, StaleToken
@@ -82,7 +83,7 @@ class SchedulerCandidate:
         self._request: HandOverRequest | None = None
         self._news = threading.Event()
         self._closing = False
-        self._thread = threading.Thread(target=self._run, name="holdfast-apscheduler", daemon=True)
+        self._thread = BackgroundThread(target=self._run, name="holdfast-apscheduler", daemon=True)
         self._thread.start()
 
     @property

@@ -8,6 +8,7 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from ..._util.clock import monotonic
+from ..._util.contexts import in_empty_context
 from ...aio.client import Client
 from ..data.map import StoreMap
 from ..data.requests import Operation
@@ -42,7 +43,7 @@ class AsyncRunningStore(StoreClientState):
             self._start_task("map", self._follow_map(map_cell.watch(self._client.session, self.map.name)))
 
     def _start_task(self, what: str, run: Coroutine[Any, Any, None]) -> None:
-        self._tasks.append(asyncio.create_task(run, name=f"holdfast-store-{what}"))
+        self._tasks.append(in_empty_context(asyncio.create_task, run, name=f"holdfast-store-{what}"))
 
     async def execute(self, operation: Operation[T]) -> T:
         return await self.link.run(operation, monotonic() + BACKGROUND_S)

@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
+from ..._util.contexts import BackgroundThread
 from ...core.groups.watch import Watch
 from ...errors import Misuse, Unavailable
 from ...sync.client import Client
@@ -65,7 +66,7 @@ class RunningStore(StoreClientState):
                 if self._discarded:
                     self.link.close()
 
-        thread = threading.Thread(target=run, name=f"holdfast-store-{what}", daemon=True)
+        thread = BackgroundThread(target=run, name=f"holdfast-store-{what}", daemon=True)
         thread.start()
         self._threads.append(thread)
 

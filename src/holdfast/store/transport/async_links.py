@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._transport.operations import run_async
 from ..._util import forks
+from ..._util.contexts import in_empty_context
 from ...errors import HoldfastError, Misuse, Unavailable
 from ..data.map import StoreMap
 from ..data.requests import FetchNewMap, NodeRequest, NodeRequests, Operation, Round
@@ -109,7 +110,7 @@ class AsyncStoreLink:
         return self._redis
 
     def _start_task(self, work: Any) -> None:
-        task: asyncio.Task[None] = asyncio.create_task(work, name="holdfast-store")
+        task: asyncio.Task[None] = in_empty_context(asyncio.create_task, work, name="holdfast-store")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Generic
 
+from ...._util.contexts import in_empty_context
 from ....errors import HoldfastError, Unavailable
 from ...tls import reason
 from ..connections import SharedRedisConnection, open_connection
@@ -110,7 +111,9 @@ class AsyncNodeConnections(Generic[K]):
         """Return the task that connects to a node, started if need be. Its result is None or the exception."""
         task = self.connecting.get(node)
         if task is None:
-            task = self.connecting[node] = asyncio.create_task(self._connect(node, timeout_s), name="holdfast-connect")
+            task = self.connecting[node] = in_empty_context(
+                asyncio.create_task, self._connect(node, timeout_s), name="holdfast-connect"
+            )
         return task
 
     async def _connect(self, node: K, timeout_s: float) -> HoldfastError | None:

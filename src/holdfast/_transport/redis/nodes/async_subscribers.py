@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Generic
 
+from ...._util.contexts import in_empty_context
 from ....errors import HoldfastError, Unavailable
 from ...operations import run_async
 from ..connections import SharedRedisConnection, open_connection
@@ -31,6 +32,16 @@ class AsyncSubscriber(Generic[K]):
 
     async def connect(self, timeout_s: float) -> SharedRedisConnection:
         """Open a connection, and wait until the subscription is confirmed. Call this before `start` to see errors."""
+        # The event loop reads a connection in the context in which it was opened. This one outlasts its first caller.
+        connecting = in_empty_context(asyncio.create_task, self._connect(timeout_s), name="holdfast-signals")
+        try:
+            return await connecting
+        except asyncio.CancelledError:
+            if self.connection is not None:  # the cancellation may have come just after the task had succeeded
+                self.connection.close()
+            raise
+
+    async def _connect(self, timeout_s: float) -> SharedRedisConnection:
         connection = self.connection = await self._open_connection(timeout_s)
         subscription = self._subscription
         try:
@@ -55,7 +66,7 @@ class AsyncSubscriber(Generic[K]):
         The connection delivers meanwhile, but only the task replaces one that is lost.
         """
         if not self._is_stopped and (self._task is None or self._task.done()):
-            self._task = asyncio.create_task(self._run(), name="holdfast-signals")
+            self._task = in_empty_context(asyncio.create_task, self._run(), name="holdfast-signals")
 
     async def _run(self) -> None:
         attempts, connection = 0, self.connection

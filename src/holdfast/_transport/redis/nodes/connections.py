@@ -18,6 +18,7 @@ from typing import Any, Generic
 
 from ...._util import descriptors
 from ...._util.clock import monotonic
+from ...._util.contexts import BackgroundThread
 from ...._util.interruptions import raise_interruption
 from ...._util.thread_queue import ThreadQueue
 from ....errors import HoldfastError, OutcomeUnknown, Unavailable
@@ -182,7 +183,7 @@ class NodeConnections(Generic[K]):
     def connect(self, node: K, timeout_s: float) -> None:
         if node not in self.connecting:
             self.connecting.add(node)
-            threading.Thread(target=self._connect, args=(node, timeout_s), name="holdfast-connect", daemon=True).start()
+            BackgroundThread(target=self._connect, args=(node, timeout_s), name="holdfast-connect", daemon=True).start()
 
     def _connect(self, node: K, timeout_s: float) -> None:
         outcome: NodeConnection[K] | HoldfastError

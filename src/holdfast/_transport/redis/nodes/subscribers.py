@@ -12,6 +12,7 @@ from typing import Any, Generic
 
 from ...._util.chance import chance
 from ...._util.clock import monotonic
+from ...._util.contexts import BackgroundThread
 from ...._util.messages import get_logger
 from ....errors import Unavailable
 from ...operations import run
@@ -93,7 +94,7 @@ class Subscriber(Generic[K]):
         self, subscription: NodeSubscription[K], node: K, open_connection: Callable[[float], RedisConnection]
     ) -> None:
         self.connection: RedisConnection | None = None
-        self.thread = threading.Thread(target=self._run, name="holdfast-signals", daemon=True)
+        self.thread = BackgroundThread(target=self._run, name="holdfast-signals", daemon=True)
         self._subscription, self._node, self._open_connection = subscription, node, open_connection
         self._noticed = threading.Condition()
         self._stopping = threading.Event()

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ...._util.clock import monotonic, wall
+from ...._util.contexts import BackgroundThread
 from ...._util.thread_queue import ThreadQueue
 from ..store import Document, DocumentStore, DocumentWatch
 
@@ -84,7 +85,7 @@ class _MemoryWatch(DocumentWatch):
         self._documents = documents
         self._report = report
         self.followed: set[str] = set()
-        threading.Thread(target=self._run, name="holdfast-watch", daemon=True).start()
+        BackgroundThread(target=self._run, name="holdfast-watch", daemon=True).start()
 
     def _run(self) -> None:
         while (key := self.changes.get()) is not None:

@@ -14,6 +14,7 @@ import pymongo
 from pymongo.errors import OperationFailure, PyMongoError
 
 from ...._util.clock import monotonic
+from ...._util.contexts import BackgroundThread
 from ...._util.messages import get_logger
 from ...._util.thread_queue import ThreadQueue
 from ....errors import HoldfastError
@@ -60,12 +61,12 @@ class MongoWatch(DocumentWatch):
     def follow(self, key: str) -> None:
         self._followed.add(key)
         if self._thread is None:
-            self._thread = threading.Thread(target=self._run, name="holdfast-mongodb", daemon=True)
+            self._thread = BackgroundThread(target=self._run, name="holdfast-mongodb", daemon=True)
             self._thread.start()
         self._wake.put(None)
         if (cursor_id := self._cursor_id) not in (0, self._interrupted_id):  # the next stream has all keys
             self._interrupted_id = cursor_id
-            threading.Thread(target=self._interrupt, args=(cursor_id,), daemon=True).start()
+            BackgroundThread(target=self._interrupt, args=(cursor_id,), daemon=True).start()
 
     def unfollow(self, key: str) -> None:
         self._followed.discard(key)

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from typing import IO, Any, NamedTuple
 
 from ....._util.clock import monotonic, wall
+from ....._util.contexts import BackgroundThread
 from .....errors import Misuse, Unavailable
 from .lease import time_of
 
@@ -84,7 +85,7 @@ class LoginProgram:
                 and monotonic() - self._ended_at >= REST_S
             ):
                 done = threading.Event()
-                threading.Thread(target=self._run, args=(done,), name="holdfast-login", daemon=True).start()
+                BackgroundThread(target=self._run, args=(done,), name="holdfast-login", daemon=True).start()
                 self._done = done
         if wall() >= self._expires_at and done is not None and not done.wait(timeout_s):
             raise Unavailable(f"{self._name} has not finished yet: {self._words()}")
@@ -112,7 +113,7 @@ class LoginProgram:
             stderr=subprocess.PIPE,
             bufsize=0,
         )
-        showing = threading.Thread(target=self._show, args=(process.stderr,), name="holdfast-login", daemon=True)
+        showing = BackgroundThread(target=self._show, args=(process.stderr,), name="holdfast-login", daemon=True)
         process.stderr = None  # `communicate` must not read it too
         showing.start()
         with process:

@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 from ....._util.chance import chance
 from ....._util.clock import monotonic
+from ....._util.contexts import BackgroundThread
 from ....._util.messages import get_logger
 from ....._util.thread_queue import ThreadQueue
 from .....errors import HoldfastError, Misuse, Unavailable
@@ -74,7 +75,7 @@ class LeaseWatch(DocumentWatch):
             if self._covers(label_of(key)) or self._closed:
                 return
             if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="holdfast-watch", daemon=True)
+                self._thread = BackgroundThread(target=self._run, name="holdfast-watch", daemon=True)
                 self._thread.start()
             self._interrupt()
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from ....._transport.connection_pool import ConnectionPool
 from ....._util import descriptors
 from ....._util.clock import monotonic
+from ....._util.contexts import BackgroundThread
 from ....._util.thread_queue import ThreadQueue
 from .connection import MySqlConnection
 
@@ -30,7 +31,7 @@ class ShrinkingPool(ConnectionPool[MySqlConnection]):
         super().give_back(connection)
         if self._idle and self._shrinking.acquire(blocking=False):
             try:
-                threading.Thread(target=self._shrink, name="holdfast-mysql-idle", daemon=True).start()
+                BackgroundThread(target=self._shrink, name="holdfast-mysql-idle", daemon=True).start()
             except RuntimeError:  # the interpreter is ending, or is out of threads
                 self._shrinking.release()
 

@@ -1,0 +1,35 @@
+"""Says whose context variables a piece of background work sees.
+
+Tracers, loggers and error reporters keep the current request in context variables. A client's threads, tasks and timers
+are started by whichever request needs them first, and then serve all requests. So they start in an empty context. Only
+the work for one lease runs in the context of the code that has acquired it.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextvars import Context
+from typing import ParamSpec, TypeVar
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def in_empty_context(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """Call a function without any context variables. The tasks, timers and readers that it starts inherit none."""
+    return Context().run(function, *args, **kwargs)
+
+
+def in_context(context: Context | None, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """Call a function with the variables of ``context``, or with none if that is None."""
+    # Python lets only one thread be inside a context at a time, so each call gets a copy.
+    return (Context() if context is None else context.copy()).run(function, *args, **kwargs)
+
+
+class BackgroundThread(threading.Thread):
+    """A thread that inherits nothing from the code that starts it."""
+
+    def start(self) -> None:
+        # Tracers patch `start` to pass on the current trace. A free-threaded Python passes on the whole context.
+        in_empty_context(super().start)
