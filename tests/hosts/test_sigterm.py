@@ -184,6 +184,25 @@ before = signal.signal(signal.SIGTERM, stop)
 ready()
 idle()
 """,
+    "has closed an event loop that handled the signal": """
+kept = holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
+async def main():
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, print)
+asyncio.run(main())
+ready()
+idle()
+""",
+    "connects in a thread, under a handler that passes the signal on": """
+def flush(signum, frame):
+    signal.signal(signum, signal.SIG_DFL)
+    signal.raise_signal(signum)
+signal.signal(signal.SIGTERM, flush)
+thread = threading.Thread(target=lambda: holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire())
+thread.start()
+thread.join()
+ready()
+idle()
+""",
     "connects after its event loop has removed a handler": """
 holdfast.connect(os.environ["ENGINE"])
 async def main():
@@ -243,7 +262,8 @@ def test_a_program_keeps_its_own_handler_and_its_locks_even_if_it_calls_the_prev
 ) -> None:
     program = """
 def stop(signum, frame):
-    before(signum, frame)
+    if callable(before):
+        before(signum, frame)
     print("stops", kept.is_held, holdfast.connect(os.environ["ENGINE"]).lock("x").try_acquire(), flush=True)
     kept.release()
     sys.exit(7)
@@ -279,19 +299,59 @@ asyncio.run(main())
     assert observer(redis_url).claims("x") == ()
 
 
-@pytest.mark.parametrize(
-    "restore",
-    [
-        "signal.signal(signal.SIGTERM, signal.SIG_DFL)",
-        "loop = asyncio.new_event_loop(); loop.add_signal_handler(signal.SIGTERM, print); loop.close()",
-    ],
-)
-def test_a_program_that_restores_the_default_action_leaves_its_leases_to_expire(
-    redis_url: str, observer: Callable[[str], Observer], restore: str
+NEIGHBOURS = {
+    "calls the previous handler or exits": "previous(signum, frame) if callable(previous) else sys.exit(7)",
+    "calls the previous handler or goes on": "callable(previous) and previous(signum, frame)",
+    "exits if it was the first": "previous == signal.SIG_DFL and sys.exit(7)",
+    "restores and raises": "signal.signal(signum, previous); signal.raise_signal(signum); os._exit(9)",
+    "raises under the default action": "set_handler(signum, signal.SIG_DFL); signal.raise_signal(signum); os._exit(9)",
+    "kills under the default action": "set_handler(signum, signal.SIG_DFL); os.kill(os.getpid(), signum); idle()",
+    "leaves the end to a second signal": "set_handler(signum, signal.SIG_DFL)",
+}
+
+WITH_NEIGHBOUR = """
+from signal import signal as set_handler
+
+def install():
+    def handle(signum, frame):
+        print("handled after", previous, flush=True)
+        {handler}
+    previous = set_handler(signal.SIGTERM, handle)
+
+def hold():
+    if os.environ["ENGINE"]:
+        holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
+
+{steps}
+ready()
+for _ in range(2):
+    signal.raise_signal(signal.SIGTERM)
+    print("goes on", flush=True)
+"""
+
+
+@pytest.mark.parametrize("steps", ["install(); hold()", "hold(); install()", "install(); hold(); install()"])
+@pytest.mark.parametrize("neighbour", NEIGHBOURS)
+def test_beside_another_handler_a_process_ends_as_without_holdfast_and_holds_nothing(
+    redis_url: str, observer: Callable[[str], Observer], neighbour: str, steps: str
 ) -> None:
-    program = f"""
+    def outcome(url: str) -> tuple[list[str], int]:
+        with run(WITH_NEIGHBOUR.format(handler=NEIGHBOURS[neighbour], steps=steps), url) as process:
+            return [line.partition(" at 0x")[0] for line in process.stdout], process.wait(60)
+
+    without_holdfast = outcome("")
+    assert outcome(redis_url) == without_holdfast
+    if without_holdfast[1] != 9:  # nothing can be released at `os._exit`
+        assert observer(redis_url).claims("x") == ()
+
+
+def test_a_program_that_asks_for_the_default_action_again_leaves_its_leases_to_expire(
+    redis_url: str, observer: Callable[[str], Observer]
+) -> None:
+    program = """
 kept = holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
-{restore}
+signal.signal(signal.SIGTERM, signal.SIG_DFL)
+signal.signal(signal.SIGTERM, signal.signal(signal.SIGTERM, print))
 ready()
 idle()
 """
@@ -301,10 +361,13 @@ idle()
     assert observer(redis_url).holders("x")
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells which signals C code handles")
-def test_a_handler_in_c_is_kept(redis_url: str) -> None:
-    program = """
-import faulthandler
+@pytest.mark.parametrize("has_proc", [True, False])
+def test_a_handler_in_c_is_kept(redis_url: str, has_proc: bool) -> None:
+    program = f"""
+import faulthandler, pathlib
+from holdfast.sync import termination
+if not {has_proc}:
+    termination.Path = lambda _: pathlib.Path("/nowhere")
 faulthandler.register(signal.SIGTERM, sys.stdout)
 hf = holdfast.connect(os.environ["ENGINE"])
 ready()

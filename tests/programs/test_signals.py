@@ -24,6 +24,34 @@ def test_a_handler_calls_the_previous_one_and_the_program_finishes_its_work(scri
     assert script(source, HOLDFAST_URL=redis_url) == "True\n"
 
 
+@pytest.mark.fails_on("fourth")
+def test_a_handler_that_finds_no_previous_one_ends_the_process(script, redis_url):
+    source = """
+        import signal, sys, holdfast
+
+        def clean_up(*arguments):
+            previous(*arguments) if callable(previous) else sys.exit(7)
+
+        with holdfast.connect().lock("job"):
+            previous = signal.signal(signal.SIGTERM, clean_up)
+            signal.raise_signal(signal.SIGTERM)
+    """
+    script(source, exit_code=7, HOLDFAST_URL=redis_url)
+
+
+@pytest.mark.since("fourth")
+@pytest.mark.corrected("signal.signal() returned a function of holdfast where it returns SIG_DFL without holdfast")
+def test_a_handler_calls_the_previous_one_without_looking(script, redis_url):
+    source = """
+        import signal, holdfast
+
+        with holdfast.connect().lock("job"):
+            previous = signal.signal(signal.SIGTERM, lambda *arguments: previous(*arguments))
+            signal.raise_signal(signal.SIGTERM)
+    """
+    script(source, HOLDFAST_URL=redis_url)
+
+
 def test_a_handler_that_was_installed_before_connect_ends_the_process(script, redis_url):
     source = """
         import signal, sys, holdfast

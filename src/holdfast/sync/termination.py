@@ -1,7 +1,8 @@
 """A SIGTERM handler that releases this process's leases, and then lets the signal kill the process.
 
-Python runs no `atexit` functions on SIGTERM. The handler only ever replaces the default action: while the program has a
-handler of its own, the program decides whether the process ends.
+Python runs no `atexit` functions on SIGTERM. The handler only stands in for the default action: while the program has a
+handler of its own, the program decides whether the process ends. If that handler passes the signal on to the default
+action, ours runs then.
 """
 
 from __future__ import annotations
@@ -10,18 +11,14 @@ import contextlib
 import os
 import signal
 import threading
-import weakref
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from .._util import exits, forks
+from .._util.default_action import StandIn
 from .._util.modules import imported
 from ..contract import Capabilities
 from . import last_release
-
-_followed: weakref.ref[Any] | None = None
-"""The program's own handler for SIGTERM."""
 
 
 def watch(engine: Capabilities) -> None:
@@ -30,19 +27,23 @@ def watch(engine: Capabilities) -> None:
     Only the main thread can install the signal handler, so call this as early as possible.
     """
     forks.check()
-    if engine.scope == "fleet":
-        _install()
+    # Process 1, such as a container's main process, needs no handler, because SIGTERM does not terminate it by default.
+    if engine.scope != "fleet" or os.getpid() == 1:
+        return
+    _stand_in.begin()
+    has_default_action = not _stand_in.is_installed and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+    if has_default_action and not _is_handled_in_c(signal.SIGTERM):
+        with contextlib.suppress(ValueError):  # only the main thread may install a signal handler
+            _stand_in.install()
 
 
 def release_and_terminate(signum: int, frame: object) -> None:
-    """Handle SIGTERM. Do nothing if another handler has replaced this one, and calls it as the previous one."""
-    if not _is_installed():
-        return
+    """Release this process's leases, and then end it by the signal."""
     if hasattr(signal, "pthread_sigmask") and signum in signal.pthread_sigmask(signal.SIG_BLOCK, []):
         # Another thread received the signal, which the program has put off. It stays pending for this thread.
         signal.raise_signal(signum)
         return
-    signal.signal(signum, signal.SIG_DFL)  # a second SIGTERM ends the process at once
+    _stand_in.end()  # a second SIGTERM ends the process at once
     if exits.has_begun and not exits.has_ended:  # the interrupted code is releasing already
         exits.at_end(lambda: signal.raise_signal(signum), last=True)
         return
@@ -71,37 +72,34 @@ def _release(then: Callable[[], object] = lambda: None) -> None:
     then()
 
 
-def _is_installed() -> bool:
-    return signal.getsignal(signal.SIGTERM) is release_and_terminate
-
-
-def _install(_: object = None) -> None:
-    """Install the handler if SIGTERM has its default action. `weakref` passes the unused argument."""
-    global _followed  # noqa: PLW0603
-    handler = signal.getsignal(signal.SIGTERM)
-    if handler is not signal.SIG_DFL:
-        # uvicorn restores the default action when it stops, and then raises the signal again. Its handler is freed in
-        # between, which is the only chance to install ours. If a handler is not freed, the leases expire.
-        with contextlib.suppress(TypeError):  # not all handlers support weak references
-            _followed = weakref.ref(handler, _install)
-    # Process 1, such as a container's main process, needs no handler, because SIGTERM does not terminate it by default.
-    elif os.getpid() != 1 and not _is_handled_in_c(signal.SIGTERM):
-        with contextlib.suppress(ValueError):  # only the main thread may install a signal handler
-            signal.signal(signal.SIGTERM, release_and_terminate)
+_stand_in = StandIn(signal.SIGTERM, release_and_terminate)
 
 
 def _is_handled_in_c(signum: int) -> bool:
     """Return whether C code has installed a handler for ``signum`` that Python's `signal` module does not know about.
 
-    Examples are `faulthandler.register` and servers that embed Python. This can be detected only on Linux;
-    elsewhere the result is False.
+    Examples are `faulthandler.register` and servers that embed Python.
     """
     try:
         status = Path("/proc/self/status").read_text("utf-8", "replace")
     except OSError:
-        return False
+        return _has_handler_by_c_api(signum)
     caught = status.partition("SigCgt:")[2].split(maxsplit=1)
     return bool(caught) and bool(int(caught[0], 16) >> (signum - 1) & 1)
+
+
+def _has_handler_by_c_api(signum: int) -> bool:
+    """Ask Python's C API, on a system without /proc. That takes longer, since it loads `ctypes`."""
+    if os.name != "posix":
+        return False
+    try:
+        with forks.importing():
+            import ctypes
+
+        get_handler = ctypes.PYFUNCTYPE(ctypes.c_void_p, ctypes.c_int)(("PyOS_getsig", ctypes.pythonapi))
+    except (ImportError, AttributeError, OSError):  # this Python was built without ctypes, or hides its C API
+        return False
+    return bool(get_handler(signum))  # the default action is a null pointer
 
 
 # Python discards signals that reach a forked child before it is ready to run signal handlers. So SIGTERM is blocked
@@ -113,7 +111,7 @@ _forking: set[int] = set()
 
 
 def _before_fork() -> None:
-    if _is_installed() and signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]):
+    if _stand_in.is_installed and signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM]):
         _forking.add(threading.get_ident())
 
 
@@ -127,8 +125,7 @@ def _after_fork_in_child() -> None:
     """Remove holdfast's SIGTERM handler in a forked child, so that the signal kills the child at once, even during a
     long call into C code. The handler is installed again if the child creates its own client.
     """
-    if _is_installed():
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    _stand_in.end()
     _after_fork()
     _forking.clear()
 

@@ -1,0 +1,85 @@
+"""Lets a handler take the place of a signal's default action, without the program noticing.
+
+A visible handler changes what other handlers do: many call the previous handler if there is one, and otherwise end the
+process. It is also lost when another handler restores the default action and raises the signal again, as tracers and
+servers do. Python has no hook for either, so this module wraps the two functions on which `signal` is built.
+"""
+
+from __future__ import annotations
+
+import functools
+import signal
+import sys
+from collections.abc import Callable
+from typing import Any
+
+# `signal.signal` and `signal.getsignal` look their counterparts up here at each call. So the wrappers also serve code
+# that has imported those two by name before.
+_builtin: Any = sys.modules["_signal"]
+
+
+class StandIn:
+    """A handler that runs whenever the program believes that ``signum`` has its default action.
+
+    It never replaces a handler of the program, and the program sees ``SIG_DFL`` in its place.
+    """
+
+    def __init__(self, signum: int, handler: Callable[[int, object], None]) -> None:
+        self._signum = signum
+        self._handler = handler
+        self._is_wanted = False
+        self._is_wrapped = False
+        self._real_signal: Callable[[int, object], object] = _builtin.signal
+        self._real_getsignal: Callable[[int], object] = _builtin.getsignal
+
+    @property
+    def is_installed(self) -> bool:
+        """Whether the signal would call the handler now."""
+        return self._real_getsignal(self._signum) is self._handler
+
+    def begin(self) -> None:
+        """Stand in whenever the program replaces a handler of its own by the default action."""
+        self._is_wanted = True
+        if not self._is_wrapped:
+            self._is_wrapped = True
+            self._wrap()
+
+    def install(self) -> None:
+        """Stand in now. Raises `ValueError` outside the main thread."""
+        self._real_signal(self._signum, self._handler)
+
+    def end(self) -> None:
+        """Give the signal its real default action wherever the program believes that it has that."""
+        self._is_wanted = False
+        if self.is_installed:
+            self._real_signal(self._signum, _builtin.SIG_DFL)
+
+    def _wrap(self) -> None:
+        # Another library may have wrapped these meanwhile, and its wrappers must go on being called.
+        self._real_signal = _builtin.signal
+        self._real_getsignal = _builtin.getsignal
+
+        @functools.wraps(self._real_signal)
+        def set_handler(signum: int, handler: object, /) -> object:
+            return self._shown(self._set(signum, handler))
+
+        @functools.wraps(self._real_getsignal)
+        def get_handler(signum: int, /) -> object:
+            return self._shown(self._real_getsignal(signum))
+
+        _builtin.signal = set_handler
+        _builtin.getsignal = get_handler
+
+    def _set(self, signum: int, handler: object) -> object:
+        asks_for_default = signum == self._signum and isinstance(handler, int) and handler == signal.SIG_DFL
+        if not (asks_for_default and self._is_wanted):
+            return self._real_signal(signum, handler)
+        if not self.is_installed:
+            return self._real_signal(signum, self._handler)
+        # The program asks for what it seems to have already. That is its way to get the real default action.
+        previous = self._real_signal(signum, handler)
+        self._is_wanted = False
+        return previous
+
+    def _shown(self, handler: object) -> object:
+        return _builtin.SIG_DFL if handler is self._handler else handler
