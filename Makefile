@@ -38,7 +38,7 @@ PYTEST   = $(BIN)/python -m pytest -n 5 --processor-time=0 $(NO_SKIPS)
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-store sim storm clusters soak pictures evidence report dist docs clean
+.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-without-linux sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-store sim storm clusters soak pictures evidence report dist docs clean
 .NOTPARALLEL:
 
 help: ## show this list
@@ -85,6 +85,9 @@ test-clusters: $(VENV)/.ready-test ## put clusters of the newest and oldest serv
 	@for servers in build/servers/$(SERVERS)/; do \
 	  echo "$$servers"; sh tools/with_servers.sh "$$servers" $(PYTEST) tests/lab/clusters $(PYTEST_ARGS) || exit 1; \
 	done
+
+test-without-linux: $(VENV)/.ready-test ## imitate macOS: run tests with Linux's features hidden, and check that each fallback ran
+	@$(BIN)/python -m tools.without_linux -n 5 -m "not slow" $(PYTEST_ARGS)
 
 sanitize: $(VENV)/.ready-test ## test the C extension under gcc's sanitizers, and fuzz it for a minute
 	@sh tools/sanitize.sh '$(BIN)/python' 60

@@ -20,17 +20,21 @@ import pytest
 
 import holdfast
 from holdfast._commands.leadership.state_file import probe
+from holdfast._commands.processes import questions
 from holdfast._commands.processes.child import Child
 from holdfast._commands.processes.supervisor import Supervisor
 from holdfast._util import clock
 from holdfast.doctor import machine
+from holdfast.engines.document import timing
 from holdfast.engines.etcd.connection import set_options
 from holdfast.engines.sqlite import clock as sqlite_clock
 from holdfast.engines.sqlite import file, key_values, macos
 from holdfast.engines.sqlite.engine import SqliteEngine
 from holdfast.engines.sqlite.signals import FULL, PER_DATAGRAM, SignalSocket
+from holdfast.integrations.django import memory
 from holdfast.lab.servers import eventually, postgres
 from holdfast.model import CHANGED, Signal
+from holdfast.sync import open_sessions
 from tests.support.commands import Commands
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="it needs POSIX signals and Unix sockets")
@@ -177,6 +181,29 @@ def test_a_suspended_command_gets_to_handle_its_sigterm() -> None:
     assert supervisor.wait(child, 20) == 7
 
 
+@pytest.mark.parametrize("verb", ["run", "lead", "each"])
+def test_a_command_is_suspended_and_continued_with_holdfast(sqlite_url: str, tmp_path: Path, verb: str) -> None:
+    def is_suspended() -> bool:
+        state = subprocess.run(["ps", "-o", "stat=", "-p", pid.read_text().strip()], capture_output=True, check=True)
+        return state.stdout.strip().startswith(b"T")
+
+    pid = tmp_path / "pid"
+    (tmp_path / "items").write_text("item\n")
+    options = ("--ttl", "600", *(("--input", "items") if verb == "each" else ()))
+    with contextlib.closing(Commands(tmp_path, sqlite_url)) as commands:
+        # In a session of its own, its group would be orphaned, and the kernel would not suspend it.
+        job = {"start_new_session": False, "process_group": 0}
+        process = commands.start(verb, "x", *options, "--", "sh", "-c", "echo $$ > pid; exec sleep 180", "{}", **job)
+        eventually(lambda: pid.exists() and pid.read_text().endswith("\n"))
+        process.send_signal(signal.SIGTSTP)
+        os.waitpid(process.pid, os.WUNTRACED)
+        eventually(is_suspended)
+        process.send_signal(signal.SIGCONT)
+        eventually(lambda: not is_suspended())
+        process.terminate()
+        process.wait(60)
+
+
 def test_a_probe_notices_at_once_that_lead_was_killed(sqlite_url: str, tmp_path: Path) -> None:
     state = str(tmp_path / "state")
     with contextlib.closing(Commands(tmp_path, sqlite_url)) as commands:
@@ -186,6 +213,14 @@ def test_a_probe_notices_at_once_that_lead_was_killed(sqlite_url: str, tmp_path:
         lead.send_signal(signal.SIGKILL)
         lead.wait()
         assert "was killed" in probe(state, "alive")[1]
+
+
+def test_what_only_linux_tells_is_left_out_elsewhere() -> None:
+    is_linux = sys.platform == "linux"
+    assert (timing.machine_id() == timing.machine_id()) == is_linux
+    assert open_sessions._is_running(threading.current_thread()) == is_linux
+    assert is_linux or not questions.is_terminal_asking()
+    assert is_linux or not memory.url_of("memory://").startswith("sqlite:///dev/shm")
 
 
 def test_the_lab_finds_the_processes_of_a_server() -> None:

@@ -89,10 +89,12 @@ def test_cmd_gets_the_locale_that_holdfast_was_started_with(on_sqlite: Commands,
     kept = ("PATH", "PYTHONPATH", "HOME", "HOLDFAST_URL")
     on_sqlite.environment = {name: on_sqlite.environment[name] for name in kept if name in on_sqlite.environment}
     on_sqlite.environment |= locale
-    printing = ("--", sys.executable, "-X", "utf8=0", "-c", "print(open('/proc/self/environ').read(), '{}')")
+    if sys.platform != "linux" and locale == {"LC_CTYPE": "none"}:
+        locale = {}  # It means the same. Only /proc knows the value that Python has replaced.
+    printing = ("--", "sh", "-c", "env", "{}")
     for verb, options, lines in (("run", (), ""), ("lead", ("--once",), ""), ("each", (), "item\n")):
         done = on_sqlite.run(verb, "x", *options, *printing, lines=lines)
-        found = dict(variable.split("=", 1) for variable in done.out.split("\0") if "=" in variable)
+        found = dict(variable.split("=", 1) for variable in done.out.splitlines() if "=" in variable)
         assert {name: value for name, value in found.items() if name.startswith(("LC_", "LANG"))} == locale, done.err
 
 
@@ -321,6 +323,8 @@ def test_ctrl_c_at_a_terminal_reaches_cmd_once(on_sqlite: Commands) -> None:
 def as_process_1() -> list[str]:
     """The beginning of a command line whose program is process 1 of a namespace, as in a container."""
     unshare = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"]
+    if sys.platform != "linux":
+        pytest.skip("only Linux has namespaces of processes")
     if not shutil.which("unshare") or subprocess.run([*unshare, "true"], check=False, capture_output=True).returncode:
         pytest.skip("no right to make a namespace of processes")
     return unshare

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
+import sys
 from pathlib import Path
 
 FIRST_ENVIRONMENT = Path("/proc/self/environ")
@@ -48,10 +49,20 @@ def _first_ctype() -> str | None:
     try:
         variables = FIRST_ENVIRONMENT.read_bytes().split(b"\0")
     except OSError:
-        # Nothing tells whether Python has set it.
-        return os.environ["LC_CTYPE"]
+        return _ctype_by_utf8_mode()
     found = [value for name, _, value in (variable.partition(b"=") for variable in variables) if name == b"LC_CTYPE"]
     return os.fsdecode(found[0]) if found else None
+
+
+def _ctype_by_utf8_mode() -> str | None:
+    """Return a value of LC_CTYPE that means the same as the first one, on a system without /proc.
+
+    Before 3.15, Python turns on its UTF-8 mode by itself only in the locale C, which is also when it sets LC_CTYPE.
+    """
+    is_asked_for = bool(os.environ.get("PYTHONUTF8")) or "utf8" in sys._xoptions  # pyright: ignore[reportPrivateUsage]
+    if not sys.flags.utf8_mode or is_asked_for or sys.version_info >= (3, 15):
+        return os.environ["LC_CTYPE"]
+    return None if os.environ.get("LANG", "") in ("", "C", "POSIX") else "C"
 
 
 def inherited_files() -> list[int]:
