@@ -113,7 +113,8 @@ class Commands:
         self.open_gate()
         for process in self.started:
             if process.poll() is None:
-                process.send_signal(signal.SIGCONT)
+                if hasattr(signal, "SIGCONT"):
+                    process.send_signal(signal.SIGCONT)
                 process.kill()
             process.wait()
             for stream in (process.stdin, process.stdout, process.stderr):

@@ -10,7 +10,6 @@ import contextlib
 import ctypes
 import json
 import os
-import resource
 import signal
 import subprocess
 import sys
@@ -194,6 +193,8 @@ class Orders:
 
     def limit_files(self, size: int) -> None:
         """Write nothing beyond this size, as on a full disk; -1 is as large as may be."""
+        import resource  # not on Windows
+
         most = resource.getrlimit(resource.RLIMIT_FSIZE)[1]
         resource.setrlimit(resource.RLIMIT_FSIZE, (most if size < 0 else size, most))
 

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import json
+import os
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
+
+import click
 
 from ..choose.choice import Criterion, RankedChoice
 from ..choose.question import as_flags
@@ -67,3 +71,8 @@ def choice_as_dict(
         "candidates": placed,
         "ruled_out": refused,
     }
+
+
+def show_json(document: object) -> None:
+    """Print a JSON document. On Windows it is ASCII, because a pipe there has a code page and JSON must be UTF-8."""
+    click.echo(json.dumps(document, indent=2, ensure_ascii=os.name == "nt"))

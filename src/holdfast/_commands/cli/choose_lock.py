@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable
 from typing import Any
 
@@ -15,7 +14,7 @@ from ..choose.deployments import FAULTS, Deployment
 from ..choose.locking_modes import LockingMode, ModeOnDeployment
 from ..choose.locks import LockAdvice, LockCandidate, criteria, describe_setup
 from ..choose.question import as_flags
-from .choice_output import choice_as_dict, show_answers, show_nothing_left, show_reasons, show_refused
+from .choice_output import choice_as_dict, show_answers, show_json, show_nothing_left, show_reasons, show_refused
 from .output import show_table, show_text
 
 BENCHMARK_TABLE_HEADING = "One key, 8 processes, 1 ms inside"
@@ -170,4 +169,4 @@ def print_json(advice: LockAdvice) -> None:
         "mind": [*([best.deployment.note] if best and best.deployment.note else []), *advice.warnings],
         "sources": sources,
     }
-    click.echo(json.dumps(document, indent=2, ensure_ascii=False))
+    show_json(document)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import click
 
 from ..choose.question import as_flags
 from ..choose.rings import RingAdvice, RingCandidate, criteria
-from .choice_output import choice_as_dict, show_answers, show_nothing_left, show_reasons, show_refused
+from .choice_output import choice_as_dict, show_answers, show_json, show_nothing_left, show_reasons, show_refused
 from .output import show_table, show_text
 
 
@@ -71,4 +70,4 @@ def print_json(advice: RingAdvice) -> None:
         "nodes": advice.measured.nodes,
         "source": str(advice.measured.source),
     }
-    click.echo(json.dumps(document, indent=2, ensure_ascii=False))
+    show_json(document)

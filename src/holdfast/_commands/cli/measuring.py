@@ -32,7 +32,7 @@ def engine_to_measure(url: str | None) -> Generator[tuple[str, str]]:
         stack.enter_context(handling(signals_named("SIGTERM", "SIGHUP"), end))
         if url is None:
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="holdfast-"))
-            url = f"sqlite://{Path(folder).as_posix()}/bench.db"
+            url = f"sqlite:///{Path(folder).as_posix().removeprefix('/')}/bench.db"
             say("using an SQLite file in a temporary folder for the locks; they work only on this machine")
         with connect(url, scope="machine") as client:
             if not url.startswith("sqlite:"):

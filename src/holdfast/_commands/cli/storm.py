@@ -158,6 +158,8 @@ def command(
     events: list[str] | None,
     yes: bool,
 ) -> None:
+    if os.name != "posix":
+        raise Unsupported("holdfast storm needs a system with POSIX signals, to pause processes")
     seed = secrets.randbelow(1_000_000) if seed is None else seed
     folder = out or Path(f"holdfast-storm-{time.strftime('%Y%m%d-%H%M%S')}-{seed}")
     if clusters or events:

@@ -57,9 +57,11 @@ def _buffered(file: io.FileIO, stream: Any) -> Any:
     """Return a line-buffered stream on ``file`` with the encoding of ``stream``, which is None if it was closed.
 
     It is buffered despite PYTHONUNBUFFERED, since an unbuffered stream silently loses the rest of a partial write on a
-    full disk. On Windows, an open ``stream`` is returned unchanged, because consoles there need their own.
+    full disk. On Windows, an open ``stream`` itself is returned, because consoles there need their own.
     """
     if os.name != "posix" and stream is not None:
+        # Pipes and files get the system's code page, which lacks most characters.
+        stream.reconfigure(errors="backslashreplace")
         return stream
     encoding = getattr(stream, "encoding", None)
     return io.TextIOWrapper(io.BufferedWriter(file), encoding, errors="backslashreplace", line_buffering=True)

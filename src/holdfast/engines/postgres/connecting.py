@@ -151,8 +151,9 @@ def ready_sockets(until: float, *sockets: int, writes: Collection[int] = ()) -> 
     """Wait until one of ``sockets`` is readable, one of ``writes`` among them is writable, or ``until`` has come."""
     left_s = max(0.0, until - monotonic())
     if not hasattr(select, "poll"):
-        reads, writable, _ = select.select(sockets, writes, [], left_s)
-        return {*reads, *writable}
+        # Windows reports a connection that could not be made in the third list only.
+        reads, writable, failed = select.select(sockets, writes, writes, left_s)
+        return {*reads, *writable, *failed}
     poll = select.poll()
     for socket in sockets:
         poll.register(socket, select.POLLIN | (select.POLLOUT if socket in writes else 0))

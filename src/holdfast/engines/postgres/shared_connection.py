@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from ..._util.messages import get_logger
 from ...errors import OutcomeUnknown, Unavailable
 from .connection import Call, PostgresConnection
+from .thread_selector import ThreadSelector
 
 log = get_logger("holdfast.postgres")
 
@@ -34,7 +35,12 @@ class SharedPostgresConnection:
         """For each subject that a task awaits a reply about, when the latest call for it was sent."""
         self.on_notification: Callable[[Any], None] | None = None
         self.on_end: Callable[[], None] = lambda: None
-        self.loop.add_reader(connection.fileno, self._receive)
+        self._selector: asyncio.AbstractEventLoop | ThreadSelector = self.loop
+        try:
+            self._selector.add_reader(connection.fileno, self._receive)
+        except NotImplementedError:
+            self._selector = ThreadSelector(self.loop)
+            self._selector.add_reader(connection.fileno, self._receive)
         self._awaits_writable = False
         self._is_open = True
         self._closing: asyncio.Future[None] | None = None
@@ -92,9 +98,9 @@ class SharedPostgresConnection:
         """Send as much buffered data as the socket accepts now, and the rest later."""
         flushed = self.connection.flush()
         if not flushed and not self._awaits_writable:
-            self.loop.add_writer(self.connection.fileno, self._flush_more)
+            self._selector.add_writer(self.connection.fileno, self._flush_more)
         elif flushed and self._awaits_writable:
-            self.loop.remove_writer(self.connection.fileno)
+            self._selector.remove_writer(self.connection.fileno)
         self._awaits_writable = not flushed
 
     def _flush_more(self) -> None:
@@ -143,8 +149,8 @@ class SharedPostgresConnection:
             if future is not None and not future.done():
                 future.set_result(error)
         if was_open:
-            self.loop.remove_reader(self.connection.fileno)
-            self.loop.remove_writer(self.connection.fileno)
+            self._selector.remove_reader(self.connection.fileno)
+            self._selector.remove_writer(self.connection.fileno)
             if self.connection.has_calls:  # cancelling them blocks
                 with contextlib.suppress(RuntimeError):  # the loop's threads have been shut down
                     self._closing = self.loop.run_in_executor(None, self.connection.close)

@@ -126,6 +126,8 @@ class SqliteEngine:
         rest = url.removeprefix("sqlite://")
         if rest == "":
             return cls(default_path(), namespace)
+        if sys.platform == "win32" and rest[1:3] in (":\\", ":/"):
+            rest = f"/{rest}"  # so that f"sqlite://{path}" works on every system
         if rest == "/:memory:":
             raise Misuse("sqlite:///:memory: is not supported: to keep locks in memory, connect to memory:// instead")
         if not rest.startswith("/") or rest.endswith("/") or "?" in rest:

@@ -285,7 +285,7 @@ def refuse_network(path: Path) -> None:
             return
     elif sys.platform == "darwin":
         kind = _longest(os.path.realpath(path), macos.mounts())
-    elif str(path).startswith("\\\\"):
+    elif is_windows_share(os.path.realpath(path)):  # this also resolves a drive letter that stands for a share
         kind = "smbfs"
     if kind in NETWORK or (kind.startswith("fuse.") and kind != "fuse.fuse-overlayfs"):
         raise Unsupported(
@@ -293,6 +293,11 @@ def refuse_network(path: Path) -> None:
             "fail there: use a local disk; in a container, use a volume instead of a folder shared with the "
             "host"
         )
+
+
+def is_windows_share(path: str) -> bool:
+    """Return whether an absolute path of Windows names another machine. Long local paths start with two slashes too."""
+    return re.match(r"\\\\(?![?.]\\(?!UNC\\))", path, re.IGNORECASE) is not None
 
 
 def file_system(path: str, mountinfo: str) -> str:

@@ -166,7 +166,12 @@ class SignalSocket(SignalPort):
         if not self._unix:
             address = (self._folder / (inbox + SUFFIX)).read_bytes()
             port, key = int.from_bytes(address[:2], "big"), address[2:]
-            self._sender.sendto(key + data, ("127.0.0.1", port))
+            try:
+                self._sender.sendto(key + data, ("127.0.0.1", port))
+            except ConnectionResetError:
+                # Windows may report here that an earlier datagram, to any process, found no receiver.
+                with self._socket() as sender:
+                    sender.sendto(key + data, ("127.0.0.1", port))
             return
         peer = self._peers.get(inbox)
         if peer is not None:

@@ -25,7 +25,8 @@ def url_of(location: str) -> str:
     """Return a temporary SQLite file of this process for ``memory://``, and any other location unchanged."""
     if not location.startswith(SCHEME):
         return location
-    return f"sqlite://{_folder(os.getpid())}/{quote(location.removeprefix(SCHEME), safe='') or 'cache'}.db"
+    folder = _folder(os.getpid()).as_posix().removeprefix("/")  # on Windows, it starts with a drive
+    return f"sqlite:///{folder}/{quote(location.removeprefix(SCHEME), safe='') or 'cache'}.db"
 
 
 @functools.cache

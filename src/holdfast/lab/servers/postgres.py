@@ -6,7 +6,6 @@ import atexit
 import contextlib
 import functools
 import os
-import pwd
 import shutil
 import signal
 import subprocess
@@ -20,6 +19,8 @@ from urllib.parse import quote
 import psycopg
 
 from .server import NotInstalled, ServerProcess, eventually, find_program, programs_folder
+
+COPY = ("cp", "-a", "--reflink=auto") if sys.platform == "linux" else ("cp", "-a")  # only GNU's cp has that option
 
 
 def binary(name: str) -> str:
@@ -44,6 +45,8 @@ def as_user() -> Any:
     """Return the `subprocess` arguments that run a program as postgres if we are root, which PostgreSQL refuses."""
     if os.geteuid() != 0:
         return {}
+    import pwd  # Windows has no such module, and imports this one for servers that run elsewhere
+
     user = pwd.getpwnam("postgres")
     return {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
 
@@ -120,7 +123,7 @@ class PostgresServer(Unprivileged):
         super().__init__(folder)
         self.settings = (f"fsync={'on' if fsync else 'off'}", *settings)
         self.data = self.home / "data"
-        prepare("cp", "-a", "--reflink=auto", str(data or template()), str(self.data))
+        prepare(*COPY, str(data or template()), str(self.data))
 
     @property
     def url(self) -> str:
@@ -164,7 +167,7 @@ class PostgresServer(Unprivileged):
     def new_data(self) -> None:
         """Replace the data of the stopped PostgreSQL server by an empty database."""
         shutil.rmtree(self.data)
-        prepare("cp", "-a", "--reflink=auto", str(template()), str(self.data))
+        prepare(*COPY, str(template()), str(self.data))
 
     def family(self) -> list[int]:
         """Return the process ids of the server's main process and its children."""
