@@ -19,6 +19,7 @@ from .core.locks import options as lock_options
 from .core.locks.options import LockSpec
 from .core.session import Session
 from .engines import resolve
+from .engines.client_objects import client_behind
 from .placement import HashRing
 from .sync import Client
 
@@ -124,6 +125,7 @@ def _client_of(target: Any) -> Client:
     global _latest  # noqa: PLW0603
     if isinstance(target, _SharedClient):
         return target
+    target = client_behind(target)  # one proxy may stand for several clients in turn
     # The client refers to `target`, so its id cannot be reused.
     key = target if isinstance(target, str) else id(target)
     with _making:

@@ -23,6 +23,7 @@ from typing import Any, Protocol
 
 from ._util.autocommit import has_committed
 from ._util.unawaited import log, must_await
+from ._util.wrappers import class_names, unwrapped
 from .errors import Misuse, StaleToken, shown
 from .placement.hashing import is_whole
 
@@ -136,7 +137,8 @@ def row(
 
     Raises `Misuse` if there is no such row. Outside a transaction, so does an awaited call; a blocking one warns.
     """
-    is_asyncpg = all(hasattr(cursor.__class__, name) for name in ("fetchval", "is_in_transaction"))
+    kind = unwrapped(cursor, "fetchval").__class__
+    is_asyncpg = all(hasattr(kind, name) for name in ("fetchval", "is_in_transaction"))
     if not is_asyncpg and not hasattr(cursor, "rowcount"):
         raise Misuse(
             f"fence.row() takes a cursor or a connection of asyncpg, not {type(cursor).__module__}."
@@ -223,13 +225,15 @@ def redis(client: Any, token: int | HasToken, command: str, key: str, *arguments
     token, its ``execute()`` raises the driver's ``ResponseError``, but **its other commands still run**. Such a
     pipeline of asyncio or of a cluster raises `Misuse`.
     """
-    number, kinds = token_of(token), {kind.__name__ for kind in type(client).__mro__}
+    number = token_of(token)
+    inner = unwrapped(client, "execute_command")
+    kinds = class_names(inner)
     if not isinstance(key, str):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"the key for fence.redis() must be text, not {shown(key)}")
     # Between WATCH and MULTI, a pipeline runs each command at once.
     is_queued = "Pipeline" in kinds and (not client.watching or client.explicit_transaction)
-    if "ClusterPipeline" in kinds or (is_queued and inspect.isawaitable(client)):
-        raise Misuse(f"fence.redis() cannot check a token in a {type(client).__name__}: pass the client itself")
+    if "ClusterPipeline" in kinds or (is_queued and inspect.isawaitable(inner)):
+        raise Misuse(f"fence.redis() cannot check a token in a {type(inner).__name__}: pass the client itself")
     fence_key, other = _fence_keys(key)
     if is_queued:
         _warn_of_pipeline()

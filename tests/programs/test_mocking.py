@@ -4,7 +4,9 @@ import asyncio
 import contextlib
 from unittest import mock
 
+import fakeredis
 import pytest
+import redis
 
 import holdfast
 from holdfast import aio
@@ -111,3 +113,15 @@ def test_the_asyncio_client_of_a_module_is_replaced_outside_its_loop(url):
     hf = mock.create_autospec(aio.connect(url))
     asyncio.run(hf.ping())
     hf.ping.assert_awaited_once_with()
+
+
+def test_a_module_connects_to_fakeredis_under_tests_that_patch_its_locks(redis_url):
+    cache = redis.Redis.from_url(redis_url, connection_class=fakeredis.FakeRedisConnection)
+    with holdfast.connect(cache) as hf, mock.patch.object(holdfast.Lock, "acquire") as acquire:
+        assert hf.lock("job").acquire() is acquire.return_value
+
+
+def test_a_client_whose_commands_are_patched_out_still_gives_its_address(redis_url):
+    with redis.Redis.from_url(redis_url) as cache, mock.patch.object(cache, "execute_command"):
+        with holdfast.connect(cache) as hf, holdfast.connect(redis_url) as other, hf.lock("job", timeout_s=50):
+            assert other.lock("job").try_acquire() is None

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any, NoReturn
 
+from .._util.wrappers import unwrapped
 from ..core.locks.both import ForeignLease, release_unused, resolve
 from ..errors import AcquireTimeout, LeaseLost, Misuse
 
@@ -274,7 +275,9 @@ def adapter_for(lock: Any, on_tasks: bool) -> ForeignLease:
             if on_tasks
             else f"{lock!r} is an asyncio lock, but was passed to holdfast.Both: use it with holdfast.aio.Both"
         )
-    for base in type(lock).__mro__:
+    # A wrapper with methods of its own may take other arguments than the lock inside, so it stays a plain lock.
+    inner = unwrapped(lock, "acquire", "release")
+    for base in type(inner).__mro__:
         if base.__module__ in ADAPTERS:
-            return ADAPTERS[base.__module__](lock)
+            return ADAPTERS[base.__module__](inner)
     return PlainLock(lock)

@@ -9,6 +9,7 @@ from typing import Any, Literal, Protocol
 
 from .._runtime.threads import drive
 from .._util.modules import imported
+from .._util.wrappers import unwrapped
 from ..errors import Misuse, shown
 
 
@@ -38,6 +39,7 @@ def transaction_of(given: Any, *, blocks: bool) -> Transaction | None:
         # Django's `TestCase` never commits, so nothing would ever be recorded.
         connections = [one for one in django_connections() if not is_in_test_case(one)] if blocks else []
         return _Django(connections) if connections else None
+    given = unwrapped(given, "get_bind")  # SQLAlchemy's events need the session itself
     outer: Any = given() if callable(given) and hasattr(given, "registry") else given  # a scoped session
     session = getattr(outer, "sync_session", outer)
     if (session is outer) != blocks or not hasattr(session, "identity_map"):

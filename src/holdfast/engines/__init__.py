@@ -34,6 +34,14 @@ STORES = {
 }
 """The class in `document.stores` for each scheme. It is called with the URL."""
 
+_CLIENT_ENGINES = {
+    "redis": "RedisEngine",
+    "document": "DocumentEngine",
+    "zookeeper": "ZooKeeperEngine",
+    "postgres": "PostgresEngine",
+}
+"""The class of each engine that takes a client object."""
+
 KNOWN_URLS = (
     "memory:// sqlite:///path redis:// rediss:// valkey:// valkeys:// unix:// redis+sentinel:// redis+cluster:// "
     "redis+quorum:// zookeeper:// zookeepers:// etcd:// etcds:// postgresql:// mysql:// kubernetes:// mongodb:// "
@@ -140,19 +148,7 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
     if namespace:
         check_name(namespace, "namespace")
     if not isinstance(target, str):
-        if type(target).__module__.split(".")[0] in ("redis", "valkey"):
-            return cast(Engine, _load("redis").RedisEngine(target, namespace))
-        if any(kind.__name__ == "DocumentStore" for kind in type(target).__mro__):
-            return cast(Engine, _load("document").DocumentEngine(target, namespace))
-        if any(kind.__module__ == "kazoo.client" for kind in type(target).__mro__):
-            return cast(Engine, _load("zookeeper").ZooKeeperEngine(target, namespace))
-        is_target = type(target).__module__ == f"{__name__}.postgres.target"
-        if is_target or type(target).__module__.startswith("psycopg") or callable(target):
-            return cast(Engine, _load("postgres").PostgresEngine(target, namespace))
-        raise Misuse(
-            f"connect() takes a URL ({KNOWN_URLS}), a Redis client, a KazooClient, a psycopg pool, a function that "
-            f"opens psycopg connections, or a DocumentStore such as MongoStore(client), not {type(target).__name__}"
-        )
+        return _engine_on(target, namespace)
     url, options = split_options(target, ("recovery_s", "tokens_above"))
     engine = _engine_at(resolve_aliases(url), namespace)
     if "recovery_s" in options:
@@ -169,6 +165,20 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
             raise Misuse(f"the URL option tokens_above={above} is too high: fences take no token above 2**53 - 1")
         return cast(Engine, RaisedTokens(engine, above))
     return engine
+
+
+def _engine_on(target: Any, namespace: str) -> Engine:
+    with forks.importing():
+        from .client_objects import client_behind, engine_of
+
+    client = client_behind(target)
+    name = engine_of(client)
+    if name is None:
+        raise Misuse(
+            f"connect() takes a URL ({KNOWN_URLS}), a Redis client, a KazooClient, a psycopg pool, a function that "
+            f"opens psycopg connections, or a DocumentStore such as MongoStore(client), not {type(target).__name__}"
+        )
+    return cast(Engine, getattr(_load(name), _CLIENT_ENGINES[name])(client, namespace))
 
 
 def _heed_recovery_variable(engine: Engine) -> None:

@@ -360,6 +360,11 @@ def exception_for(text: str) -> HoldfastError:
             "server setting 'databases'; on a cluster with Valkey 9 or newer, that setting is called "
             "'cluster-databases'"
         )
+    if "unknown command" in text and "eval" in text.lower():
+        return Misuse(
+            f"this Redis lacks a command that holdfast needs: {text}; in place of a fake server without Lua, "
+            "tests can use memory:// or holdfast.testing"
+        )
     if "unknown command" in text:
         return Misuse(f"this Redis lacks a command that holdfast needs: {text}")
     return Unavailable(f"Redis refused the request: {text}")

@@ -44,6 +44,11 @@ class RedisTarget:
         checks_certificate = self.options.get("ssl_cert_reqs", "required") not in _UNVERIFIED
         return self.encrypted and checks_certificate and bool(self.options["ssl_check_hostname"])
 
+    @property
+    def is_fake(self) -> bool:
+        """Whether the connections are those of fakeredis, which have no socket."""
+        return any(kind.__module__.startswith("fakeredis.") for kind in _classes(self.connection_class))
+
     def connection(self, timeout_s: float) -> Any:
         """Return a new redis-py connection that is not open yet."""
         connection = self.connection_class(**self.options)
@@ -69,8 +74,13 @@ _UNVERIFIED = (None, "none", ssl.CERT_NONE)
 """The values of redis-py's option ``ssl_cert_reqs`` with which any certificate is accepted."""
 
 
+def _classes(connection_class: Any) -> tuple[Any, ...]:
+    # fakeredis's `FakeConnection` is a function.
+    return getattr(connection_class, "__mro__", (connection_class,))
+
+
 def uses_tls(connection_class: Any) -> bool:
-    return any(kind.__name__ == "SSLConnection" for kind in connection_class.__mro__)
+    return any(kind.__name__ == "SSLConnection" for kind in _classes(connection_class))
 
 
 def target_of(client: Any) -> tuple[bool, RedisTarget]:
@@ -81,7 +91,8 @@ def target_of(client: Any) -> tuple[bool, RedisTarget]:
             "expected a redis-py client for a standalone server, for Sentinel, or for a cluster, not "
             f"{type(client).__name__}"
         )
-    return inspect.iscoroutinefunction(pool.connection_class.connect), _target(pool, client)
+    target = _target(pool, client)
+    return not target.is_fake and inspect.iscoroutinefunction(pool.connection_class.connect), target
 
 
 def target_at(url: str, asynchronous: bool) -> RedisTarget:

@@ -95,7 +95,7 @@ class DocumentLink:
         """The threads that are inside `call`."""
         observed = self.operations.client.observed
         self._advisory_waits = AdvisoryWaits(self._store.advisory_locks, observed.ahead, self._look)
-        if type(self._store).advisory_locks is not DocumentStore.advisory_locks:
+        if getattr(self._store.advisory_locks, "__func__", None) is not DocumentStore.advisory_locks:
             observed.waker = self._advisory_waits
         if self._following.watch is not None:
             observed.follower = self._following

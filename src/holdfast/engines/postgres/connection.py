@@ -16,6 +16,7 @@ from psycopg import pq
 
 from ..._util import descriptors
 from ..._util.interruptions import raise_interruption
+from ..._util.wrappers import unwrapped
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from . import errors, history
@@ -101,6 +102,7 @@ class PostgresConnection:
         self._results: list[Any] = []
         # psycopg warns if an open connection is garbage-collected.
         self._made = made
+        made = unwrapped(made, "fileno")
         started = system.monotonic()
         if not psycopg.capabilities.has_pipeline():
             raise Unsupported("holdfast needs libpq 14 or newer: pip install 'psycopg[binary]'")

@@ -18,6 +18,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from ..._transport.urls import is_port, parse_options, resolve_aliases
+from ..._util.wrappers import unwrapped
 from ...errors import Misuse, Unsupported, shown
 from .history import ServerHistory
 
@@ -83,7 +84,8 @@ class Postgres:
             given = parse_url(source)
             self._conninfo = lambda: given
         elif hasattr(source, "conninfo") and hasattr(source, "kwargs"):
-            self._conninfo = lambda: _settings_of_pool(source)
+            pool = unwrapped(source, "getconn")
+            self._conninfo = lambda: _settings_of_pool(pool)
             given = {} if callable(source.conninfo) or callable(source.kwargs) else _settings_of_pool(source)
         elif isinstance(source, psycopg.Connection | psycopg.AsyncConnection):
             raise Misuse(

@@ -71,12 +71,13 @@ def deployment_at(url: str, asynchronous: bool) -> RedisDeployment:
 
 def deployment_of(client: Any) -> tuple[bool, RedisDeployment]:
     """Return whether a redis-py client is asynchronous, and the addresses and options with which it connects."""
-    if any(kind.__name__ == "RedisCluster" for kind in type(client).__mro__):
+    # A wrapper of a cluster's client has its attributes, but not its class.
+    if hasattr(client, "nodes_manager") or any(kind.__name__ == "RedisCluster" for kind in type(client).__mro__):
         return _cluster_of(client)
     asynchronous, target = target_of(client)
     pool = client.connection_pool
     service = getattr(pool, "service_name", None)
-    if service is None:
+    if service is None or target.is_fake:
         return asynchronous, target
     if not pool.is_master:
         raise Misuse(
@@ -88,6 +89,15 @@ def deployment_of(client: Any) -> tuple[bool, RedisDeployment]:
     plain = next(kind for kind in target.connection_class.__mro__ if not _is_managed(kind))
     options = {name: value for name, value in target.options.items() if name != "connection_pool"}
     return asynchronous, _sentinels(sentinels, service, replace(target, connection_class=plain, options=options))
+
+
+def refuse_fake(deployment: RedisDeployment) -> None:
+    """Raise `Unsupported` for fakeredis. holdfast writes to the socket of a connection, and a fake one has none."""
+    if isinstance(deployment, RedisTarget) and deployment.is_fake:
+        raise Unsupported(
+            "holdfast cannot keep locks in fakeredis: in tests, connect to memory:// instead, or use a client of "
+            "holdfast.testing, such as the pytest fixture hf"
+        )
 
 
 def split_acks(url: str) -> tuple[str, ReplicaAcks | None]:
@@ -198,12 +208,12 @@ _NODE_OPTIONS = (
 
 
 def _cluster_of(client: Any) -> tuple[bool, ClusterAddresses]:
-    asynchronous = inspect.iscoroutinefunction(getattr(client, "execute_command", None))
     manager = getattr(client, "nodes_manager", None)
     if manager is None:
         raise Unsupported(
             f"holdfast cannot read the nodes of this {type(client).__name__}: pass a redis+cluster:// URL instead"
         )
+    asynchronous = inspect.iscoroutinefunction(manager.initialize)
     nodes = [*manager.startup_nodes.values(), *manager.nodes_cache.values()]
     seeds = tuple(dict.fromkeys((str(node.host), int(node.port)) for node in nodes))
     settings: dict[str, Any] = dict(manager.connection_kwargs)

@@ -30,7 +30,15 @@ from ...model import (
     Turnstile,
 )
 from . import cell_scripts, scripts
-from .deployments import ClusterAddresses, ReplicaAcks, SentinelAddresses, deployment_at, deployment_of, split_acks
+from .deployments import (
+    ClusterAddresses,
+    ReplicaAcks,
+    SentinelAddresses,
+    deployment_at,
+    deployment_of,
+    refuse_fake,
+    split_acks,
+)
 from .first_release import LayoutChoice, is_exclusive
 from .keys import RedisKeys
 from .links import RedisLink
@@ -131,6 +139,7 @@ class RedisEngine:
         )
 
     def blocking_link(self) -> BlockingLink:
+        refuse_fake(self.deployment)
         if self._asynchronous:
             raise Misuse(
                 "the given Redis client is for asyncio: pass it to holdfast.aio.connect(), or pass a redis.Redis here"
@@ -147,6 +156,7 @@ class RedisEngine:
         return RedisLink(deployment, self.changed_channel, Witness(self._markers))
 
     def async_link(self) -> AsyncLink:
+        refuse_fake(self.deployment)
         if self._asynchronous is False:
             raise Misuse(
                 "the asyncio API cannot use a blocking Redis client: pass it to holdfast.connect(), or pass a "

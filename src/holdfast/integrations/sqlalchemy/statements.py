@@ -10,6 +10,7 @@ from sqlalchemy.orm import Session, scoped_session
 
 from ..._util.autocommit import has_committed
 from ..._util.unawaited import must_await
+from ..._util.wrappers import class_names, unwrapped
 from ...errors import Misuse, StaleToken
 from ...fence import HasToken, token_of
 from .refusals import CHECKED
@@ -45,8 +46,11 @@ def execute_fenced(connection: Any, statement: Update | Delete, token: int | Has
     """
     fence = _fence_of(statement)
     number = token_of(token)
-    is_maker = type(connection).__name__.endswith("sessionmaker")
+    connection = unwrapped(connection, "execute")
+    is_maker = any(name.endswith("sessionmaker") for name in class_names(unwrapped(connection, "configure")))
     execute = _execute_in_new_session if is_maker else _execute
+    if is_maker and not callable(connection):  # a delegate does not pass calls on
+        connection = unwrapped(connection, "configure")
     if callable(connection):  # a sessionmaker, or a scoped session, which returns the session of this thread or task
         connection = connection()
     if hasattr(connection, "run_sync"):

@@ -8,6 +8,7 @@ from typing import Any, Self, TypeVar
 
 from ..._util.clock import monotonic
 from ..._util.secret_url import hide_variables
+from ..._util.wrappers import unwrapped
 from ...aio.client import Client
 from ..data.map import Server, StoreMap, servers_of
 from ..data.requests import Operation
@@ -91,6 +92,7 @@ class ShardedStore(AsyncStoreBase):
             local_s=local_s,
             fail_fast=fail_fast,
         )
+        nodes = unwrapped(nodes, "ping")
         if isinstance(nodes, Client):
             # This raises if `name` is invalid, or the engine cannot keep the map.
             map_cell.turnstile_of(nodes.capabilities, name)

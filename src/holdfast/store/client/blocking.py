@@ -9,6 +9,7 @@ from typing import Any, Self, TypeVar
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
 from ..._util.secret_url import hide_variables
+from ..._util.wrappers import unwrapped
 from ...sync.client import Client
 from ..data.map import Server, StoreMap, servers_of
 from ..data.requests import Operation
@@ -92,6 +93,7 @@ class ShardedStore(StoreBase):
             local_s=local_s,
             fail_fast=fail_fast,
         )
+        nodes = unwrapped(nodes, "ping")
         if isinstance(nodes, Client):
             # This raises if `name` is invalid, or the engine cannot keep the map.
             map_cell.turnstile_of(nodes.capabilities, name)

@@ -17,6 +17,7 @@ from urllib3.exceptions import HTTPError
 from ...._transport.tls import reason
 from ...._transport.urls import StoreUrl
 from ...._util.clock import monotonic
+from ...._util.wrappers import unwrapped
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ...common.facts import ServerAccess
 from ..store import Throttled
@@ -92,8 +93,8 @@ class AwsClients:
         is_own: Callable[[Mapping[str, Any]], bool],
     ) -> None:
         self._service = service
-        self._given: Any = session
-        self._session: Any = session
+        self._given: Any = unwrapped(session, "client")
+        self._session: Any = self._given
         self._settings = settings
         self._where = where
         self._rights = rights

@@ -27,6 +27,7 @@ from pymongo.write_concern import WriteConcern
 
 from ...._transport.urls import StoreUrl
 from ...._util.messages import get_logger
+from ...._util.wrappers import unwrapped
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ...common.facts import ServerAccess
 from ..cleaning import keep_s
@@ -67,17 +68,21 @@ class MongoStore(ServerStore):
     def __init__(self, client: Any, database: str = "holdfast", collection: str = "holdfast") -> None:
         self._url = ""
         self._client: Any = None
+        self._given_database: Any = None
+        inner = unwrapped(client, "get_database")
         if isinstance(client, str):
             self._url, self._where, database, collection = _parse(client, database, collection)
             self.access = _access(self._url, self._where)
-        elif not isinstance(client, pymongo.MongoClient):
+        elif not isinstance(inner, pymongo.MongoClient):
             raise Misuse(
                 "MongoStore takes a pymongo.MongoClient or a URL, even in an asyncio program, not "
                 f"{shown(type(client).__name__)}"
             )
         else:
-            self._client = client
-            servers = client.topology_description.server_descriptions()
+            self._client = inner
+            # A proxy may choose the database itself. A mere delegate has no `[]`.
+            self._given_database = (client if isinstance(client, pymongo.MongoClient) else inner)[database]
+            servers = inner.topology_description.server_descriptions()
             self._where = ",".join(sorted(f"{host}:{port}" for host, port in servers))
         self._names = database, collection
         self._identity = f"mongodb:{self._where}/{database}.{collection}"
@@ -178,7 +183,8 @@ class MongoStore(ServerStore):
                 unset: dict[str, Any] = {name: ms for name, ms in MONITORING.items() if f"{name.lower()}=" not in url}
                 self._client = pymongo.MongoClient(self._url, socketTimeoutMS=SILENCE_MS, appname="holdfast", **unset)
             database, collection = self._names
-            return self._client[database].get_collection(
+            chosen = self._client[database] if self._url else self._given_database
+            return chosen.get_collection(
                 collection,
                 read_preference=pymongo.ReadPreference.PRIMARY,
                 read_concern=ReadConcern("majority"),

@@ -11,6 +11,7 @@ from typing import Any
 
 from ....._util import forks
 from ....._util.text_input import read_small_file
+from ....._util.wrappers import unwrapped
 from .....errors import Misuse, Unavailable
 from ..http_client import HttpAccess
 
@@ -80,7 +81,7 @@ class ClientAccess(ClusterAccess):
     """The settings of a client of the package ``kubernetes``. Its connections are not used."""
 
     def __init__(self, client: Any, namespace: str) -> None:
-        self._settings = getattr(client, "configuration", client)
+        self._settings = unwrapped(getattr(client, "configuration", client), "auth_settings")
         if not all(hasattr(self._settings, name) for name in ("host", "auth_settings", "ssl_ca_cert")):
             raise Misuse(
                 "KubernetesStore() takes a URL such as kubernetes://, or a kubernetes.client.ApiClient, not "

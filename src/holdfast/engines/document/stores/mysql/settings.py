@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ....._transport.urls import StoreUrl, resolve_aliases
+from ....._util.wrappers import unwrapped
 from .....errors import Misuse, shown
 from .connection import wants_tls
 
@@ -13,6 +14,7 @@ OPTIONS = ("table", "unix_socket", "ssl_ca", "ssl_cert", "ssl_key")
 
 def settings_of(connection: Any) -> dict[str, Any]:
     """Return the settings with which PyMySQL opens another connection like the given one."""
+    connection = unwrapped(connection, "get_host_info")
     if not any(kind.__module__ == "pymysql.connections" for kind in type(connection).__mro__):
         raise Misuse(f"MySqlStore takes a URL or a connection of PyMySQL, not {shown(type(connection).__name__)}")
     database: str | bytes | None = connection.db
