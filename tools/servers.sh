@@ -1,5 +1,5 @@
 #!/bin/sh
-# Install the servers and the browser that the tests need. The tests start these themselves, so no system service is
+# Install the servers, the browser and Wine for the tests. The tests start these themselves, so no system service is
 # started, now or at boot.
 set -eu
 
@@ -28,6 +28,12 @@ minio                               minio-server
 dynalite                            dynalite
 consul                              consul
 "
+# `make test-windows` needs Wine, which runs programs for x86-64 only on that processor.
+if [ "$(uname -sm)" = "Linux x86_64" ]; then
+    servers="$servers
+wine                                wine
+"
+fi
 
 say() { echo "holdfast: $*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
