@@ -188,18 +188,50 @@ def test_a_loss_is_told_in_the_context_of_the_request_that_had_the_lease(host, i
     assert [name for line, name in log_lines if line.startswith("lost lock:x")] == ["second"]
 
 
-def test_a_line_about_the_leases_of_several_requests_belongs_to_none(log_lines):
-    def handle(name):
+@pytest.mark.parametrize(("names", "owner"), [(["first", "second"], None), (["first", "first"], "first")])
+def test_a_line_about_several_leases_belongs_to_a_request_only_if_all_do(log_lines, names, owner):
+    def handle(number, name):
         request_name.set(name)
-        return client.lock(name).acquire()
+        return client.lock(f"x{number}").acquire()
 
     with holdfast.connect("memory://several") as client:
-        leases = [contextvars.copy_context().run(handle, name) for name in "ab"]
+        leases = [contextvars.copy_context().run(handle, number, name) for number, name in enumerate(names)]
         client.session.renewer.warnings._next_at = float("inf")
         for lease in leases:
             client.session.renewer.revoke(lease._claim_state, "the test has ended it")
         contextvars.copy_context().run(lambda: request_name.set("the closer") and client.close())
-    assert [(line.count("(token"), name) for line, name in log_lines] == [(2, None)]
+    assert [(line.count("(token"), name) for line, name in log_lines] == [(2, owner)]
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("engine", ["redis", "postgres"])
+def test_the_code_that_opens_connections_sees_the_variables_of_the_start(engine, request):
+    url, seen = request.getfixturevalue(f"{engine}_url"), set()
+
+    def redis_client():
+        redis = pytest.importorskip("redis.asyncio")
+
+        class Provider:
+            def get_credentials(self):
+                seen.add(request_name.get())
+                return "default", "any password"
+
+            async def get_credentials_async(self):
+                return self.get_credentials()
+
+        return redis.Redis.from_url(url, credential_provider=Provider())
+
+    def connect_postgres():
+        seen.add(request_name.get())
+        return pytest.importorskip("psycopg").connect(url.partition("?")[0])
+
+    async def main():
+        request_name.set("the start")
+        async with aio.connect(redis_client() if engine == "redis" else connect_postgres) as client, client.lock("x"):
+            pass
+
+    asyncio.run(main())
+    assert seen == {"the start"}
 
 
 def test_a_hook_can_set_a_variable_for_the_code_under_the_lock():

@@ -203,6 +203,14 @@ thread.join()
 ready()
 idle()
 """,
+    "saves the handler and restores it": """
+kept = holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
+saved = signal.getsignal(signal.SIGTERM)
+for _ in range(2):
+    signal.signal(signal.SIGTERM, saved)
+ready()
+idle()
+""",
     "connects after its event loop has removed a handler": """
 holdfast.connect(os.environ["ENGINE"])
 async def main():
@@ -345,13 +353,15 @@ def test_beside_another_handler_a_process_ends_as_without_holdfast_and_holds_not
         assert observer(redis_url).claims("x") == ()
 
 
-def test_a_program_that_asks_for_the_default_action_again_leaves_its_leases_to_expire(
-    redis_url: str, observer: Callable[[str], Observer]
+@pytest.mark.parametrize("start", ["hold()", "thread = threading.Thread(target=hold); thread.start(); thread.join()"])
+def test_a_program_that_asks_for_the_default_action_leaves_its_leases_to_expire(
+    redis_url: str, observer: Callable[[str], Observer], start: str
 ) -> None:
-    program = """
-kept = holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
+    program = f"""
+def hold():
+    holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
+{start}
 signal.signal(signal.SIGTERM, signal.SIG_DFL)
-signal.signal(signal.SIGTERM, signal.signal(signal.SIGTERM, print))
 ready()
 idle()
 """

@@ -8,9 +8,9 @@ the work for one lease runs in the context of the code that has acquired it.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
-from contextvars import Context
-from typing import ParamSpec, TypeVar
+from collections.abc import Callable, Sequence
+from contextvars import Context, ContextVar, copy_context
+from typing import Any, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -25,6 +25,26 @@ def in_context(context: Context | None, function: Callable[P, T], /, *args: P.ar
     """Call a function with the variables of ``context``, or with none if that is None."""
     # Python lets only one thread be inside a context at a time, so each call gets a copy.
     return (Context() if context is None else context.copy()).run(function, *args, **kwargs)
+
+
+def on_top_of(base: Context) -> Context:
+    """Return a new context with the variables of the running code, and those of ``base`` that it lacks."""
+    merged = base.copy()
+    for variable, value in copy_context().items():
+        merged.run(variable.set, value)
+    return merged
+
+
+def shared_by(contexts: Sequence[Context | None]) -> Context | None:
+    """Return the first context if the application's variables are the same in all, and otherwise None."""
+    first = _application_values(contexts[0])
+    return contexts[0] if all(_application_values(other) == first for other in contexts[1:]) else None
+
+
+def _application_values(context: Context | None) -> dict[ContextVar[Any], int]:
+    # Values are told apart by identity, since `==` would run the application's code.
+    items = () if context is None else context.items()
+    return {variable: id(value) for variable, value in items if not variable.name.startswith("holdfast")}
 
 
 class BackgroundThread(threading.Thread):

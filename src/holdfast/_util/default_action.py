@@ -29,6 +29,8 @@ class StandIn:
         self._handler = handler
         self._is_wanted = False
         self._is_wrapped = False
+        self._may_be_restored = False
+        """Whether the program has seen ``SIG_DFL`` in the handler's place, and so may set that only to restore it."""
         self._real_signal: Callable[[int, object], object] = _builtin.signal
         self._real_getsignal: Callable[[int], object] = _builtin.getsignal
 
@@ -37,19 +39,19 @@ class StandIn:
         """Whether the signal would call the handler now."""
         return self._real_getsignal(self._signum) is self._handler
 
-    def begin(self) -> None:
-        """Stand in whenever the program replaces a handler of its own by the default action."""
+    def enable(self) -> None:
+        """From now on, stand in whenever the program gives up a handler of its own. Any thread may call this."""
         self._is_wanted = True
         if not self._is_wrapped:
             self._is_wrapped = True
             self._wrap()
 
     def install(self) -> None:
-        """Stand in now. Raises `ValueError` outside the main thread."""
+        """Take the place of the default action now. Raises `ValueError` outside the main thread."""
         self._real_signal(self._signum, self._handler)
 
-    def end(self) -> None:
-        """Give the signal its real default action wherever the program believes that it has that."""
+    def disable(self) -> None:
+        """Undo both `enable` and `install`. A handler of the program stays."""
         self._is_wanted = False
         if self.is_installed:
             self._real_signal(self._signum, _builtin.SIG_DFL)
@@ -71,15 +73,22 @@ class StandIn:
         _builtin.getsignal = get_handler
 
     def _set(self, signum: int, handler: object) -> object:
+        """Set a handler for the program, or the stand-in in place of the default action. Return the previous one."""
         asks_for_default = signum == self._signum and isinstance(handler, int) and handler == signal.SIG_DFL
         if not (asks_for_default and self._is_wanted):
             return self._real_signal(signum, handler)
-        if not self.is_installed:
-            return self._real_signal(signum, self._handler)
-        # The program asks for what it seems to have already. That is its way to get the real default action.
-        previous = self._real_signal(signum, handler)
-        self._is_wanted = False
-        return previous
+        if self._real_getsignal(signum) is _builtin.SIG_DFL:
+            return self._real_signal(signum, handler)  # the program has no handler to take away
+        if self.is_installed and not self._may_be_restored:
+            # The program restores nothing, so it wants the real default action, which ends even a long call into C.
+            self._is_wanted = False
+            return self._real_signal(signum, handler)
+        self._may_be_restored = True
+        return self._real_signal(signum, self._handler)
 
     def _shown(self, handler: object) -> object:
-        return _builtin.SIG_DFL if handler is self._handler else handler
+        """Return what the program is to see in place of ``handler``."""
+        if handler is not self._handler:
+            return handler
+        self._may_be_restored = True
+        return _builtin.SIG_DFL

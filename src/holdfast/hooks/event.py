@@ -156,8 +156,8 @@ class LeaseLife:
     """
 
     __slots__ = (
-        "_context", "_delivering", "_engine", "_hooks", "_id", "_is_over", "_now", "_reported", "_since", "_steps",
-        "_token",
+        "_context", "_delivering", "_engine", "_hooks", "_id", "_is_over", "_now", "_receipt", "_reported",
+        "_since", "_steps",
     )  # fmt: skip
 
     def __init__(self, hooks: tuple[Hook, ...], engine: str, now: Callable[[], float]) -> None:
@@ -171,9 +171,9 @@ class LeaseLife:
         self._is_over = False
         self._steps: deque[tuple[str, Turnstile, Claim, int, str, float]] = deque()
         self._delivering = threading.Lock()
-        # The context of the code that asks for the lease: a copy, and a token that is valid only in the original.
+        # The context of the code that asks for the lease: a copy, and a receipt that only the original accepts.
         self._context: Context | None = copy_context()
-        self._token: Token[None] | None = _probe.set(None)
+        self._receipt: Token[None] | None = _probe.set(None)
 
     def step(
         self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "", left_s: float = 0.0
@@ -216,25 +216,25 @@ class LeaseLife:
             event.left_s = left_s
             hooks = tuple(hook for hook in hooks if isinstance(hook, HearsHeldBack))
         context = self._context
-        is_own_context = self._is_in_own_context()
+        is_own_context = self._renew_receipt()
         if self._is_over:
-            self._context = self._token = None  # the application may keep an ended lease for a long time
+            self._context = self._receipt = None  # the application may keep an ended lease for a long time
         if is_own_context:
             # No copy is used here, since a hook may set a variable for the code under the lock, such as a span.
             _call_hooks(hooks, event)
         else:
             in_context(context, _call_hooks, hooks, event)
 
-    def _is_in_own_context(self) -> bool:
-        """Return whether the running code has the very context in which the lease was asked for."""
-        if self._token is None:
+    def _renew_receipt(self) -> bool:
+        """Exchange the receipt for a new one. Return False unless this is the context that has asked for the lease."""
+        if self._receipt is None:
             return False
-        # Python does not give out the running context. But it refuses a token that another context has made.
+        # Python does not give out the running context. But it refuses to reset a variable by another context's receipt.
         try:
-            _probe.reset(self._token)
+            _probe.reset(self._receipt)
         except (ValueError, RuntimeError):  # RuntimeError: an interruption has come before the next line
             return False
-        self._token = _probe.set(None)
+        self._receipt = _probe.set(None)
         return True
 
     def _next_kind(self, kind: str) -> str:

@@ -30,7 +30,7 @@ def watch(engine: Capabilities) -> None:
     # Process 1, such as a container's main process, needs no handler, because SIGTERM does not terminate it by default.
     if engine.scope != "fleet" or os.getpid() == 1:
         return
-    _stand_in.begin()
+    _stand_in.enable()
     has_default_action = not _stand_in.is_installed and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
     if has_default_action and not _is_handled_in_c(signal.SIGTERM):
         with contextlib.suppress(ValueError):  # only the main thread may install a signal handler
@@ -43,7 +43,7 @@ def release_and_terminate(signum: int, frame: object) -> None:
         # Another thread received the signal, which the program has put off. It stays pending for this thread.
         signal.raise_signal(signum)
         return
-    _stand_in.end()  # a second SIGTERM ends the process at once
+    _stand_in.disable()  # a second SIGTERM ends the process at once
     if exits.has_begun and not exits.has_ended:  # the interrupted code is releasing already
         exits.at_end(lambda: signal.raise_signal(signum), last=True)
         return
@@ -125,7 +125,7 @@ def _after_fork_in_child() -> None:
     """Remove holdfast's SIGTERM handler in a forked child, so that the signal kills the child at once, even during a
     long call into C code. The handler is installed again if the child creates its own client.
     """
-    _stand_in.end()
+    _stand_in.disable()
     _after_fork()
     _forking.clear()
 

@@ -182,6 +182,11 @@ def _describe(error: Exception, url: str) -> str:
 def _target(pool: Any, client: Any) -> RedisTarget:
     options = {name: value for name, value in pool.connection_kwargs.items() if name not in _IGNORED_OPTIONS}
     options["protocol"] = 2
+    if (provider := options.get("credential_provider")) is not None:
+        with forks.importing():
+            from .credentials import ProviderInContext
+
+        options["credential_provider"] = ProviderInContext(provider)
     if uses_tls(pool.connection_class):
         # redis-py before version 6 does not verify the host name by default.
         options.setdefault("ssl_check_hostname", options.get("ssl_cert_reqs", "required") not in _UNVERIFIED)

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextvars import Context
 
-from ..._util.contexts import in_context
+from ..._util.contexts import in_context, shared_by
 from ..._util.messages import get_logger
 
 log = get_logger("holdfast.renewer")
@@ -57,8 +57,8 @@ class ClaimWarnings:
                 reasons.setdefault(why, []).append((claim, context))
         for message, reasons in kinds.items():
             for why, claims in reasons.items():
-                # A line about several claims belongs to none of the requests that have made them.
-                context = claims[0][1] if len(claims) == 1 else None
+                # A line about the claims of several requests belongs to none of them.
+                context = shared_by([context for _, context in claims])
                 in_context(context, log.warning, message, some_of([name for name, _ in claims]), why)
         self._next_at = self._now() + EVERY_S
 

@@ -260,8 +260,8 @@ class ClaimRegistry(ABC):
         if claim_state.watchers:
             nudge(claim_state.watchers)
         if claim_state.phase is LOST:  # also here, which is repeated after an interruption
-            self.run_lost_callbacks(claim_state)
-        else:  # a loss is still to be logged, by `_tell`
+            self.run_lost_callbacks(claim_state)  # the context stays until `_tell` has logged the loss
+        else:
             claim_state.context = None
         if claim_state.life is not None:
             how = claim_state.ended
@@ -277,8 +277,9 @@ class ClaimRegistry(ABC):
 
     def run_lost_callbacks(self, claim_state: ClaimState) -> None:
         """Run each ``on_lost`` callback once, also if two threads come here."""
-        # A callback that is added after the loss was told runs in the context of the code that adds it.
-        context = copy_context() if (of_claim := claim_state.context) is None else of_claim
+        context = claim_state.context
+        if context is None:  # the loss was told before, so the callback runs in the context of the code that adds it
+            context = copy_context()
         with contextlib.suppress(IndexError):
             while True:
                 in_context(context, self.runtime.notify, claim_state.on_lost.pop(0))

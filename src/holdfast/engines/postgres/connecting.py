@@ -11,7 +11,9 @@ from typing import Any
 import psycopg
 from psycopg import pq
 
+from ..._util import forks
 from ..._util.clock import monotonic
+from ..._util.contexts import on_top_of
 from ..._util.interruptions import raise_interruption
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable
@@ -44,13 +46,17 @@ def connect(target: Postgres, timeout_s: float) -> Any:
 def make(target: Postgres) -> Any:
     """Return a connection from the user's function, or None if ``target`` has none."""
     with as_unavailable(target):
-        return None if target.make is None else target.make()
+        return None if target.make is None else on_top_of(target.context).run(target.make)
 
 
 async def make_async(target: Postgres) -> Any:
     """Return a connection from the user's coroutine function."""
+    with forks.importing():
+        import asyncio
+
     with as_unavailable(target):
-        return await make(target)
+        # A coroutine can have another context only as a task of its own.
+        return await on_top_of(target.context).run(asyncio.ensure_future, make(target))
 
 
 @contextlib.contextmanager

@@ -11,6 +11,7 @@ import platform
 import re
 import secrets
 from collections.abc import Callable, Mapping
+from contextvars import Context, copy_context
 from typing import Any
 from urllib.parse import unquote
 
@@ -18,6 +19,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from ..._transport.urls import is_port, parse_options, resolve_aliases
+from ..._util.contexts import on_top_of
 from ..._util.wrappers import unwrapped
 from ...errors import Misuse, Unsupported, shown
 from .history import ServerHistory
@@ -79,13 +81,16 @@ class Postgres:
         self.schema = schema
         self.ends_with_connection = ends_with_connection
         self.make: Callable[[], Any] | None = None
+        self.context = Context()
+        """The variables that ``make`` may need, such as secrets. The background tasks that call it have none."""
         self._conninfo: Callable[[], Mapping[str, Any]]
         if isinstance(source, str):
             given = parse_url(source)
             self._conninfo = lambda: given
         elif hasattr(source, "conninfo") and hasattr(source, "kwargs"):
             pool = unwrapped(source, "getconn")
-            self._conninfo = lambda: _settings_of_pool(pool)
+            context = copy_context()  # a pool's settings may be functions of the application
+            self._conninfo = lambda: on_top_of(context).run(_settings_of_pool, pool)
             given = {} if callable(source.conninfo) or callable(source.kwargs) else _settings_of_pool(source)
         elif isinstance(source, psycopg.Connection | psycopg.AsyncConnection):
             raise Misuse(
@@ -94,6 +99,7 @@ class Postgres:
             )
         elif callable(source):
             self.make = source
+            self.context = copy_context()
             given = {}
         else:
             raise Misuse(f"Postgres() takes a URL, a psycopg pool or a function, not {type(source).__name__}")
