@@ -36,7 +36,7 @@ class JobInput:
         self._changed = threading.Condition(threading.RLock())
         # The empty name makes SQLite use a temporary file, in the folder given by SQLITE_TMPDIR or TMPDIR. The file is
         # deleted when this object is garbage-collected or the process ends.
-        self._db = sqlite3.connect("", isolation_level=None, check_same_thread=False)
+        self._db = sqlite3.Connection("", isolation_level=None, check_same_thread=False)
         for setting in ("journal_mode = OFF", "synchronous = OFF", "temp_store = FILE", f"cache_size = -{CACHE_KIB}"):
             self._db.execute(f"PRAGMA {setting}")
         for statement in TABLES.split(";"):

@@ -208,7 +208,7 @@ class ClaimsTransaction:
         ends = ahead[:1]
         if len(ahead) < CHECKED_AHEAD:
             nth = "SELECT ends FROM claim WHERE turnstile = ? AND token <= ? ORDER BY +ends LIMIT 1 OFFSET ?"
-            ends += self.db.execute(nth, (address, frontier, len(ahead)))
+            ends += self.db.execute(nth, (address, frontier, len(ahead))).fetchall()
         return min(ends, default=(NEVER_S,))[0]
 
     def _is_alive(self, inbox: str) -> bool:

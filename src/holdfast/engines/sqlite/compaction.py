@@ -29,7 +29,7 @@ def compact(path: Path) -> None:
         for byte in (CHECKPOINT, TRANSACTION):
             stack.callback(locks.release, byte, stack)
             while_busy(lambda _: locks.take(byte, stack), BUSY_S)  # noqa: B023
-        with contextlib.closing(sqlite3.connect(path, timeout=BUSY_S, isolation_level=None)) as connection:
+        with contextlib.closing(sqlite3.Connection(path, timeout=BUSY_S, isolation_level=None)) as connection:
             shrink(connection)
 
 

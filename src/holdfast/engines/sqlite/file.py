@@ -141,7 +141,7 @@ def create_file(path: Path) -> None:
 
 def use_log(path: Path, application_id: int, page_bytes: int) -> None:
     """Put a file into WAL mode. Raises `Misuse`, and changes nothing, if it has the tables of another application."""
-    with contextlib.closing(sqlite3.connect(path, timeout=0, isolation_level=None)) as connection:
+    with contextlib.closing(sqlite3.Connection(path, timeout=0, isolation_level=None)) as connection:
         _refuse_foreign(connection, path, application_id)
         connection.execute(f"PRAGMA page_size = {page_bytes}")
         if connection.execute("PRAGMA journal_mode = WAL").fetchone()[0] != "wal":
@@ -150,7 +150,8 @@ def use_log(path: Path, application_id: int, page_bytes: int) -> None:
 
 def open_file(path: Path) -> sqlite3.Connection:
     """Return a connection to a file that `create_file` has accepted. Raises `Misuse` or sqlite3.Error."""
-    connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
+    # This engine never calls `sqlite3.connect`. Tracers wrap that, and would make a span of every statement.
+    connection = sqlite3.Connection(path, timeout=0, isolation_level=None, check_same_thread=False)
     try:
         # Only a crash of the machine loses commits then, and it ends their holders too. Tokens still rise, since they
         # come from the wall clock.
@@ -240,7 +241,7 @@ def is_missing(path: Path) -> bool:
 
 def open_empty() -> sqlite3.Connection:
     """Return a connection to an empty database in memory, which stands in for a file that is missing."""
-    connection = sqlite3.connect(":memory:", timeout=0, isolation_level=None, check_same_thread=False)
+    connection = sqlite3.Connection(":memory:", timeout=0, isolation_level=None, check_same_thread=False)
     prepare_tables(connection, Path(":memory:"), clock.boot_id(), clock.now, lambda: False)
     return connection
 

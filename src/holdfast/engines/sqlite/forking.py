@@ -105,7 +105,7 @@ class ProcessConnection:
         existing = f"{self.path.absolute().as_uri()}?mode=rw"
         with (
             contextlib.suppress(sqlite3.Error),
-            contextlib.closing(sqlite3.connect(existing, timeout=0, uri=True)) as own,
+            contextlib.closing(sqlite3.Connection(existing, timeout=0, uri=True)) as own,
         ):
             own.execute(statement)
 

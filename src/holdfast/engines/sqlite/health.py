@@ -64,7 +64,7 @@ def _add_contents(path: Path, says: dict[str, str], unread: dict[str, str]) -> N
     with contextlib.suppress(FileNotFoundError):
         says["log_bytes"] = str(log.stat().st_size)
     try:
-        with contextlib.closing(sqlite3.connect(f"{path.as_uri()}?mode=ro&immutable=1", uri=True)) as connection:
+        with contextlib.closing(sqlite3.Connection(f"{path.as_uri()}?mode=ro&immutable=1", uri=True)) as connection:
             application, layout, tables = (
                 connection.execute(text).fetchone()[0]
                 for text in ("PRAGMA application_id", "PRAGMA user_version", "SELECT count(*) FROM sqlite_master")

@@ -163,7 +163,7 @@ def _create_file(path: Path) -> None:
 
 
 def _open_file(path: Path) -> sqlite3.Connection:
-    connection = sqlite3.connect(path, timeout=BUSY_S, isolation_level=None, check_same_thread=False)
+    connection = sqlite3.Connection(path, timeout=BUSY_S, isolation_level=None, check_same_thread=False)
     try:
         # With the value FULL, data survives a power failure.
         connection.execute("PRAGMA synchronous = FULL")
