@@ -20,6 +20,7 @@ from ...._util.thread_queue import ThreadQueue
 from ....errors import HoldfastError
 from ....model import NEVER_S
 from ..store import Document, DocumentWatch
+from ..tracers import starting_no_trace
 
 log = get_logger("holdfast.mongodb")
 
@@ -61,12 +62,14 @@ class MongoWatch(DocumentWatch):
     def follow(self, key: str) -> None:
         self._followed.add(key)
         if self._thread is None:
-            self._thread = BackgroundThread(target=self._run, name="holdfast-mongodb", daemon=True)
+            self._thread = BackgroundThread(
+                target=starting_no_trace, args=(self._run,), name="holdfast-mongodb", daemon=True
+            )
             self._thread.start()
         self._wake.put(None)
         if (cursor_id := self._cursor_id) not in (0, self._interrupted_id):  # the next stream has all keys
             self._interrupted_id = cursor_id
-            BackgroundThread(target=self._interrupt, args=(cursor_id,), daemon=True).start()
+            BackgroundThread(target=starting_no_trace, args=(lambda: self._interrupt(cursor_id),), daemon=True).start()
 
     def unfollow(self, key: str) -> None:
         self._followed.discard(key)
