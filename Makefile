@@ -14,6 +14,7 @@ SOAK_ARGS   ?=
 CLUSTERS_ARGS ?=
 MUTANTS_ARGS ?=
 EVIDENCE_ARGS ?=
+TRACED_ARGS ?=
 SERVERS     ?= *
 
 BIN  = $(VENV)/bin
@@ -38,7 +39,7 @@ PYTEST   = $(BIN)/python -m pytest -n 5 --processor-time=0 $(NO_SKIPS)
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-without-linux sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-store sim storm clusters soak pictures evidence report dist docs clean
+.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-traced test-without-linux sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-store sim storm clusters soak pictures evidence report dist docs clean
 .NOTPARALLEL:
 
 help: ## show this list
@@ -88,6 +89,9 @@ test-clusters: $(VENV)/.ready-test ## put clusters of the newest and oldest serv
 
 test-without-linux: $(VENV)/.ready-test ## imitate macOS: run tests with Linux's features hidden, and check that each fallback ran
 	@$(BIN)/python -m tools.without_linux -n 5 -m "not slow" $(PYTEST_ARGS)
+
+test-traced: $(VENV)-traced/.ready ## run the contract and the hosts under ddtrace, OpenTelemetry and Sentry (TRACED_ARGS=--share, or '--under sentry')
+	@$(VENV)-traced/bin/python -m tests.traced.run $(TRACED_ARGS) $(NO_SKIPS) $(PYTEST_ARGS)
 
 sanitize: $(VENV)/.ready-test ## test the C extension under gcc's sanitizers, and fuzz it for a minute
 	@sh tools/sanitize.sh '$(BIN)/python' 60
@@ -165,12 +169,16 @@ docs: $(VENV)/.ready-docs ## build the site from README and docs into build/docs
 	@$(BIN)/sphinx-build -q -W --keep-going -j auto -c docs . build/docs && echo build/docs/index.html
 
 clean: ## remove the virtual environments, build output and caches
-	rm -rf $(VENV) $(VENV)-lowest $(VENV)*-hiredis build dist src/*.egg-info src/holdfast/placement/_kernel*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) $(VENV)-lowest $(VENV)-traced $(VENV)*-hiredis build dist src/*.egg-info src/holdfast/placement/_kernel*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # All targets share one virtual environment. A stamp file records each set of extras that has been installed in it.
 $(VENV)/.ready-%: pyproject.toml setup.py tools/venv.sh $(wildcard src/holdfast/placement/_kernel*.[ch])
 	@PYTHON='$(PYTHON)' sh tools/venv.sh '$(VENV)' '$(EXTRAS_$*)'
+	@touch '$@'
+
+$(VENV)-traced/.ready: $(VENV)/.ready-test tests/traced/requirements.txt tools/traced_venv.sh
+	@sh tools/traced_venv.sh '$(VENV)'
 	@touch '$@'
 
 # These two rules install the newest and the lowest allowed versions of the dependencies.

@@ -8,6 +8,7 @@ import gc
 import logging
 import queue
 import threading
+import types
 import weakref
 from functools import partial
 
@@ -103,7 +104,8 @@ def threads_inherit(monkeypatch):
 
     def start_with_context(thread):
         if not thread.name.startswith("pymongo"):  # that driver starts its own threads at its first request
-            thread.run = partial(contextvars.copy_context().run, thread.run)
+            run = partial(contextvars.copy_context().run, thread.run)
+            thread.run = types.MethodType(lambda _: run(), thread)  # Sentry, which wraps it too, expects a method
         start(thread)
 
     monkeypatch.setattr(threading.Thread, "start", start_with_context)

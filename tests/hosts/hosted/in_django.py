@@ -1,6 +1,7 @@
+import os
+
 import in_asgi
 import job
-from django.conf import settings
 from django.core.asgi import get_asgi_application
 from django.core.wsgi import get_wsgi_application
 from django.db import transaction
@@ -9,13 +10,7 @@ from django.urls import path
 
 from holdfast.integrations import django as ours
 
-settings.configure(
-    SECRET_KEY="x",
-    ALLOWED_HOSTS=["127.0.0.1"],
-    ROOT_URLCONF=__name__,
-    INSTALLED_APPS=["holdfast.integrations.django"],
-    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3", "ATOMIC_REQUESTS": True}},
-)
+os.environ["DJANGO_SETTINGS_MODULE"] = "django_settings"
 asgi, wsgi = get_asgi_application(), get_wsgi_application()
 
 
