@@ -9,7 +9,7 @@ import pytest
 import redis
 
 import holdfast
-from holdfast import aio
+from holdfast import aio, sync
 
 
 async def charge(lock):
@@ -44,22 +44,22 @@ def test_the_block_of_an_asyncio_lock_is_patched_out(url, other, autospec):
     asyncio.run(main())
 
 
-@pytest.mark.fails_on("first", "second", "third", "fourth")
+@pytest.mark.fails_on("third", "fourth")
 def test_the_patched_exit_of_a_lock_is_given_the_lock(client):
     lock = client.lock("job")
     with (
-        mock.patch.object(holdfast.Lock, "__enter__", autospec=True),
-        mock.patch.object(holdfast.Lock, "__exit__", autospec=True) as leave,
+        mock.patch.object(sync.Lock, "__enter__", autospec=True),
+        mock.patch.object(sync.Lock, "__exit__", autospec=True) as leave,
         lock,
     ):
         pass
     leave.assert_called_once_with(lock, None, None, None)
 
 
-@pytest.mark.fails_on("first", "second", "third", "fourth")
+@pytest.mark.fails_on("third", "fourth")
 def test_a_spy_on_the_exit_of_a_lock_sees_each_release(client, other):
     lock = client.lock("job")
-    with mock.patch.object(holdfast.Lock, "__exit__", autospec=True, side_effect=holdfast.Lock.__exit__) as leave:
+    with mock.patch.object(sync.Lock, "__exit__", autospec=True, side_effect=sync.Lock.__exit__) as leave:
         for _ in range(3):
             with lock:
                 assert other.lock("job").try_acquire() is None
@@ -117,11 +117,16 @@ def test_the_asyncio_client_of_a_module_is_replaced_outside_its_loop(url):
 
 def test_a_module_connects_to_fakeredis_under_tests_that_patch_its_locks(redis_url):
     cache = redis.Redis.from_url(redis_url, connection_class=fakeredis.FakeRedisConnection)
-    with holdfast.connect(cache) as hf, mock.patch.object(holdfast.Lock, "acquire") as acquire:
+    with holdfast.connect(cache) as hf, mock.patch.object(sync.Lock, "acquire") as acquire:
         assert hf.lock("job").acquire() is acquire.return_value
 
 
 def test_a_client_whose_commands_are_patched_out_still_gives_its_address(redis_url):
-    with redis.Redis.from_url(redis_url) as cache, mock.patch.object(cache, "execute_command"):
-        with holdfast.connect(cache) as hf, holdfast.connect(redis_url) as other, hf.lock("job", timeout_s=50):
-            assert other.lock("job").try_acquire() is None
+    with (
+        redis.Redis.from_url(redis_url) as cache,
+        mock.patch.object(cache, "execute_command"),
+        holdfast.connect(cache) as hf,
+        holdfast.connect(redis_url) as other,
+        hf.lock("job", timeout_s=50),
+    ):
+        assert other.lock("job").try_acquire() is None

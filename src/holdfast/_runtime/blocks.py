@@ -122,7 +122,7 @@ class LikeFunction:
 
     __slots__ = ()
 
-    __class__ = FunctionType  # pyright: ignore[reportAssignmentType]
+    __class__ = FunctionType  # type: ignore[assignment]  # pyright: ignore[reportIncompatibleMethodOverride]
 
     def __getattr__(self, name: str) -> Any:
         return getattr(object.__getattribute__(self, "__wrapped__"), name)
@@ -147,7 +147,7 @@ class _AsyncExit(partial[Any]):
     __slots__ = ()
 
     @staticmethod
-    async def func(*error: Any) -> None:  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
+    async def func(*error: Any) -> None:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Show `inspect` a coroutine function. A call of the `partial` does not read this attribute."""
 
 
