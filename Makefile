@@ -39,7 +39,7 @@ PYTEST   = $(BIN)/python -m pytest -n 5 --processor-time=0 $(NO_SKIPS)
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-traced test-without-linux sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-store sim storm clusters soak pictures evidence report dist docs clean
+.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-traced test-windows test-without-linux sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-store sim storm clusters soak pictures evidence report dist docs clean
 .NOTPARALLEL:
 
 help: ## show this list
@@ -89,6 +89,10 @@ test-clusters: $(VENV)/.ready-test ## put clusters of the newest and oldest serv
 
 test-without-linux: $(VENV)/.ready-test ## imitate macOS: run tests with Linux's features hidden, and check that each fallback ran
 	@$(BIN)/python -m tools.without_linux -n 5 -m "not slow" $(PYTEST_ARGS)
+
+test-windows: $(VENV)/.ready-test build/windows/.ready ## run the contract, both APIs, placement, the store and the verbs under Wine (PYTEST_ARGS=--share)
+	@$(BIN)/python -m tests.platforms.server_host build/windows/python -m pytest -p tests.platforms.selection \
+	  -n 3 --dist worksteal $(NO_SKIPS) $(PYTEST_ARGS)
 
 test-traced: $(VENV)-traced/.ready ## run the contract and the hosts under ddtrace, OpenTelemetry and Sentry (TRACED_ARGS=--share, or '--under sentry')
 	@$(VENV)-traced/bin/python -m tests.traced.run $(TRACED_ARGS) $(NO_SKIPS) $(PYTEST_ARGS)
@@ -179,6 +183,10 @@ $(VENV)/.ready-%: pyproject.toml setup.py tools/venv.sh $(wildcard src/holdfast/
 
 $(VENV)-traced/.ready: $(VENV)/.ready-test tests/traced/requirements.txt tools/traced_venv.sh
 	@sh tools/traced_venv.sh '$(VENV)'
+	@touch '$@'
+
+build/windows/.ready: tools/windows.sh tests/platforms/requirements.txt | $(VENV)/.ready-test
+	@sh tools/windows.sh build/windows '$(BIN)/python'
 	@touch '$@'
 
 # These two rules install the newest and the lowest allowed versions of the dependencies.

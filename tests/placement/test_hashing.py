@@ -17,7 +17,7 @@ from holdfast.errors import Misuse
 from holdfast.placement import hash_key, hashing
 from holdfast.placement.hashing import xxh64, xxh64_python
 
-GOLDEN = json.loads((Path(__file__).parent / "ring_golden.json").read_text())
+GOLDEN = json.loads((Path(__file__).parent / "ring_golden.json").read_bytes())
 SEEDS = st.integers(0, 2**64 - 1)
 
 

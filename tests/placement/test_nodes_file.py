@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import re
 from pathlib import Path
 from typing import Any
 
@@ -203,7 +205,7 @@ def test_a_mistake_is_told_with_its_file_line_and_column(
                 "named 5: write a fractional weight with a dot, as in a=1.5"
             ),
         ),
-        ("/", "/: Is a directory"),
+        ("/", "/: Permission denied" if os.name == "nt" else "/: Is a directory"),
     ],
 )
 def test_names_that_make_no_sense_are_refused(given: str, told: str) -> None:
@@ -214,7 +216,7 @@ def test_names_that_make_no_sense_are_refused(given: str, told: str) -> None:
 
 def test_what_an_algorithm_cannot_do_is_told_with_the_file(tmp_path: Path) -> None:
     file = written(tmp_path, "n.txt", "a\nb weight=2")
-    with pytest.raises(Unsupported, match=f"^{file}: Jump supports no weights"):
+    with pytest.raises(Unsupported, match=f"^{re.escape(str(file))}: Jump supports no weights"):
         load(file, algorithm="jump")
     with pytest.raises(Misuse, match="has no option points"):
         load("a,b", algorithm="jump", points=3)

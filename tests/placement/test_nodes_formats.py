@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import re
 import sys
 from pathlib import Path
 
@@ -305,9 +306,8 @@ def test_what_has_no_certain_meaning_is_refused(text: str | bytes, told: str, fi
 def test_yaml_names_the_package_that_it_needs(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "yaml", None)
     file.write_text("- a\n- b\n")
-    with pytest.raises(
-        Unsupported, match=f"^{file}: this looks like YAML, which needs the package yaml: pip install 'pyyaml"
-    ):
+    message = f"{file}: this looks like YAML, which needs the package yaml: pip install 'pyyaml"
+    with pytest.raises(Unsupported, match=f"^{re.escape(message)}"):
         load(file)
 
 

@@ -30,7 +30,7 @@ from holdfast.placement import ALGORITHMS, Node, Placement, from_dict, make
 from holdfast.placement.plan import Plan
 from tests.support.seeds import scaled
 
-GOLDEN = json.loads((Path(__file__).parent / "placement_golden.json").read_text())
+GOLDEN = json.loads((Path(__file__).parent / "placement_golden.json").read_bytes())
 FLEET = [f"cache-{number}.example:11211" for number in range(12)]
 SMALL: dict[str, dict[str, Any]] = {
     "ring": {"points": 12},

@@ -29,7 +29,7 @@ from holdfast.placement.plan import Plan
 
 # ketama: the real libmemcached 1.1.4 and twemproxy 0.5.0 of Debian 12 were asked (and agreed on 3,300 keys for each of
 # 19 fleets of 1 to 100 servers, with and without weights). Envoy: the rings and tables in its own tests.
-FOREIGN = json.loads((Path(__file__).parent / "placement_golden.json").read_text())["foreign"]
+FOREIGN = json.loads((Path(__file__).parent / "placement_golden.json").read_bytes())["foreign"]
 FORMS = (
     "{}",
     "user:{}",

@@ -27,7 +27,7 @@ from holdfast.placement import HashRing, Node, hash_key, hashing
 from holdfast.placement.hashing import xxh64, xxh64_python
 from tests.support.seeds import scaled
 
-GOLDEN = json.loads((Path(__file__).parent / "ring_golden.json").read_text())
+GOLDEN = json.loads((Path(__file__).parent / "ring_golden.json").read_bytes())
 KEYS = [*range(150), *(f"/usr/lib/python3/dist-packages/module_{index}.py" for index in range(150))]
 POINTS = 12  # few, so that hypothesis builds many rings
 FULL = 2**64 - 1

@@ -20,6 +20,7 @@ from holdfast._util.clock import wall
 from holdfast.errors import Misuse, Unavailable
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.servers.redis_deployments import RedisCluster
+from holdfast.lab.servers.server import free_port
 from holdfast.store.client import dump
 from holdfast.store.client.bulk import Restored, StoredItem
 from holdfast.store.client.importing import import_redis
@@ -184,7 +185,7 @@ def test_an_import_goes_on_though_a_connection_breaks_and_fails_without_a_server
     old.mset({f"k{number}": b"v" for number in range(20)})
     assert import_redis(store, source, told=lambda _: old.client_kill_filter(_type="normal", skipme=True)).complete
     with pytest.raises(Unavailable):
-        import_redis(store, RedisSource("redis://127.0.0.1:1"))
+        import_redis(store, RedisSource(f"redis://127.0.0.1:{free_port()}"))
 
 
 @pytest.mark.slow
