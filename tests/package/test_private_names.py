@@ -145,7 +145,7 @@ def test_the_library_has_an_upper_bound_that_dependabot_raises(library: str) -> 
     assert f"dependency-name: {library}\n" in (ROOT / ".github" / "dependabot.yml").read_text()
 
 
-DOCUMENTED = {"_asdict", "_replace", "_fields", "_exit", "_thread", "_get_running_loop"}
+DOCUMENTED = {"_asdict", "_replace", "_fields", "_exit", "_thread", "_get_running_loop", "_xoptions"}
 """Names that Python documents or exports despite their underscore."""
 
 REMAINING = {

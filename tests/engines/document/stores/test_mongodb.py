@@ -179,10 +179,10 @@ def test_a_watch_ends_its_stream_once_however_many_waits_begin_meanwhile() -> No
     follows.set()  # a stream that opened during that call would be ended by it
     try:
         assert reads.wait(60)
-        with mock.patch.object(watches, "threading") as threads:
+        with mock.patch.object(watches, "BackgroundThread") as thread_class:
             for key in map(str, range(20)):
                 watch.follow(key)
-        assert threads.Thread.call_count == 1
+        assert thread_class.call_count == 1
     finally:
         watch.close()
         ended.set()
