@@ -86,7 +86,7 @@ def test_cmd_gets_what_the_page_says_and_nothing_else(on_sqlite: Commands) -> No
 @pytest.mark.parametrize("locale", [{}, {"LC_CTYPE": "C.UTF-8"}, {"LC_CTYPE": "none"}, {"LANG": "C"}], ids=str)
 def test_cmd_gets_the_locale_that_holdfast_was_started_with(on_sqlite: Commands, locale: dict[str, str]) -> None:
     """Under cron there is none, and Python sets one for itself."""
-    kept = ("PATH", "PYTHONPATH", "HOME", "HOLDFAST_URL")
+    kept = ("PATH", "PYTHONPATH", "HOME", "HOLDFAST_URL", "COVERAGE_PROCESS_START")
     on_sqlite.environment = {name: on_sqlite.environment[name] for name in kept if name in on_sqlite.environment}
     on_sqlite.environment |= locale
     if sys.platform != "linux" and locale == {"LC_CTYPE": "none"}:

@@ -6,7 +6,9 @@ so that a test can still see which of them holdfast loads.
 """
 
 import _weakref
+import builtins
 import errno
+import io
 import os
 import sys
 import time
@@ -70,36 +72,31 @@ def is_called_by_holdfast():
     return False
 
 
-def hide(path):
+def is_hidden(path):
     is_path = isinstance(path, str | bytes | os.PathLike)
-    if is_path and f"{os.fsdecode(path)}/".startswith(LINUX_FOLDERS) and is_called_by_holdfast():
-        fail(errno.ENOENT, path)
+    return is_path and f"{os.fsdecode(path)}/".startswith(LINUX_FOLDERS) and is_called_by_holdfast()
+
+
+def hiding(function):
+    """Return ``function`` as it behaves where its first argument, a path in Linux's own folders, does not exist."""
+
+    def call(*arguments, **options):
+        if not arguments or not is_hidden(arguments[0]):
+            return function(*arguments, **options)
+        return False if function.__name__ == "access" else fail(errno.ENOENT, arguments[0])
+
+    wrapper = staticmethod(call)  # like a built-in function, it must not become a method in a class
+    for able in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids):
+        if function in able:
+            able.add(wrapper)
+    return wrapper
 
 
 def hide_folders():
-    def audit(event, arguments):
-        if event in ("open", "os.listdir", "os.scandir"):
-            hide(arguments[0])
-
-    def hiding(function):
-        def call(path, *rest, **options):
-            try:
-                hide(path)
-            except FileNotFoundError:
-                if function.__name__ == "access":
-                    return False
-                raise
-            return function(path, *rest, **options)
-
-        for able in (os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids):
-            if function in able:
-                able.add(call)
-        return staticmethod(call)  # like a built-in function, it must not become a method in a class
-
-    sys.addaudithook(audit)
-    os.stat = hiding(os.stat)  # these three raise no audit event
-    os.readlink = hiding(os.readlink)
-    os.access = hiding(os.access)
+    # An audit hook would be shorter. But with one, Python 3.11 can fail to start threads while coverage is measured.
+    builtins.open = io.open = hiding(open)
+    for name in ("open", "stat", "readlink", "access", "listdir", "scandir"):
+        setattr(os, name, hiding(getattr(os, name)))
 
 
 def change_clocks():

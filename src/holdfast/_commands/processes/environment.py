@@ -59,7 +59,8 @@ def _ctype_by_utf8_mode() -> str | None:
 
     Before 3.15, Python turns on its UTF-8 mode by itself only in the locale C, which is also when it sets LC_CTYPE.
     """
-    is_asked_for = bool(os.environ.get("PYTHONUTF8")) or "utf8" in sys._xoptions  # pyright: ignore[reportPrivateUsage]
+    has_option = any(word.removeprefix("-X") in ("utf8", "utf8=1") for word in sys.orig_argv)
+    is_asked_for = has_option or bool(os.environ.get("PYTHONUTF8"))
     if not sys.flags.utf8_mode or is_asked_for or sys.version_info >= (3, 15):
         return os.environ["LC_CTYPE"]
     return None if os.environ.get("LANG", "") in ("", "C", "POSIX") else "C"
