@@ -43,6 +43,8 @@ IMPOSSIBLE = {
         "tests/hosts/test_process_ends.py::test_descriptors_that_other_code_has_closed",
         # With or without holdfast, this server drops every request under ddtrace.
         "tests/hosts/test_sigterm.py::test_a_server_that_stops_holds_nothing[hypercorn]",
+        # This program calls the previous handler and expects to go on, but ddtrace's handler ends the process.
+        "tests/hosts/test_sigterm.py::test_a_program_keeps_its_own_handler_and_its_locks",
     ),
 }
 """The tests whose situation a tool does not allow in any program."""
@@ -70,7 +72,7 @@ def main() -> int:
     options, for_pytest = parser.parse_known_args()
     os.environ.setdefault("HOLDFAST_HIREDIS_FOLDER", sys.prefix.removesuffix("-traced") + "-hiredis")
 
-    own = ["tests/traced", "-n", "3", *(["-m", "not slow"] if options.share else [])]
+    own = ["tests/traced", *(["-m", "not slow"] if options.share else [])]
     runs: dict[str | None, list[str]] = {monitor: list(SHARE if options.share else WHOLE) for monitor in MONITORS}
     runs = {options.under: runs[options.under]} if options.under else {**runs, None: own}
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 import subprocess
-from pathlib import Path
 
 import pytest
 
+from tests.support import ROOT
 from tests.traced.agent import Agent
 from tests.traced.monitors import MONITORS, environment, python_under
 
-PROGRAM = Path(__file__).with_name("serves_a_request.py")
+pytestmark = pytest.mark.timeout(900)  # the first test starts many servers
 
 ENGINES = {
     "usual": ("redis", "postgres", "sqlite", "mysql", "mongodb", "dynamodb", "consul"),
@@ -31,8 +31,8 @@ def test_background_work_makes_no_spans(
 ) -> None:
     urls = [request.getfixturevalue(f"{engine}_url") for engine in ENGINES[engines]]
     with Agent() as agent:
-        command = [*python_under(monitor), PROGRAM, monitor, api, redis_url, *urls]
-        output = subprocess.check_output(command, env=environment(monitor, agent), timeout=150)
+        command = [*python_under(monitor), "-m", "tests.traced.serves_a_request", monitor, api, redis_url, *urls]
+        output = subprocess.check_output(command, env=environment(monitor, agent), cwd=ROOT, timeout=600)
     start_s, end_s = json.loads(output)
     spans = agent.spans()
     (served,) = [span for span in spans if span.name == "request"]
