@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable
 from contextvars import copy_context
-from functools import partial
 from typing import TypeVar
 
 from ..._util.modules import imported
@@ -21,7 +20,10 @@ REJECTED = -1
 
 
 def starting_no_trace(function: Callable[[], T]) -> T:
-    """Call a function. Its spans belong to the current trace, and are discarded if there is none."""
+    """Call a function. Its spans belong to the current trace, and are discarded if there is none.
+
+    ddtrace forgets the rejection when the first span ends, so the function should send one request.
+    """
     datadog = imported("ddtrace.trace")
     instrumentation = imported("opentelemetry.instrumentation.utils")
     if datadog is None and instrumentation is None:
@@ -45,4 +47,5 @@ def starting_no_trace(function: Callable[[], T]) -> T:
 
 def in_this_trace(function: Callable[[], T]) -> Callable[[], T]:
     """Return a function for another thread, which does `starting_no_trace` in the caller's context."""
-    return partial(copy_context().run, starting_no_trace, function)
+    context = copy_context()
+    return lambda: context.run(lambda: starting_no_trace(function))

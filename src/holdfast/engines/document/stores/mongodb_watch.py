@@ -62,14 +62,12 @@ class MongoWatch(DocumentWatch):
     def follow(self, key: str) -> None:
         self._followed.add(key)
         if self._thread is None:
-            self._thread = BackgroundThread(
-                target=starting_no_trace, args=(self._run,), name="holdfast-mongodb", daemon=True
-            )
+            self._thread = BackgroundThread(target=self._run, name="holdfast-mongodb", daemon=True)
             self._thread.start()
         self._wake.put(None)
         if (cursor_id := self._cursor_id) not in (0, self._interrupted_id):  # the next stream has all keys
             self._interrupted_id = cursor_id
-            BackgroundThread(target=starting_no_trace, args=(lambda: self._interrupt(cursor_id),), daemon=True).start()
+            BackgroundThread(target=self._interrupt, args=(cursor_id,), daemon=True).start()
 
     def unfollow(self, key: str) -> None:
         self._followed.discard(key)
@@ -81,7 +79,7 @@ class MongoWatch(DocumentWatch):
     def _interrupt(self, cursor_id: int) -> None:
         with contextlib.suppress(PyMongoError, HoldfastError), pymongo.timeout(READ_S):
             documents = self._documents()
-            documents.database.command("killCursors", documents.name, cursors=[cursor_id])
+            starting_no_trace(lambda: documents.database.command("killCursors", documents.name, cursors=[cursor_id]))
 
     def _run(self) -> None:
         versions: dict[str, Any] = {}
@@ -110,7 +108,7 @@ class MongoWatch(DocumentWatch):
             start = {"startAtOperationTime": session.operation_time} if session.operation_time else {}
         changes: list[Any] = [{"$changeStream": start}, {"$match": {"documentKey._id": {"$in": sorted(keys)}}}]
         try:
-            stream = documents.aggregate(changes, maxAwaitTimeMS=AWAIT_MS)
+            stream = starting_no_trace(lambda: documents.aggregate(changes, maxAwaitTimeMS=AWAIT_MS))
         except OperationFailure as error:
             lacks = error.code in NO_STREAMS
             self._polls_until = NEVER_S if lacks else monotonic() + REFUSED_S
@@ -120,19 +118,20 @@ class MongoWatch(DocumentWatch):
             )  # fmt: skip
             self._has_warned = True
             return
-        with stream:
+        try:
             self._cursor_id = stream.cursor_id
-            try:
-                while stream.alive and self._followed and self._followed <= keys and not self._is_closed:
-                    if (change := stream.try_next()) and "documentKey" in change:
-                        self._report(change["documentKey"]["_id"], _document(change))
-            finally:
-                self._cursor_id = 0
+            while stream.alive and self._followed and self._followed <= keys and not self._is_closed:
+                if (change := starting_no_trace(stream.try_next)) and "documentKey" in change:
+                    self._report(change["documentKey"]["_id"], _document(change))
+        finally:
+            self._cursor_id = 0
+            starting_no_trace(stream.close)
 
     def _read(self, documents: Any, keys: set[str], versions: dict[str, Any], session: Any = None) -> dict[str, Any]:
         """Report the documents whose versions are not those in ``versions``, and return all their versions."""
         with pymongo.timeout(READ_S):
-            found = {one["_id"]: one for one in documents.find({"_id": {"$in": sorted(keys)}}, session=session)}
+            cursor = documents.find({"_id": {"$in": sorted(keys)}}, session=session)
+            found = {one["_id"]: one for one in starting_no_trace(lambda: list(cursor))}
         now = {key: found[key]["version"] if key in found else None for key in keys}
         for key, version in now.items():
             if versions.get(key, "") != version:
