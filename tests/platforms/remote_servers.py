@@ -55,11 +55,14 @@ class RemoteProcess:
     def poll(self) -> int | None:
         return self.ask("poll")
 
+    def terminate(self) -> None:
+        self.ask("terminate")
+
     def kill(self) -> None:
         self.ask("kill")
 
     def wait(self) -> None:
-        """Return at once, because `kill` has waited."""
+        """Return at once, because `terminate` and `kill` have waited."""
 
 
 def use_host(config: pytest.Config) -> None:

@@ -48,6 +48,12 @@ class Servers:
         process = self._servers[name].process
         return -1 if process is None else process.poll()
 
+    def terminate(self, name: str) -> None:
+        process = self._servers[name].process
+        assert process is not None
+        process.terminate()
+        process.wait()
+
     def kill(self, name: str) -> None:
         self._servers[name].kill()
 

@@ -33,6 +33,7 @@ def test_a_lock_and_its_cell_pass_to_the_process_that_waits(
 ) -> None:
     hf = connect(url)
     peer = start_peer(url)
+    peer.do("pid")  # its start may take longer than `eventually` waits
     queue = observer(url)
     lease = hf.lock("x", ttl_s=600).acquire()
     hf.cell("note").open(lease).put(b"first")
@@ -83,6 +84,13 @@ def test_the_default_url_names_the_default_file(tmp_path: Path, monkeypatch: pyt
     assert SqliteEngine.from_url(default_url()).path == default_path()
     with holdfast.connect("sqlite://") as hf, hf.lock("x"):
         assert default_path().is_file()
+
+
+def test_a_store_keeps_its_nodes_in_the_files_that_their_urls_name(tmp_path: Path) -> None:
+    files = [tmp_path / f"{name}.db" for name in "abc"]
+    with holdfast.ShardedStore([f"sqlite:///{file}" for file in files], within_s=100) as store:
+        store.set("key", b"value")
+    assert sum(file.is_file() for file in files) >= 2  # a write needs no more
 
 
 def test_the_url_of_a_django_cache_in_memory_names_a_file_in_its_folder() -> None:

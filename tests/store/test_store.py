@@ -611,7 +611,7 @@ def test_how_much_is_kept_near_is_checked(new_store: Callable[..., Any], local: 
 def test_nodes_in_files_need_no_server_and_no_client_library(tmp_path: Path) -> None:
     code = f"""
 import sys, holdfast
-store = holdfast.ShardedStore([f"sqlite:///{tmp_path}/{{n}}.db" for n in range(5)])
+store = holdfast.ShardedStore([f"sqlite:///{tmp_path.as_posix()}/{{n}}.db" for n in range(5)])
 store.set("k", b"v")
 entry = store.entry("k")
 assert store.cas("k", b"w", version=entry.version).value == store.get("k") == b"w"

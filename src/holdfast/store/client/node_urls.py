@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from urllib.parse import unquote, urlsplit
 
 from ..._transport.redis.nodes.group import ServerIdentity
 from ...errors import Misuse, Unavailable
@@ -14,6 +13,7 @@ from ..data.requests import ProbeReply, WriteRecords
 from ..maintenance.node_states import fall_behind
 from ..maintenance.probing import PROBE_WITHIN_S, probe_all
 from ..maintenance.sending import send_all
+from ..transport.servers import file_path
 from .running import RunningStore
 
 _WITHIN_S = 2 * PROBE_WITHIN_S
@@ -58,7 +58,7 @@ async def adopt_servers(access: RunningStore, map: StoreMap, behind: Mapping[str
 
 async def _running_servers(access: RunningStore, map: StoreMap, names: set[str]) -> dict[str, ServerIdentity]:
     for name in names.intersection(access.servers.files):
-        _refuse_copy(name, unquote(urlsplit(map.servers[name].url).path))
+        _refuse_copy(name, file_path(map.servers[name].url))
     answered, _ = await access.execute(probe_all(map, names.intersection(access.servers.targets), within_s=_WITHIN_S))
     return {name: access.servers.identities[name] for name in answered if name in access.servers.identities}
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import shutil
+import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -136,8 +137,15 @@ def _target_at(url: str, asynchronous: bool) -> RedisTarget:
     return target_at(url, asynchronous)
 
 
-def _file_at(url: str, store: str) -> FileNode:
+def file_path(url: str) -> str:
+    """Return the path in the URL of a SQLite node."""
     path = unquote(urlsplit(url).path)
+    has_drive = sys.platform == "win32" and path[2:3] == ":"  # as in /C:/data/a.db
+    return path[1:] if has_drive else path
+
+
+def _file_at(url: str, store: str) -> FileNode:
+    path = file_path(url)
     if not path.strip("/"):
         raise Misuse(f"the node URL {url!r} has no file path: write the URL of a SQLite node as sqlite:///path")
     warn_if_relative(path)
