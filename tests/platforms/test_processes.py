@@ -114,7 +114,8 @@ def test_a_signal_arrives_after_another_found_no_receiver(tmp_path: Path, monkey
 
     monkeypatch.setattr(signals, "UNIX", False)
     sender, port = (signals.SignalSocket(tmp_path, inbox, 0o600) for inbox in "ab")
-    sender._sender = Reset(fileno=sender._sender.detach())
+    sender._sender.close()
+    sender._sender = Reset(socket.AF_INET, socket.SOCK_DGRAM)
     with port.bind() as receiver:
         assert sender.send("b", [Signal(ADMITTED, "claim")])
         receiver.settimeout(60)
