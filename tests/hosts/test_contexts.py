@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import gc
 import logging
@@ -132,11 +133,16 @@ def test_a_client_keeps_nothing_of_the_request_that_first_used_it(engine, name, 
     url = "memory://contexts" if engine == "memory" else request.getfixturevalue(f"{engine}_url")
     host = HOSTS[name]()
 
+    async def wait_in_vain(client):
+        for timeout_s in (0.3, 2.0, 15.0):
+            with contextlib.suppress(holdfast.Unavailable):  # a busy engine may not have answered in so short a time
+                await go(client.lock("taken").acquire(timeout_s))
+
     async def first_request(client):
         request_name.set(served := Request())
         lease = await go(client.lock("x").acquire(PATIENCE_S))
         with pytest.raises(holdfast.AcquireTimeout):
-            await go(client.lock("taken").acquire(0.3))  # a wait starts all that listens for signals
+            await wait_in_vain(client)  # a wait starts all that listens for signals
         await go(lease.release())
         return weakref.ref(served)
 
