@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
+import pickle
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -36,6 +38,7 @@ from holdfast.engines.document.stores.s3 import S3Store
 from holdfast.engines.postgres import Postgres
 from holdfast.integrations.sqlalchemy import execute_fenced
 from holdfast.lab.servers.aws import local_credentials
+from tests.support.apis import go
 from tests.support.wrappers import WAYS, Delegate, TimingDelegate, wrapped
 
 each_way = pytest.mark.parametrize("way", WAYS)
@@ -303,12 +306,29 @@ def test_once_follows_the_transaction_of_a_wrapped_session(way: str, engine: Any
 
 
 @pytest.mark.parametrize("connect", [holdfast.connect, aio.connect])
-def test_a_mock_is_refused_with_the_way_to_test(connect: Callable[[Any], Any]) -> None:
+def test_a_mock_is_refused_at_its_first_use_with_the_way_to_test(connect: Callable[[Any], Any]) -> None:
+    async def use(client: Any) -> None:
+        await go(client.lock("x").try_acquire())
+
     specs = (redis.Redis, redis.RedisCluster, KazooClient, psycopg_pool.ConnectionPool, MongoStore)
     mocks = [mock.Mock(), mock.MagicMock(), mock.AsyncMock(), mock.NonCallableMock(), Delegate(mock.Mock())]
     for given in (*mocks, *(mock.Mock(spec=kind) for kind in specs)):
+        client = connect(given)
         with pytest.raises(Misuse, match=r"a mock.*memory://.*holdfast\.testing"):
-            connect(given)
+            asyncio.run(use(client))
+
+
+def test_a_backend_that_passes_attributes_on_to_its_redis_client_stays_a_backend() -> None:
+    class Backend(MemoryStore):
+        execute_command = redis.Redis(host="127.0.0.1", port=1).execute_command
+
+    assert holdfast.connect(Backend()).capabilities == holdfast.connect(MemoryStore()).capabilities
+
+
+def test_a_postgres_target_with_a_function_can_be_pickled_and_copied() -> None:
+    target = Postgres(psycopg.connect, schema="copied")
+    for other in (pickle.loads(pickle.dumps(target)), copy.deepcopy(target)):
+        assert (other.schema, dict(other.context)) == ("copied", {})
 
 
 def test_a_wrapper_of_nothing_is_refused() -> None:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from importlib.util import find_spec
+from typing import Any, NoReturn
 
 from .._util.wrappers import class_names, is_mock, unwrapped
 from ..errors import Misuse
@@ -14,6 +15,13 @@ _TYPICAL_METHODS = ("execute_command", "get_children", "getconn", "advisory_lock
 
 def client_behind(target: Any) -> Any:
     """Return the client that ``target`` wraps, or else ``target``."""
+    # A backend may pass unknown attributes on to a client of its own. It must keep its locks in documents all the same.
+    if _engine_of_class(target) == "document":
+        return target
+    if _is_mock_of_client(target):
+        # A test may import an application whose client is patched, and never take a lock. So the refusal has to wait
+        # for the first use, as it does in a function that opens connections to PostgreSQL.
+        return _refuse_mock if find_spec("psycopg") else _refuse_mock()
     for name in _TYPICAL_METHODS:
         client = unwrapped(target, name)
         if "DocumentStore" in class_names(client):
@@ -25,15 +33,10 @@ def client_behind(target: Any) -> Any:
 
 
 def engine_of(client: Any) -> str | None:
-    """Return the name of the engine that takes ``client``, or None. Raises `Misuse` for a mock of a client."""
+    """Return the name of the engine that takes ``client``, or None."""
     if engine := _engine_of_class(client):
         return engine
-    if any(is_mock(getattr(client, name, None)) for name in _TYPICAL_METHODS):
-        raise Misuse(
-            "connect() was given a mock, which cannot keep locks: in tests, connect to memory://, or use a client "
-            "of holdfast.testing"
-        )
-    # A wrapper with methods of its own is known by what it hands on.
+    # A wrapper with methods of its own is known by the owner of its other methods, or by its pool of connections.
     parts = [unwrapped(client, name) for name in (*_TYPICAL_METHODS, *_BACKEND_METHODS)]
     parts += [getattr(client, name, None) for name in ("connection_pool", "nodes_manager")]
     if engine := next(filter(None, map(_engine_of_class, parts)), None):
@@ -42,6 +45,17 @@ def engine_of(client: Any) -> str | None:
         return "zookeeper"
     is_pool = isinstance(getattr(client, "conninfo", None), str) and hasattr(client, "getconn")
     return "postgres" if is_pool or callable(client) else None
+
+
+def _is_mock_of_client(target: object) -> bool:
+    return _engine_of_class(target) is None and any(is_mock(getattr(target, name, None)) for name in _TYPICAL_METHODS)
+
+
+def _refuse_mock() -> NoReturn:
+    raise Misuse(
+        "connect() was given a mock, which cannot keep locks: in tests, connect to memory://, or use a client of "
+        "holdfast.testing"
+    )
 
 
 def _engine_of_class(client: object) -> str | None:

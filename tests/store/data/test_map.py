@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import uuid
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from holdfast.errors import Misuse
 from holdfast.placement import Rendezvous
-from holdfast.store.data.map import Server, StoreMap, servers_of
+from holdfast.store.data.map import Server, StoreMap, path_in, servers_of
 
 FIVE = [f"redis://h{number}" for number in range(5)]
 ZONED = {f"n{number}": Server(f"redis://h{number}", zone=f"zone-{number % 3}") for number in range(6)}
@@ -175,3 +176,9 @@ def test_the_maps_of_a_change_rank_each_list_of_nodes_only_once(monkeypatch: pyt
     for map in (before, moving, moving.with_done([7]), moving.finished()):
         StoreMap.from_bytes(map.to_bytes()).sets(7)
     assert ranked == [7, 7]
+
+
+@pytest.mark.parametrize("url", ["sqlite:///D:/data/a.db", "sqlite://D:/data/a.db"])
+def test_the_path_of_a_node_on_windows_has_its_drive(url, monkeypatch):
+    monkeypatch.setattr("holdfast.store.data.map.sys", SimpleNamespace(platform="win32"))
+    assert path_in(url) == "D:/data/a.db"

@@ -87,7 +87,7 @@ class JobMember:
 
     def interrupt(self, signum: int = signal.SIGINT) -> None:
         """Stop, and send SIGTERM to the running commands; a second call kills them. A signal handler may call this."""
-        # A terminal that closes causes two SIGHUP, from the shell and from the kernel. Nobody insists by those.
+        # A terminal that closes causes two SIGHUP, from the shell and from the kernel. The second kills nothing.
         if self._summary.signal and signum in (signal.SIGINT, signal.SIGTERM):
             for command in list(self._partitions.commands):
                 threading.Thread(target=command.kill, daemon=True).start()

@@ -34,7 +34,7 @@ class HangUpWatch:
         self._had_terminal = False
         self._closed_at: float | None = None
         self._signalled_at = -math.inf
-        self._was_signalled_before = False
+        self._was_signalled_before_close = False
 
     @contextlib.contextmanager
     def watching(self) -> Generator[None]:
@@ -59,7 +59,7 @@ class HangUpWatch:
     def has_just_closed(self) -> bool:
         """Return whether the terminal has closed so recently that a SIGHUP is its doing."""
         if self._closed_at is not None:
-            return self._was_signalled_before or monotonic() - self._closed_at < AFTER_S
+            return self._was_signalled_before_close or monotonic() - self._closed_at < AFTER_S
         return self._had_terminal and _has_no_terminal()
 
     def _watch(self, done: threading.Event) -> None:
@@ -71,7 +71,7 @@ class HangUpWatch:
         self._closed_at = monotonic()
         # This counts from the last look, because this thread may have waited long for a processor since.
         if self._signalled_at > open_at - BEFORE_S:
-            self._was_signalled_before = True
+            self._was_signalled_before_close = True
             signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGHUP)
 
 

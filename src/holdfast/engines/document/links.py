@@ -31,7 +31,7 @@ from .link_operations import LinkOperations
 from .steps import LEAST_CALL_S, Call, Sleep, Step, Steps, Wait
 from .store import Document, DocumentStore
 from .timing import machine_id
-from .tracers import in_this_trace, starting_no_trace
+from .tracers import call_without_new_trace, in_this_trace
 
 T = TypeVar("T")
 
@@ -49,7 +49,7 @@ def call_store(store: DocumentStore, call: Call) -> Any:
     method = functools.partial(getattr(store, call.method), *call.args, call.timeout_s)
     try:
         if store.is_reentrant or threading.current_thread() is not threading.main_thread():
-            return starting_no_trace(method)
+            return call_without_new_trace(method)
         return in_own_thread(in_this_trace(method))
     except (HoldfastError, OSError) as error:
         return _failure(store, call, error)

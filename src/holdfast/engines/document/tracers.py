@@ -19,7 +19,7 @@ REJECTED = -1
 """The sampling priority with which Datadog discards a trace."""
 
 
-def starting_no_trace(function: Callable[[], T]) -> T:
+def call_without_new_trace(function: Callable[[], T]) -> T:
     """Call a function. Its spans belong to the current trace, and are discarded if there is none.
 
     ddtrace forgets the rejection when the first span ends, so the function should send one request.
@@ -46,6 +46,6 @@ def starting_no_trace(function: Callable[[], T]) -> T:
 
 
 def in_this_trace(function: Callable[[], T]) -> Callable[[], T]:
-    """Return a function for another thread, which does `starting_no_trace` in the caller's context."""
+    """Return a function for another thread, which does `call_without_new_trace` in the caller's context."""
     context = copy_context()
-    return lambda: context.run(lambda: starting_no_trace(function))
+    return lambda: context.run(lambda: call_without_new_trace(function))

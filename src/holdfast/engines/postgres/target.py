@@ -52,6 +52,9 @@ class Postgres:
     opens more than one only under load. By default it may have 9, but only while the server has many to spare.
     """
 
+    context = Context()
+    """The variables that the function for connections may need, such as secrets. Background tasks have none."""
+
     def __init__(
         self,
         source: Any,
@@ -81,8 +84,6 @@ class Postgres:
         self.schema = schema
         self.ends_with_connection = ends_with_connection
         self.make: Callable[[], Any] | None = None
-        self.context = Context()
-        """The variables that ``make`` may need, such as secrets. The background tasks that call it have none."""
         self._conninfo: Callable[[], Mapping[str, Any]]
         if isinstance(source, str):
             given = parse_url(source)
@@ -116,6 +117,10 @@ class Postgres:
         """The host and port that last left a call unanswered or was refused. The other hosts are tried first."""
         self.polls = False
         """Set once it is known that signals cannot arrive, so that waiters poll."""
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Leave the context out of a pickle or a copy, since Python cannot pickle one."""
+        return {name: value for name, value in vars(self).items() if name != "context"}
 
     @property
     def is_asynchronous(self) -> bool:

@@ -56,7 +56,7 @@ class ThreadSelector:
             while not self._has_ended:
                 if self._wait_for(fd):
                     self._handled.clear()
-                    self._loop.call_soon_threadsafe(self._run_callbacks)
+                    self._loop.call_soon_threadsafe(self._run_callbacks, fd)
                     # The socket stays ready until the loop has served it.
                     while not self._has_ended and not self._handled.wait(CHECK_S):
                         pass
@@ -73,12 +73,19 @@ class ThreadSelector:
             self._wake.clear()
         return fd in ready
 
-    def _run_callbacks(self) -> None:
-        # libpq never blocks here, so it does no harm to call the one for which the socket is not ready.
+    def _run_callbacks(self, fd: int) -> None:
         try:
-            if self._on_readable is not None:
+            # The reader takes each call for a sign of life. The writer never blocks, and may be called needlessly.
+            if self._on_readable is not None and _is_readable(fd):
                 self._on_readable()
             if self._on_writable is not None:
                 self._on_writable()
         finally:
             self._handled.set()
+
+
+def _is_readable(fd: int) -> bool:
+    try:
+        return fd in ready_sockets(monotonic(), fd)
+    except OSError:  # the socket was closed, which the reader has to report
+        return True

@@ -297,7 +297,7 @@ def refuse_network(path: Path) -> None:
 
 
 def is_windows_share(path: str) -> bool:
-    """Return whether an absolute path of Windows names another machine. Long local paths start with two slashes too."""
+    """Return whether an absolute path of Windows names another machine. Long local paths start in the same way."""
     return re.match(r"\\\\(?![?.]\\(?!UNC\\))", path, re.IGNORECASE) is not None
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache, lru_cache
@@ -358,8 +359,19 @@ def address(url: object) -> tuple[str, ...]:
             f"{SecretUrl(url)!r} cannot be a node of a store: give the URL of one server, beginning with one of {known}"
         )
     if scheme in ("unix", "sqlite"):
-        return (os.path.abspath(parts.path),)
+        return (os.path.abspath(path_in(url)),)
     return host or "localhost", str(port or 6379)
+
+
+def path_in(url: str) -> str:
+    """Return the path in the URL of a file, still percent-encoded. On Windows, it begins with its drive."""
+    parts = urlsplit(url)
+    if sys.platform != "win32":
+        return parts.path
+    if parts.netloc[1:] == ":":  # as in sqlite://C:/data/a.db
+        return parts.netloc + parts.path
+    has_drive = parts.path[2:3] == ":"  # as in sqlite:///C:/data/a.db
+    return parts.path[1:] if has_drive else parts.path
 
 
 def _check_servers(servers: Servers, replicas: int) -> None:

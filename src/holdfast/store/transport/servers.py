@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import functools
 import shutil
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote
 
 from ..._transport.redis.nodes.group import NodeGroup, ServerIdentity
 from ..._transport.urls import warn_if_relative
 from ..._util import forks
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, needing
-from ..data.map import Server
+from ..data.map import Server, path_in
 from ..data.marker import SYNCED
 from ..data.requests import (
     NodeRequest,
@@ -139,9 +138,7 @@ def _target_at(url: str, asynchronous: bool) -> RedisTarget:
 
 def file_path(url: str) -> str:
     """Return the path in the URL of a SQLite node."""
-    path = unquote(urlsplit(url).path)
-    has_drive = sys.platform == "win32" and path[2:3] == ":"  # as in /C:/data/a.db
-    return path[1:] if has_drive else path
+    return unquote(path_in(url))
 
 
 def _file_at(url: str, store: str) -> FileNode:

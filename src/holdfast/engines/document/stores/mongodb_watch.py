@@ -20,7 +20,7 @@ from ...._util.thread_queue import ThreadQueue
 from ....errors import HoldfastError
 from ....model import NEVER_S
 from ..store import Document, DocumentWatch
-from ..tracers import starting_no_trace
+from ..tracers import call_without_new_trace
 
 log = get_logger("holdfast.mongodb")
 
@@ -79,7 +79,9 @@ class MongoWatch(DocumentWatch):
     def _interrupt(self, cursor_id: int) -> None:
         with contextlib.suppress(PyMongoError, HoldfastError), pymongo.timeout(READ_S):
             documents = self._documents()
-            starting_no_trace(lambda: documents.database.command("killCursors", documents.name, cursors=[cursor_id]))
+            call_without_new_trace(
+                lambda: documents.database.command("killCursors", documents.name, cursors=[cursor_id])
+            )
 
     def _run(self) -> None:
         versions: dict[str, Any] = {}
@@ -108,7 +110,7 @@ class MongoWatch(DocumentWatch):
             start = {"startAtOperationTime": session.operation_time} if session.operation_time else {}
         changes: list[Any] = [{"$changeStream": start}, {"$match": {"documentKey._id": {"$in": sorted(keys)}}}]
         try:
-            stream = starting_no_trace(lambda: documents.aggregate(changes, maxAwaitTimeMS=AWAIT_MS))
+            stream = call_without_new_trace(lambda: documents.aggregate(changes, maxAwaitTimeMS=AWAIT_MS))
         except OperationFailure as error:
             lacks = error.code in NO_STREAMS
             self._polls_until = NEVER_S if lacks else monotonic() + REFUSED_S
@@ -121,17 +123,17 @@ class MongoWatch(DocumentWatch):
         try:
             self._cursor_id = stream.cursor_id
             while stream.alive and self._followed and self._followed <= keys and not self._is_closed:
-                if (change := starting_no_trace(stream.try_next)) and "documentKey" in change:
+                if (change := call_without_new_trace(stream.try_next)) and "documentKey" in change:
                     self._report(change["documentKey"]["_id"], _document(change))
         finally:
             self._cursor_id = 0
-            starting_no_trace(stream.close)
+            call_without_new_trace(stream.close)
 
     def _read(self, documents: Any, keys: set[str], versions: dict[str, Any], session: Any = None) -> dict[str, Any]:
         """Report the documents whose versions are not those in ``versions``, and return all their versions."""
         with pymongo.timeout(READ_S):
             cursor = documents.find({"_id": {"$in": sorted(keys)}}, session=session)
-            found = {one["_id"]: one for one in starting_no_trace(lambda: list(cursor))}
+            found = {one["_id"]: one for one in call_without_new_trace(lambda: list(cursor))}
         now = {key: found[key]["version"] if key in found else None for key in keys}
         for key, version in now.items():
             if versions.get(key, "") != version:
