@@ -36,6 +36,11 @@ def pytest_configure(config: pytest.Config) -> None:
         use_host(config)
 
 
+def pytest_ignore_collect(collection_path: Path) -> bool | None:
+    is_ignored = any(collection_path.match(path) for paths in LISTS["not_imported"].values() for path in paths)
+    return True if is_ignored else None
+
+
 @pytest.hookimpl(wrapper=True)  # before `leave_out_repetitions` marks the other APIs and engines as slow
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
     left_out = set(filter(is_left_out, items))
@@ -47,7 +52,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def is_left_out(item: pytest.Item) -> bool:
     is_slow = item.get_closest_marker("slow") is not None
     excludes_system = any(mark.args[0] is True for mark in item.iter_markers("skipif"))
-    if is_slow or excludes_system or is_on_other_engine(item) or is_listed(item, "nowhere"):
+    if is_slow or excludes_system or is_on_other_engine(item):
         return True
     if item.config.getoption("share") and not is_in_share(item):
         return True

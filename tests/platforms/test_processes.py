@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import socket
 import threading
+import types
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -13,6 +15,7 @@ from typing import Any
 import pytest
 
 import holdfast
+from holdfast._transport.redis.nodes.connections import NodeConnections
 from holdfast.engines.sqlite import signals
 from holdfast.engines.sqlite.engine import SqliteEngine, default_path, default_url
 from holdfast.engines.sqlite.file import is_windows_share
@@ -91,6 +94,12 @@ def test_a_store_keeps_its_nodes_in_the_files_that_their_urls_name(tmp_path: Pat
     with holdfast.ShardedStore([f"sqlite:///{file}" for file in files], within_s=100) as store:
         store.set("key", b"value")
     assert sum(file.is_file() for file in files) >= 2  # a write needs no more
+
+
+def test_waiting_for_nodes_is_no_error_while_none_is_connected() -> None:
+    group: Any = types.SimpleNamespace(generations={})
+    with contextlib.closing(NodeConnections(group)) as connections:
+        assert connections.receive(0.0) == []
 
 
 def test_the_url_of_a_django_cache_in_memory_names_a_file_in_its_folder() -> None:

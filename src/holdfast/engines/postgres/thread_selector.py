@@ -59,7 +59,8 @@ class ThreadSelector:
                     self._loop.call_soon_threadsafe(self._run_callbacks, fd)
                     # The socket stays ready until the loop has served it.
                     while not self._has_ended and not self._handled.wait(CHECK_S):
-                        pass
+                        # asyncio ignores a failure to wake the loop, which would then sleep until a call times out.
+                        self._loop.call_soon_threadsafe(lambda: None)
         with self._ending:
             self._wake.close()
 

@@ -11,7 +11,9 @@ from __future__ import annotations
 
 import queue
 import selectors
+import sys
 import threading
+import time
 from collections import deque
 from collections.abc import Sequence
 from typing import Any, Generic
@@ -256,6 +258,9 @@ class NodeConnections(Generic[K]):
         """
         if self._is_writing:
             self._is_writing = self._watch_writers()
+        if sys.platform == "win32" and not self._selector.get_map():
+            time.sleep(max(0.0, wait_s))  # select raises an error there if it gets no socket
+            return []
         received: list[tuple[K, int, Any]] = []
         for key, events in self._selector.select(wait_s):
             node: K = key.data
