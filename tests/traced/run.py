@@ -34,6 +34,7 @@ SHARE = (
 )
 """What CI runs under each tool. Every process of a host takes seconds to load a tool, so there are few hosts."""
 
+EVERY_HOST = "tests/hosts/test_hosts.py::test_jobs_take_turns_and_a_lock_lasts_as_long_as_its_process"
 IMPOSSIBLE = {
     "ddtrace": (
         # These fork only while no other thread stirs, and ddtrace restarts its threads at every fork. The tests of
@@ -47,9 +48,11 @@ IMPOSSIBLE = {
         "tests/hosts/test_sigterm.py::test_a_program_keeps_its_own_handler_and_its_locks",
         # This program replaces ddtrace's handler by the default action, so holdfast stands in and releases its lock.
         "tests/hosts/test_sigterm.py::test_a_program_that_asks_for_the_default_action",
+        # With or without holdfast, an import under ddtrace fails if the module calls gevent's `patch_all`.
+        f"{EVERY_HOST}[gunicorn, gevent patched early]",
     ),
 }
-"""The tests whose situation a tool does not allow in any program."""
+"""The tests whose situation cannot be brought about under a tool."""
 
 
 def run_pytest(monitor: str | None, arguments: list[str], *, is_parallel: bool) -> bool:
