@@ -20,7 +20,7 @@ import pytest
 
 import holdfast
 from holdfast._commands.leadership.state_file import probe
-from holdfast._commands.processes import questions
+from holdfast._commands.processes import process_table, questions
 from holdfast._commands.processes.child import Child
 from holdfast._commands.processes.supervisor import Supervisor
 from holdfast._util import clock
@@ -35,6 +35,7 @@ from holdfast.integrations.django import memory
 from holdfast.lab.servers import eventually, postgres
 from holdfast.model import CHANGED, Signal
 from holdfast.sync import open_sessions
+from holdfast.testing import blocked
 from tests.support.commands import Commands
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="it needs POSIX signals and Unix sockets")
@@ -219,6 +220,10 @@ def test_what_only_linux_tells_is_left_out_elsewhere() -> None:
     is_linux = sys.platform == "linux"
     assert (timing.machine_id() == timing.machine_id()) == is_linux
     assert open_sessions._is_running(threading.current_thread()) == is_linux
+    assert blocked._is_runnable(threading.current_thread()) == is_linux
+    assert (process_table.process_space() is not None) == is_linux
+    examined = machine.examine(0.01)
+    assert is_linux or (examined.ntp, examined.throttled_s, examined.clock_source) == (None, None, None)
     assert is_linux or not questions.is_terminal_asking()
     assert is_linux or not memory.url_of("memory://").startswith("sqlite:///dev/shm")
 
