@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 import pytest
 
-from holdfast._runtime.asyncio_tasks import AsyncioRuntime
+from holdfast._runtime.asyncio_tasks import AsyncioRuntime, BlockCanceller
 from holdfast._runtime.threads import ThreadMailbox, ThreadRuntime, drive
 from holdfast.engines.memory import MemoryEngine
 from holdfast.model import Signal
@@ -224,3 +224,17 @@ def test_the_strand_of_a_task_ends_with_it_and_is_never_that_of_a_later_task() -
         assert [one.has_ended() for one in known] == [True] * 20
 
     asyncio.run(main())
+
+
+def test_a_cancellation_by_a_second_copy_of_asyncio_is_known_as_that_of_the_lost_lease():
+    """`ddtrace-run` may have asyncio imported twice."""
+    twin = type("CancelledError", (BaseException,), {"__module__": "asyncio.exceptions"})
+
+    async def main():
+        canceller = BlockCanceller()
+        canceller.fire()
+        with pytest.raises(asyncio.CancelledError):
+            await asyncio.sleep(60)
+        return canceller.disarm(twin())
+
+    assert asyncio.run(main())

@@ -85,6 +85,12 @@ class TaskMailbox:
         return self._signals.popleft() if self._signals else None
 
 
+def _is_cancellation(error: BaseException | None) -> bool:
+    # Where gevent is installed, ddtrace-run has asyncio imported twice. Tasks then raise the class of the first copy.
+    names = {(kind.__module__, kind.__name__) for kind in type(error).__mro__}
+    return ("asyncio.exceptions", "CancelledError") in names
+
+
 class BlockCanceller:
     """Cancels a task in the middle of a block of code, because the lease that protects the block was lost."""
 
@@ -110,7 +116,7 @@ class BlockCanceller:
         if not self._fired:
             return False
         # If other code has also cancelled the task, its cancellation must propagate.
-        return self._task.uncancel() <= self._cancelling and isinstance(error, asyncio.CancelledError)
+        return self._task.uncancel() <= self._cancelling and _is_cancellation(error)
 
 
 class AsyncioRuntime(SystemRuntime):
