@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 
 import holdfast
-from holdfast._transport.redis.nodes.connections import NodeConnections
 from holdfast.engines.sqlite import signals
 from holdfast.engines.sqlite.engine import SqliteEngine, default_path, default_url
 from holdfast.engines.sqlite.file import is_windows_share
@@ -97,6 +96,9 @@ def test_a_store_keeps_its_nodes_in_the_files_that_their_urls_name(tmp_path: Pat
 
 
 def test_waiting_for_nodes_is_no_error_while_none_is_connected() -> None:
+    # A test of the APIs reloads these modules, and breaks later tests if only some of them were loaded.
+    from holdfast._transport.redis.nodes.connections import NodeConnections
+
     group: Any = types.SimpleNamespace(generations={})
     with contextlib.closing(NodeConnections(group)) as connections:
         assert connections.receive(0.0) == []
