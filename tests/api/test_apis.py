@@ -8,6 +8,7 @@ import gc
 import inspect
 import logging
 import re
+import subprocess
 import sys
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -493,14 +494,18 @@ def test_connect_refuses_what_it_cannot_use(
         api.connect(target, **options)
 
 
-def test_a_missing_extra_is_named_with_what_installs_it(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in [
-        name for name in sys.modules if name.startswith(("holdfast.engines.redis.", "holdfast._transport.redis."))
-    ]:
-        monkeypatch.delitem(sys.modules, name)
-    monkeypatch.setitem(sys.modules, "redis", None)
-    with pytest.raises(Unsupported, match=r"pip install 'redis>=5"):
-        api.connect("redis://localhost")
+def test_a_missing_extra_is_named_with_what_installs_it(api: Api) -> None:
+    # This takes a process of its own, since modules that are imported anew would disturb later tests.
+    program = f"""
+import sys
+sys.modules["redis"] = None
+from holdfast import Unsupported, {api.name}
+try:
+    {api.name}.connect("redis://127.0.0.1:1")
+except Unsupported as error:
+    print(error)
+"""
+    assert "pip install 'redis>=5" in subprocess.check_output([sys.executable, "-c", program], text=True)
 
 
 def test_the_environment_names_the_engine_and_the_default_is_said(

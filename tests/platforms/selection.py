@@ -52,7 +52,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def is_left_out(item: pytest.Item) -> bool:
     is_slow = item.get_closest_marker("slow") is not None
     excludes_system = any(mark.args[0] is True for mark in item.iter_markers("skipif"))
-    if is_slow or excludes_system or is_on_other_engine(item) or is_listed(item, "nowhere"):
+    if is_slow or excludes_system or is_on_other_engine(item):
         return True
     if item.config.getoption("share") and not is_in_share(item):
         return True

@@ -147,7 +147,8 @@ class TrioRuntime(SystemRuntime):
 
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
         """Call a user's function in trio's event loop. If it returns a coroutine, run that as a task."""
-        self._run.run_sync_soon(copy_context().run, self._notify, callback, args)
+        context = copy_context()
+        self._run.run_sync_soon(lambda: context.run(self._notify, callback, args))
 
     def _notify(self, callback: Callable[..., Any], args: tuple[Any, ...]) -> None:
         try:

@@ -103,7 +103,7 @@ def _tell(session: Session, callback: Callable[[], object], context: Context | N
 
     with contextlib.suppress(RuntimeError):  # no thread can be started any more
         if session.runtime.blocks:
-            _thread.start_new_thread(in_context, (context, drive, call()))
+            _thread.start_new_thread(lambda: in_context(context, lambda: drive(call())), ())
         else:
             in_context(context, session.runtime.notify, call)
     return told

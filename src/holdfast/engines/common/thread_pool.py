@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
-from functools import partial
 from typing import ParamSpec, TypeVar
 
 from ..._util.contexts import in_empty_context
@@ -18,6 +17,7 @@ class ThreadPool(ThreadPoolExecutor):
     """A pool that runs each call with its caller's context variables, and whose threads have none of their own."""
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        call = partial(copy_context().run, fn, *args, **kwargs)
+        context = copy_context()
+        submit = super().submit
         # `submit` may start a thread, which would inherit from this caller and then serve all others.
-        return in_empty_context(super().submit, call)
+        return in_empty_context(lambda: submit(lambda: context.run(fn, *args, **kwargs)))

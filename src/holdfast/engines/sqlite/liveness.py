@@ -4,8 +4,8 @@ A process keeps its file locked with flock as long as it lives. The kernel relea
 Checking process ids would be unsafe, because they are reused, and differ between containers.
 
 An flock is shared by all copies of the file descriptor. So a child process that is deliberately given the descriptor
-keeps the file locked. A forked child closes its copy as soon as it notices the fork. Windows has neither forks nor flock,
-and its own locks take the place of flock.
+keeps the file locked. A forked child closes its copy as soon as it notices the fork. Windows has neither forks nor
+flock, and its own locks take the place of flock.
 """
 
 from __future__ import annotations
