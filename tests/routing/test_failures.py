@@ -210,6 +210,82 @@ def test_a_full_pool_is_the_clients_own_trouble() -> None:
         assert routed(lambda: client.get(target.url, timeout=0.01)) == (True, False)
 
 
+@pytest.mark.parametrize("limit", ["connect", "total"])
+def test_a_full_pool_of_aiohttp_is_the_clients_own_trouble(limit: str) -> None:
+    async def ask(target: Target) -> None:
+        async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=1)) as session:
+            download = asyncio.ensure_future(session.get(target.url))
+            await asyncio.sleep(0)  # it takes the only connection before it first waits
+            try:
+                await session.get(target.url, timeout=aiohttp.ClientTimeout(**{limit: 0.01}))
+            finally:
+                download.cancel()
+                await asyncio.wait([download])
+
+    with server_that("hangs") as target:
+        assert routed(lambda: asyncio.run(ask(target))) == (True, False)
+
+
+def test_a_full_blocking_pool_of_redis_is_the_clients_own_trouble() -> None:
+    with server_that("hangs") as target:
+        pool = redis.BlockingConnectionPool(host="127.0.0.1", port=target.port, max_connections=1, timeout=0.01)
+        pool.pool.get()  # as a call that is under way does
+        assert routed(redis.Redis(connection_pool=pool).ping) == (True, False)
+
+
+@contextlib.contextmanager
+def server_that_dies_at_its_second_request() -> Iterator[Target]:
+    """It answers the first request and keeps that connection. After reading the second, it is gone for good."""
+
+    def serve() -> None:
+        with listener.accept()[0] as connection:
+            listener.close()
+            connection.recv(65536)
+            connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+            connection.recv(65536)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(60)
+        target = Target(listener.getsockname()[1])
+        thread = threading.Thread(target=serve)
+        thread.start()
+        yield target
+        thread.join()
+
+
+def delete_twice_with_aiohttp(target: Target) -> None:
+    async def ask() -> None:
+        async with aiohttp.ClientSession() as session:
+            for _ in range(2):
+                async with session.delete(target.url) as reply:
+                    await reply.read()
+
+    asyncio.run(ask())
+
+
+def delete_twice_with_urllib3(target: Target) -> None:
+    with urllib3.PoolManager() as pool:
+        for _ in range(2):
+            pool.request("DELETE", target.url)
+
+
+def delete_twice_with_requests(target: Target) -> None:
+    with requests.Session() as session:
+        session.trust_env = False
+        session.mount("http://", requests.adapters.HTTPAdapter(max_retries=urllib3.Retry(2)))
+        for _ in range(2):
+            session.delete(target.url)
+
+
+@pytest.mark.parametrize("delete", [delete_twice_with_aiohttp, delete_twice_with_urllib3, delete_twice_with_requests])
+def test_a_refusal_proves_nothing_after_the_clients_own_earlier_try(delete: Callable[[Target], None]) -> None:
+    options = {"repeatable": False, "unsent_on": ConnectionRefusedError}
+    with server_that_dies_at_its_second_request() as target:
+        assert routed(lambda: delete(target), **options) == (False, True)
+    with server_that("refuses") as target:  # here all of the client's tries are refused
+        assert routed(lambda: delete(target), **options) == (True, True)
+
+
 def try_grpc() -> None:
     import grpc
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Literal, cast
 
 from ..errors import Misuse, shown
+from . import client_frames
 
 Errors = type[Exception] | tuple[type[Exception], ...]
 
@@ -46,8 +47,13 @@ _FAILURES = frozenset(
 )
 """The classes that mean a failing node, each with its package. A name without one counts in any package."""
 
-_FULL_POOLS = frozenset(("httpx.PoolTimeout", "httpcore.PoolTimeout", "redis.MaxConnectionsError"))
+_FULL_POOLS = frozenset(
+    ("httpx.PoolTimeout", "httpcore.PoolTimeout", "redis.MaxConnectionsError", "psycopg_pool.TooManyRequests")
+)
 """Subclasses of those above that are the client's own trouble."""
+
+_FULL_REDIS_POOLS = ("No connection available.", "Too many connections")
+"""What a plain ``ConnectionError`` of redis-py says if its blocking pool is full, or in older versions any pool."""
 
 _NO_ROUTE = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH, errno.ENETDOWN)
 
@@ -59,11 +65,11 @@ def outcome_of(
     chain = chain_of(error, outer)
     is_named = retry_on is not None and any(isinstance(one, retry_on) for one in chain)
     is_known = any(map(_is_failure, chain))
-    is_own = any(_names(one) & _FULL_POOLS for one in chain)
+    is_own = any(map(_is_full_pool, chain)) or client_frames.waited_for_pool(chain)
     node: Literal["healthy", "failing", "unknown"] = "healthy"  # any other error is the node's answer
     if is_named or is_known:
         node = "unknown" if is_own and not is_named else "failing"
-    if _is_stated(error, unsent_on, []):
+    if _is_stated(error, unsent_on, []) and not client_frames.may_have_sent_before(chain):
         return RouteOutcome(node, "unsent")
     return RouteOutcome(node, "if_repeatable" if (is_known if retry_on is None else is_named) else "no")
 
@@ -113,6 +119,12 @@ def _is_failure(error: BaseException) -> bool:
         # No state means a broken connection. The others: a connection exception, a shutdown, too many connections.
         return (cast(Any, error).sqlstate or "08").startswith(("08", "57P0", "53300"))
     return bool(names & _FAILURES) or _has_no_route(error)
+
+
+def _is_full_pool(error: BaseException) -> bool:
+    names = _names(error)
+    is_of_redis = "redis.ConnectionError" in names or "valkey.ConnectionError" in names
+    return bool(names & _FULL_POOLS) or (is_of_redis and str(error) in _FULL_REDIS_POOLS)
 
 
 def _has_no_route(error: BaseException) -> bool:
