@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import contextmanager
+from typing import Any
 
 from ._util.messages import printable
 
@@ -45,6 +46,9 @@ class RateLimited(AcquireTimeout):
 class LeaseLost(HoldfastError):
     """The lease ended before its holder released it. Another client may hold the lock by now."""
 
+    result: Any = None
+    """What the work of `Client.once` or `Client.once_per` has returned, if it did so but is not recorded."""
+
 
 class StaleToken(HoldfastError):
     """A write was refused, because its fencing token is too old: a newer holder of the lock has taken over the data.
@@ -68,6 +72,9 @@ class OutcomeUnknown(HoldfastError, ConnectionError):
 
     Holdfast repeats such requests, which is safe. A caller gets this error only if there was no time left for that.
     """
+
+    result: Any = None
+    """What the work of `Client.once` or `Client.once_per` has returned, if its record is what got no reply."""
 
 
 class NoResult(HoldfastError):

@@ -171,14 +171,6 @@ def test_a_failed_key_runs_again_unless_at_most_once(api: Api) -> None:
     api.run(scenario)
 
 
-@pytest.mark.parametrize("result", [b"bytes", "x" * 4095], ids=["bytes", "long"])
-def test_a_run_whose_result_cannot_be_stored_still_counts(hf: Any, result: Any) -> None:
-    with pytest.raises(Misuse, match="has run and will not run again"):
-        hf.once("a").call(lambda: result)
-    with pytest.raises(NoResult, match="could not be stored"):
-        hf.once("a").call(pytest.fail)
-
-
 @pytest.mark.parametrize("prefix", ["once:", "once-begun:", "done:", "begun:"])
 def test_no_lock_and_no_other_key_is_taken_for_a_record(hf: Any, prefix: str) -> None:
     once = hf.once("a", at_most_once=True)
@@ -495,7 +487,8 @@ def test_a_record_from_before_the_options_still_counts_and_plain_records_stay_pl
 
 def test_a_result_that_breaks_the_serializer_still_counts_with_its_arguments(hf: Any) -> None:
     once = hf.once("a", serializer=pickle, same_arguments=True)
-    for amount, error in (1, "nor does a serializer"), (1, "could not be stored"), (2, "other arguments"):
+    assert callable(once.call(lambda amount: lambda: None, 1))
+    for amount, error in (1, "could not be stored"), (2, "other arguments"):
         with pytest.raises((Misuse, NoResult), match=error):
             once.call(lambda amount: lambda: None, amount)
 
@@ -504,8 +497,9 @@ def test_a_result_that_breaks_the_serializer_still_counts_with_its_arguments(hf:
 
 
 def test_a_runner_that_has_lost_its_lease_records_nothing(hf: Any) -> None:
-    with pytest.raises(LeaseLost, match="has run, but is not recorded"):
+    with pytest.raises(LeaseLost, match="has run, but is not recorded") as raised:
         hf.once("a").call(lambda: hf.lose(current_run().lease) or "stale")
+    assert raised.value.result == "stale"
     assert hf.once("a").call(lambda: "rightful") == "rightful"
 
 

@@ -235,3 +235,11 @@ def test_an_asyncio_session_records_at_its_commit() -> None:
 def test_anything_else_is_refused_as_a_transaction(hf: Any, wrong: object) -> None:
     with pytest.raises(Misuse, match="must be an SQLAlchemy Session"):
         hf.once("a", transaction=wrong).call(pytest.fail)
+
+
+@pytest.mark.parametrize("result", [object(), "x" * 300_000], ids=["no JSON", "too large"])
+def test_a_result_that_cannot_be_stored_does_not_roll_the_record_back(shop: Shop, result: object) -> None:
+    with shop.atomic():
+        assert shop.hf.once("a", transaction=shop.session).call(lambda: result) is result
+    with pytest.raises(holdfast.NoResult):
+        shop.duplicate()

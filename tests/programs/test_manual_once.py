@@ -1,5 +1,6 @@
 """What the manuals say of work that runs once for each key or period."""
 
+import contextlib
 import pickle
 
 import pytest
@@ -43,8 +44,14 @@ def test_a_failed_run_is_repeated_unless_it_is_at_most_once(hf):
         hf.once("charge", at_most_once=True).call(lambda: "paid")
 
 
-def test_a_result_that_cannot_be_stored_still_counts(hf):
+@pytest.mark.corrected("work that had succeeded raised Misuse, which rolled its transaction back, so that it ran again")
+def test_a_result_that_cannot_be_stored_raises(hf):
     with pytest.raises(holdfast.Misuse):
+        hf.once("export").call(object)
+
+
+def test_a_result_that_cannot_be_stored_still_counts(hf):
+    with contextlib.suppress(holdfast.Misuse):
         hf.once("export").call(object)
     with pytest.raises(holdfast.NoResult):
         hf.once("export").call(fail)

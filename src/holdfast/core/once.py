@@ -19,10 +19,12 @@ from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from .._util import forks
+from .._util.interruptions import raise_interruption
 from .._util.messages import get_logger
 from ..contract import Capabilities
 from ..errors import (
     HoldfastError,
+    KeyReused,
     LeaseLost,
     Misuse,
     NoResult,
@@ -39,6 +41,7 @@ from .claim_state import ClaimState, lost_message
 from .locks import detaching
 from .locks import lease as leases
 from .locks.options import MAX_PAYLOAD, LockSpec, check_ttl, deadline
+from .once_arguments import digests_of
 from .recovery import keeps_marks
 from .session import CLEANUP_S, Session
 from .transactions import Transaction, transaction_of
@@ -102,6 +105,10 @@ class Run:
 
     _lease: ClaimState
     period: datetime | None = None
+    has_returned = False
+    """Whether the work has returned. Its `result` then reaches the caller, if need be with an error."""
+    is_recorded = False
+    """Whether the record of a key is written, so that a loss of the lease no longer matters."""
     keeps_lease = False
     """Whether the run will release its lease itself, when its transaction ends."""
     handle: leases.LeaseBase | None = None
@@ -326,6 +333,7 @@ class PeriodRun(Run):
 
     async def finish(self, result: Any) -> None:
         self.result = result
+        self.has_returned = True
         if not self._rules.at_most_once:
             await self._record(self._write)
 
@@ -409,21 +417,26 @@ class KeyRun(Run):
         self, session: Session, name: str, timeout_s: float | None, function: Callable[[], Any], rules: KeyRules
     ) -> None:
         check_name(BEGUN + name)
-        self._rules, self._digest = rules, results.digest_of(rules.same_arguments, function)
+        self._rules = rules
+        self._digests = digests_of(rules.same_arguments, function)
         self._transaction = transaction_of(rules.transaction, blocks=session.runtime.blocks)
+        # The two parts of the record: this call's own, or those of an earlier record that stands.
         self._payload = b""
+        self._owner = self._digests.after(session.owner)
         if timeout_s is None and self._transaction is not None:
             timeout_s = DEADLOCK_S
         super().__init__(session, name, timeout_s)
 
-    def _read(self, payload: bytes) -> None:
-        self.result = results.decode(self._name, payload, self._digest, self._rules.serializer)
+    def _read(self, payload: bytes, owner: str) -> None:
+        if self._digests.differs_from(owner):
+            raise results.key_reused(self._name)
+        self.result = results.decode(self._name, payload, self._digests.plain, self._rules.serializer)
 
     async def is_done(self) -> bool:
         if earlier := _uncommitted(self._session, self._name, self._transaction):
-            self._read(earlier._payload)
+            self._read(earlier._payload, earlier._owner)
         elif found := await _find_mark(self._session, DONE + self._name):
-            self._read(found.payload)
+            self._read(found.payload, found.owner)
         else:
             return False
         return True
@@ -438,7 +451,10 @@ class KeyRun(Run):
         return True
 
     async def finish(self, result: Any) -> None:
-        self._payload, wrong = results.encode(result, self._digest, self._rules.serializer)
+        self.result = result
+        self.has_returned = True
+        most_bytes = results.most_bytes(self._session.engine.capabilities)
+        self._payload, wrong = results.encode(result, self._digests.plain, self._rules.serializer, most_bytes)
         self._check_lease()
         transaction = None if self._rules.transaction is False else self._transaction
         state = "committed" if transaction is None else transaction.add(self)
@@ -448,24 +464,57 @@ class KeyRun(Run):
             self.keeps_lease = True
             for waiters in transaction.waiters:
                 waiters[self._session, self._name] = self
-        if wrong:
-            raise Misuse(
-                f"{self._name!r} has run and will not run again{' after its commit' * self.keeps_lease}, but "
-                f"its result is no JSON of at most {MAX_PAYLOAD} bytes, nor does a serializer store it in as many "
-                f"({wrong}): return something plain, such as an id"
-            )
-        self._read(self._payload)  # the first caller gets what duplicates get
+        # Nothing about the result may raise from here on. An error would roll back the caller's transaction, and the
+        # record with it, so that the work would run again at every try.
+        if wrong := wrong or self._read_back():
+            self._warn_of_no_result(wrong)
+
+    def _read_back(self) -> str:
+        """Give the first caller what duplicates will get. If they will get nothing, return the reason."""
+        try:
+            self._read(self._payload, self._owner)
+        except KeyReused:
+            raise
+        except Exception as error:
+            raise_interruption(error)
+            return str(error) or repr(error)
+        return ""
+
+    def _warn_of_no_result(self, why: object) -> None:
+        log.warning(
+            "%r has run, but its duplicates will get no result (%s): return something small and plain, such as an id, "
+            "or pass a serializer",
+            self._name,
+            why,
+        )
 
     async def _write(self) -> None:
+        try:
+            await self._write_payload()
+        except OutcomeUnknown as error:
+            if len(self._payload) <= MAX_PAYLOAD or self._lease.ended:
+                raise
+            # A full server or a proxy may refuse only what is large. A record without the result still stops the work.
+            log.warning("%r is recorded without its large result, if that has not arrived: %s", self._name, error)
+            self._payload = results.without_result(self._digests.plain)
+            await self._write_payload()
+        self.is_recorded = True
+
+    def _new_record(self) -> ClaimState:
+        mark = _new_mark(self._session, DONE + self._name, self._rules.keep_s, self._payload)
+        mark.describe(mark.claim._replace(owner=self._owner))
+        return mark
+
+    async def _write_payload(self) -> None:
         """Set the record. One that is there stands, since duplicates may have got its result, and so does this call."""
         session, name = self._session, DONE + self._name
-        mark = _new_mark(session, name, self._rules.keep_s, self._payload)
+        mark = self._new_record()
 
         async def write() -> None:
             nonlocal mark
             # Each attempt uses the same claim and none withdraws it, or one could take another's for the record.
             if mark.ended == "lost":
-                mark = _new_mark(session, name, self._rules.keep_s, self._payload)
+                mark = self._new_record()
             if mark.ended != "detached":
                 self._check_lease()
                 if (await session.enter(mark, nowait=True)).state is State.ADMITTED:
@@ -473,6 +522,7 @@ class KeyRun(Run):
                     await detaching.let_go(session, mark)
                 elif found := await _find_mark(session, name):  # an earlier runner's, whose request was delayed
                     self._payload = found.payload
+                    self._owner = found.owner
                 else:
                     raise Unavailable("another record of the key has come and gone")
 

@@ -2,22 +2,21 @@
 
 In layout 1 that is the result in JSON, or nothing if it could not be stored. With a serializer or a digest, it is
 ``#DIGEST:FORM:`` and then the result. Releases that know only layout 1 fail on that, so they do not run the key again.
+Layout 1.2 adds the form ``typed``, for results that JSON cannot hold. Earlier releases raise `NoResult` for it.
 """
 
 from __future__ import annotations
 
-import dataclasses
-import hashlib
 import json
-from collections.abc import Callable, Sequence
-from datetime import UTC, datetime
-from enum import Enum
 from typing import Any, Protocol
 
+from .._util import forks
 from .._util.interruptions import raise_interruption
+from ..contract import Capabilities
 from ..errors import KeyReused, Misuse, NoResult, shown
-from .locks.names import function_with
 from .locks.options import MAX_PAYLOAD
+
+MOST_BYTES = 256 * 1024
 
 
 class Serializer(Protocol):
@@ -40,66 +39,69 @@ def check_options(same_arguments: Any, serializer: Any) -> None:
         raise Misuse(f"serializer must have dumps() and loads(), as pickle has, and {shown(serializer)} has not")
 
 
-def digest_of(names: bool | Sequence[str], function: Callable[..., Any]) -> bytes:
-    """Return a digest of the arguments that ``function`` has bound: of those ``names``, of all, or of none."""
-    if names is False:
-        return b""
-    try:
-        called = function_with(None if names is True else set(names), function)
-        given = called.arguments((), {})
-        chosen = given if names is True else {name: given[name] for name in names}
-        if not chosen:
-            raise TypeError("the function has no arguments")
-        text = json.dumps(chosen, sort_keys=True, default=_plain)
-    except (KeyError, TypeError, ValueError, OverflowError) as error:
-        raise Misuse(f"the arguments cannot be compared ({error!r}): name plain ones in same_arguments") from None
-    return hashlib.blake2b(text.encode(), digest_size=12).hexdigest().encode()
+def most_bytes(engine: Capabilities) -> int:
+    """Return how large a result may be, as it is stored."""
+    return max(MAX_PAYLOAD, min(MOST_BYTES, engine.max_value_bytes))
 
 
-def _plain(value: Any) -> object:
-    """Return what stands for a value in each process. A `repr` may not, or may leave out what differs."""
-    if hasattr(value, "model_dump"):  # pydantic
-        return value.model_dump()
-    if type(value).__module__ == "decimal":
-        return str(value.as_integer_ratio())  # 10.00 is 10
-    if isinstance(value, datetime) and value.tzinfo is not None:
-        return str(value.astimezone(UTC))
-    if isinstance(value, Enum) or type(value).__module__ in ("uuid", "datetime"):
-        return str(value)
-    if isinstance(value, bytes):
-        return value.hex()
-    if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return dataclasses.asdict(value)
-    raise TypeError(f"{type(value).__name__} is no plain value")
+def without_result(digest: bytes) -> bytes:
+    """Return the payload that only says that the key has run."""
+    return b"#%b:json:" % digest if digest else b""
 
 
-def encode(result: Any, digest: bytes, serializer: Serializer | None) -> tuple[bytes, str]:
+def encode(result: Any, digest: bytes, serializer: Serializer | None, most_bytes: int) -> tuple[bytes, str]:
     """Return the payload for a result, and what is wrong with the result if the payload lacks it."""
-    plain = b"#%b:json:" % digest if digest else b""
-    stored: bytes | str
     try:
-        if serializer is None:
-            head, stored = plain, json.dumps(result, separators=(",", ":"), ensure_ascii=False)
-        else:
-            stored = serializer.dumps(result)
-            head = b"#%b:%b:" % (digest, b"text" if isinstance(stored, str) else b"bytes")
-        payload = head + (stored.encode("utf-8", "surrogatepass") if isinstance(stored, str) else stored)
-        if len(payload) > MAX_PAYLOAD:
-            raise ValueError(f"it has {len(payload)}")
+        form, stored = _dump(result, serializer)
+        data = stored.encode("utf-8", "surrogatepass") if isinstance(stored, str) else bytes(stored)
+        if len(data) > most_bytes:
+            raise ValueError(f"it has {len(data):,} bytes, and this engine keeps {most_bytes:,}")
     except Exception as error:  # whatever a serializer raises, the run has to be recorded
         raise_interruption(error)
-        return plain, str(error) or repr(error)
-    return payload, ""
+        return without_result(digest), str(error) or repr(error)
+    head = without_result(digest) if form == b"json" else b"#%b:%b:" % (digest, form)
+    return head + data, ""
+
+
+def _dump(result: Any, serializer: Serializer | None) -> tuple[bytes, bytes | str]:
+    """Return the form in which a result is stored, and the result in that form."""
+    if serializer is not None:
+        stored = serializer.dumps(result)
+        return b"text" if isinstance(stored, str) else b"bytes", stored
+    try:
+        return b"json", json.dumps(result, separators=(",", ":"), ensure_ascii=False)
+    except TypeError:
+        with forks.importing():
+            from . import typed_json
+
+        return b"typed", typed_json.dumps(result)
 
 
 def decode(name: str, payload: bytes, digest: bytes, serializer: Serializer | None) -> Any:
     """Return the result in a payload. Raises `KeyReused` if both have a digest and those differ, or `NoResult`."""
     theirs, form, data = payload[1:].split(b":", 2) if payload.startswith(b"#") else (b"", b"json", payload)
     if digest and theirs not in (b"", digest):
-        raise KeyReused(f"{name!r} has run with other arguments: use a new key for a new request")
+        raise key_reused(name)
     if form == b"json" and data:
         return json.loads(data)
+    if form == b"typed":
+        return _load_typed(name, data)
     if form == b"json" or serializer is None:
         why = "could not be stored" if form == b"json" else "needs the serializer that has stored it"
         raise NoResult(f"{name!r} has run, but its result {why}")
     return serializer.loads(data.decode("utf-8", "surrogatepass") if form == b"text" else data)
+
+
+def _load_typed(name: str, data: bytes) -> Any:
+    with forks.importing():
+        from . import typed_json
+
+    try:
+        return typed_json.loads(data)
+    except Exception as error:  # a class of the application may have changed in any way
+        raise_interruption(error)
+        raise NoResult(f"{name!r} has run, but its result cannot be read: {error}") from error
+
+
+def key_reused(name: str) -> KeyReused:
+    return KeyReused(f"{name!r} has run with other arguments: use a new key for a new request")

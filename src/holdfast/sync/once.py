@@ -21,6 +21,7 @@ from ..core.locks.names import call_namer, check_result, decorate_inside, is_met
 from ..core.locks.options import LockSpec
 from ..core.once import KeyRules, OnceRun, Periods, Run
 from ..core.session import Session
+from ..errors import LeaseLost, OutcomeUnknown
 from .lifetime import ClientBase
 from .lock import Lock, _Call
 from .threads import check_function
@@ -59,8 +60,19 @@ class _OnceBase:
         vars(self).update(state)
 
     def _run(self, spec: LockSpec, function: functools.partial[Any]) -> Any:
+        run = recipes.new_run(self._client.session, spec, function, self._rules)
+        try:
+            self._run_unless_done(run, spec, function)
+        except (LeaseLost, OutcomeUnknown) as error:
+            if run.is_recorded and isinstance(error, LeaseLost):
+                return run.result  # only the release has noticed the loss, and no duplicate will run
+            if run.has_returned:
+                error.result = run.result
+            raise
+        return run.result
+
+    def _run_unless_done(self, run: Run, spec: LockSpec, function: functools.partial[Any]) -> None:
         session = self._client.session
-        run = recipes.new_run(session, spec, function, self._rules)
         while not drive(run.is_done()):
             # A call that would wait for itself is refused. It would otherwise be skipped like a duplicate.
             leases.strategy_for(session, spec, spec.timeout_s, in_block=True)
@@ -75,7 +87,6 @@ class _OnceBase:
                     drive(run.finish(check_result(function.func, result, is_recorded=True)))
             if lease is not None or not drive(run.waits_on()):
                 break
-        return run.result
 
     def _call(self, function: Any, /, *args: Any, **kwargs: Any) -> Any:
         recipes.refuse_placeholders(self._spec.turnstile.name)
@@ -101,10 +112,11 @@ class Once(_OnceBase):
     """Work that runs once for a key. Made by `Client.once`."""
 
     def call(self, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Call ``function`` unless the key has a result, and return the result, of up to 4,096 bytes as stored.
+        """Call ``function`` unless the key has a result, and return the result.
 
         Raises `NoResult` if the key has had its run but has no result, and `KeyReused` if it had other arguments. If
-        the function has run but that is not recorded, raises `LeaseLost`, or `OutcomeUnknown` if it may be.
+        the function has run but that is not recorded, raises `LeaseLost`, or `OutcomeUnknown` if it may be. Their
+        attribute ``result`` then has the result.
         """
         result: R = self._call(function, *args, **kwargs)
         return result
