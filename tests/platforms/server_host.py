@@ -12,7 +12,6 @@ import json
 import os
 import secrets
 import socket
-import subprocess
 import sys
 import tempfile
 import threading
@@ -21,6 +20,7 @@ from typing import Any
 
 from holdfast.lab.servers.postgres import PostgresServer, template
 from holdfast.lab.servers.redis import RedisServer
+from tests.platforms import wine_crashes
 
 ADDRESS = "HOLDFAST_SERVER_HOST"
 """The variable with the host's port on 127.0.0.1 and, after a colon, the key that keeps other users out."""
@@ -97,7 +97,7 @@ def main(command: list[str]) -> int:
     # WSL passes only the variables that WSLENV names to a program of Windows.
     environment = {**os.environ, ADDRESS: f"{listener.getsockname()[1]}:{key}", "WSLENV": ADDRESS}
     try:
-        return subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, check=False).returncode
+        return wine_crashes.run(command, environment, ADDRESS)
     finally:
         for connection, thread in served:
             with contextlib.suppress(OSError):

@@ -27,6 +27,8 @@ class ThreadSelector:
         self._handled = threading.Event()
         # This keeps the thread from closing `_wake` while `remove_reader` sends on it.
         self._ending = threading.Lock()
+        # Windows forbids closing a socket while another thread waits for it.
+        self._waiting = threading.Lock()
 
     def add_reader(self, fd: int, callback: Callable[[], None]) -> None:
         self._on_readable = callback
@@ -46,6 +48,8 @@ class ThreadSelector:
             self._on_writable = None
             self._handled.set()
             self._wake.wake()
+        with self._waiting:
+            pass
 
     @property
     def _has_ended(self) -> bool:
@@ -67,7 +71,10 @@ class ThreadSelector:
     def _wait_for(self, fd: int) -> bool:
         writes = () if self._on_writable is None else (fd,)
         try:
-            ready = ready_sockets(monotonic() + CHECK_S, fd, self._wake.fileno, writes=writes)
+            with self._waiting:
+                if self._has_ended:
+                    return False
+                ready = ready_sockets(monotonic() + CHECK_S, fd, self._wake.fileno, writes=writes)
         except OSError:  # the socket was closed; a callback that is still registered reports that
             return True
         if self._wake.fileno in ready:
