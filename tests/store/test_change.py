@@ -308,6 +308,9 @@ def test_the_command_founds_plans_applies_shows_and_repairs(
         assert [node["state"] for node in told["nodes"]] == ["serving"] * 4
         assert {node["name"]: node["weight"] for node in told["nodes"]}["new"] == 2
         assert commands.run("store", "repair", "s").complaint == "holdfast: all copies were equal"
+        nodes.servers[3].command("FLUSHALL")
+        filled = "holdfast: these nodes lacked their data, and were filled from the others: new"
+        assert commands.run("store", "repair", "s").complaint == filled
         nodes.servers[0].kill()
         done = commands.run("store", "status", "s")
         assert done.code == 1

@@ -13,6 +13,7 @@ from holdfast.errors import Misuse, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.store.client.bulk import Restored, StoredItem
+from holdfast.store.client.operations import StoreOperations
 from tests.support.store_live import open_store
 
 pytestmark = pytest.mark.live
@@ -194,3 +195,24 @@ def _counts(store: Any) -> bool:
         return bool(store.count() == len(KEYS))
     except Unavailable:
         return False
+
+
+def test_each_part_of_a_large_call_has_the_whole_timeout(
+    new_store: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, deadlines = new_store(), []
+
+    def noting(real: Any) -> Any:
+        return lambda operations, until, *args: deadlines.append(until) or real(operations, until, *args)
+
+    for name in ("set_many", "get_many", "delete_many"):
+        monkeypatch.setattr(StoreOperations, name, noting(getattr(StoreOperations, name)))
+    values = {f"user:{number}": b"x" for number in range(2001)}
+    with pytest.raises(Misuse, match="must be bytes"):
+        store.set_many({**values, "last": "text"})
+    assert not deadlines
+    store.set_many(values)
+    assert store.get_many(iter(values)) == values
+    store.delete_many(values)
+    assert len(set(deadlines)) == 9
+    assert not store.get_many(values)

@@ -13,7 +13,9 @@ from ...engines import read_url
 from ...errors import Misuse
 from ...store.client.admin import NodeStatus, StoreAdmin, StoreStatus
 from ...store.data.map import PARTITIONS, StoreMap
+from ...store.data.marker import EMPTY
 from ...store.maintenance.map_cell import ChangeProgress
+from ...store.maintenance.status import AWAY_TOO_LONG, UNMARKED
 from ...sync import Client
 from . import store_data
 from .engine_options import engine_options, looking_options
@@ -190,12 +192,21 @@ def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: 
     admin = StoreAdmin(client, name, map=map)
     if accept_loss:
         say("the data that the nodes have now is accepted: writes may be lost, and deleted keys may return")
+    empty = {node.name for node in admin.status().nodes if node.state in (EMPTY, UNMARKED, AWAY_TOO_LONG)}
     differed = admin.repair(accept_lost=accept_loss, without=without)
     nodes = [node for node in admin.status().nodes if node.name not in without]
     equal = (
         "all copies were equal" if all(node.state == "serving" for node in nodes) else "the compared copies were equal"
     )
-    say(f"repaired {differed} partitions whose copies differed" if differed else equal)
+    # With `--accept-loss`, an empty node serves again even if nothing could be copied to it.
+    restored = [node.name for node in nodes if node.name in empty and node.state in ("serving", "behind")]
+    if restored:
+        how = "are in service again" if accept_loss else "were filled from the others"
+        say(f"these nodes lacked their data, and {how}: {', '.join(restored)}")
+    if differed:
+        say(f"repaired {differed} partitions whose copies differed")
+    elif not restored:
+        say(equal)
     if without:
         say(f"the keys that were due are purged, without waiting for {', '.join(without)}")
     if accept_loss:

@@ -15,7 +15,8 @@ from ..data.requests import Operation
 from ..data.validation import HasToken, K, Key, check_fill_options, function_of, prefix_of, whole_number
 from ..maintenance import map_cell
 from ..protocol.copies import CopyRules
-from . import bulk
+from ..protocol.register import others_written
+from . import bulk, call_parts
 from .async_lifetime import AsyncStoreBase
 from .bulk import Restored, StoredItem
 from .fill_lock import async_fill_lock
@@ -48,7 +49,8 @@ class ShardedStore(AsyncStoreBase):
     - ``replicas``: the number of nodes that store each key (default 3).
     - ``write``, ``read``: how many of these nodes a write waits for, and how many a read asks (default 2 each). No read
       returns an old value if ``read + write > replicas``.
-    - ``within_s``: the timeout for a whole operation, in seconds (default 2).
+    - ``within_s``: the timeout for a whole operation, in seconds (default 2). A call on many keys has that long for
+      each 1,000 keys, and for each 4 MB that it writes.
     - ``try_s``: the timeout for a single node's reply, in seconds (default 0.1).
     - ``spread``: read each key from its fastest replicas, which helps with keys that are read very often. By default, a
       key is always read from the same replicas.
@@ -146,7 +148,10 @@ class ShardedStore(AsyncStoreBase):
 
         This takes far fewer requests than a `get` for each key.
         """
-        return await self._run(StoreOperations.get_many, keys)
+        found: dict[K, bytes] = {}
+        for part in call_parts.of_keys(keys):
+            found |= await self._run(StoreOperations.get_many, part)
+        return found
 
     async def set(self, key: Key, value: bytes, *, ttl_s: float | None = None) -> None:
         """Write the value of ``key``. By default it never expires.
@@ -161,7 +166,9 @@ class ShardedStore(AsyncStoreBase):
         This is not atomic: if it raises an error, some of the values may have been written. The values expire after
         ``ttl_s`` seconds, if it is given.
         """
-        await self._run(StoreOperations.set_many, values, ttl_s)
+        for number, part in enumerate(call_parts.of_values(values)):
+            with others_written(number > 0):
+                await self._run(StoreOperations.set_many, part, ttl_s)
 
     async def delete(self, key: Key) -> None:
         """Delete the value of ``key``, if there is one."""
@@ -172,7 +179,9 @@ class ShardedStore(AsyncStoreBase):
 
         This is not atomic. After an error, some keys may have been deleted while others still exist.
         """
-        await self._run(StoreOperations.delete_many, keys)
+        for number, part in enumerate(call_parts.of_keys(keys)):
+            with others_written(number > 0):
+                await self._run(StoreOperations.delete_many, part)
 
     async def update(
         self, key: Key, change: Callable[[bytes | None], bytes | None], *, ttl_s: float | KeepTtl | None = "keep"

@@ -16,7 +16,8 @@ from ..data.requests import Operation
 from ..data.validation import HasToken, K, Key, check_fill_options, function_of, prefix_of, whole_number
 from ..maintenance import map_cell
 from ..protocol.copies import CopyRules
-from . import bulk
+from ..protocol.register import others_written
+from . import bulk, call_parts
 from .bulk import Restored, StoredItem
 from .fill_lock import fill_lock
 from .lifetime import StoreBase
@@ -49,7 +50,8 @@ class ShardedStore(StoreBase):
     - ``replicas``: the number of nodes that store each key (default 3).
     - ``write``, ``read``: how many of these nodes a write waits for, and how many a read asks (default 2 each). No read
       returns an old value if ``read + write > replicas``.
-    - ``within_s``: the timeout for a whole operation, in seconds (default 2).
+    - ``within_s``: the timeout for a whole operation, in seconds (default 2). A call on many keys has that long for
+      each 1,000 keys, and for each 4 MB that it writes.
     - ``try_s``: the timeout for a single node's reply, in seconds (default 0.1).
     - ``spread``: read each key from its fastest replicas, which helps with keys that are read very often. By default, a
       key is always read from the same replicas.
@@ -147,7 +149,10 @@ class ShardedStore(StoreBase):
 
         This takes far fewer requests than a `get` for each key.
         """
-        return self._run(StoreOperations.get_many, keys)
+        found: dict[K, bytes] = {}
+        for part in call_parts.of_keys(keys):
+            found |= self._run(StoreOperations.get_many, part)
+        return found
 
     def set(self, key: Key, value: bytes, *, ttl_s: float | None = None) -> None:
         """Write the value of ``key``. By default it never expires.
@@ -162,7 +167,9 @@ class ShardedStore(StoreBase):
         This is not atomic: if it raises an error, some of the values may have been written. The values expire after
         ``ttl_s`` seconds, if it is given.
         """
-        self._run(StoreOperations.set_many, values, ttl_s)
+        for number, part in enumerate(call_parts.of_values(values)):
+            with others_written(number > 0):
+                self._run(StoreOperations.set_many, part, ttl_s)
 
     def delete(self, key: Key) -> None:
         """Delete the value of ``key``, if there is one."""
@@ -173,7 +180,9 @@ class ShardedStore(StoreBase):
 
         This is not atomic. After an error, some keys may have been deleted while others still exist.
         """
-        self._run(StoreOperations.delete_many, keys)
+        for number, part in enumerate(call_parts.of_keys(keys)):
+            with others_written(number > 0):
+                self._run(StoreOperations.delete_many, part)
 
     def update(
         self, key: Key, change: Callable[[bytes | None], bytes | None], *, ttl_s: float | KeepTtl | None = "keep"
