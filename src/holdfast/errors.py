@@ -48,6 +48,8 @@ class LeaseLost(HoldfastError):
 
     result: Any = None
     """What the work of `Client.once` or `Client.once_per` has returned, if it did so but is not recorded."""
+    has_result = False
+    """Whether that work has returned, perhaps None."""
 
 
 class StaleToken(HoldfastError):
@@ -75,6 +77,8 @@ class OutcomeUnknown(HoldfastError, ConnectionError):
 
     result: Any = None
     """What the work of `Client.once` or `Client.once_per` has returned, if its record is what got no reply."""
+    has_result = False
+    """Whether that work has returned, perhaps None."""
 
 
 class NoResult(HoldfastError):

@@ -10,13 +10,13 @@ from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from functools import partial
 from types import SimpleNamespace
-from uuid import UUID
+from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
 
-from holdfast import KeyReused, NoResult, Unavailable
+from holdfast import KeyReused, LeaseLost, NoResult, Unavailable, current_run
 from holdfast._runtime.threads import drive
 from holdfast.core import typed_json
 from holdfast.core.once import KeyRun, set_mark
@@ -62,6 +62,19 @@ class Masked(pydantic.BaseModel):
         return "****"
 
 
+class Traced(pydantic.BaseModel):
+    tags: list[str] = pydantic.Field(default_factory=list)
+    trace: UUID = pydantic.Field(default_factory=uuid4, exclude=True)
+
+
+@dataclasses.dataclass
+class Invoice:
+    net: Decimal
+
+    def __post_init__(self):
+        self.gross = 2 * self.net
+
+
 RESULTS = [
     Decimal("9.90"),
     UUID(int=7),
@@ -83,6 +96,33 @@ def test_a_result_comes_back_as_it_was(hf, result):
     first, duplicate = hf.once("a").call(lambda: result), hf.once("a").call(pytest.fail)
     assert first == duplicate == result
     assert repr(duplicate) == repr(result)
+
+
+def test_a_dataclass_keeps_the_attributes_that_are_no_fields(hf):
+    invoice = Invoice(Decimal(1))
+    assert hf.once("a").call(lambda: invoice) is invoice
+    assert hf.once("a").call(pytest.fail).gross == 2
+
+
+def test_a_field_that_was_added_to_a_model_since_gets_its_default_or_is_missed():
+    def stored(name):
+        text = typed_json.dumps(Method()).replace(":Method", f":{name}")
+        return text.encode()
+
+    assert typed_json.loads(stored("Traced")).tags == []
+    with pytest.raises(LookupError, match="no field number"):
+        typed_json.loads(stored("Card"))
+
+
+def test_a_hidden_field_that_a_factory_fills_is_no_other_argument(hf):
+    pay = partial(hf.once("a", same_arguments=True).call, lambda request: "paid")
+    assert pay(Traced()) == pay(Traced()) == pay(Traced(tags=[])) == "paid"
+
+
+def test_the_result_of_an_inner_run_is_not_passed_off_as_that_of_the_outer(hf):
+    with pytest.raises(LeaseLost) as raised:
+        hf.once("outer").call(hf.once("inner").call, lambda: hf.lose(current_run().lease) or "inner")
+    assert (raised.value.has_result, raised.value.result) == (False, None)
 
 
 def local_dataclass():

@@ -65,8 +65,9 @@ class _OnceBase:
         except (LeaseLost, OutcomeUnknown) as error:
             if run.is_recorded and isinstance(error, LeaseLost):
                 return run.result  # only the release has noticed the loss, and no duplicate will run
-            if run.has_returned:
-                error.result = run.result
+            # The error may come from a run inside this one, whose result must not pass for this one's.
+            error.has_result = run.has_returned
+            error.result = run.result if run.has_returned else None
             raise
         return run.result
 

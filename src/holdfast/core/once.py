@@ -422,7 +422,7 @@ class KeyRun(Run):
         self._transaction = transaction_of(rules.transaction, blocks=session.runtime.blocks)
         # The two parts of the record: this call's own, or those of an earlier record that stands.
         self._payload = b""
-        self._owner = self._digests.after(session.owner)
+        self._owner = self._digests.record_owner(session.owner)
         if timeout_s is None and self._transaction is not None:
             timeout_s = DEADLOCK_S
         super().__init__(session, name, timeout_s)
@@ -454,7 +454,8 @@ class KeyRun(Run):
         self.result = result
         self.has_returned = True
         most_bytes = results.most_bytes(self._session.engine.capabilities)
-        self._payload, wrong = results.encode(result, self._digests.plain, self._rules.serializer, most_bytes)
+        own_payload, why_not_stored = results.encode(result, self._digests.plain, self._rules.serializer, most_bytes)
+        self._payload = own_payload
         self._check_lease()
         transaction = None if self._rules.transaction is False else self._transaction
         state = "committed" if transaction is None else transaction.add(self)
@@ -464,10 +465,12 @@ class KeyRun(Run):
             self.keeps_lease = True
             for waiters in transaction.waiters:
                 waiters[self._session, self._name] = self
-        # Nothing about the result may raise from here on. An error would roll back the caller's transaction, and the
-        # record with it, so that the work would run again at every try.
-        if wrong := wrong or self._read_back():
-            self._warn_of_no_result(wrong)
+        # Trouble with the result must raise no error. That would roll back the caller's transaction, and the record
+        # with it, so that the work would run again at every try.
+        if why := why_not_stored or self._read_back():
+            self._warn_of_no_result(why)
+        if self._payload == own_payload and results.is_typed(own_payload):
+            self.result = result  # the copy is equal, but only the original has its subclasses
 
     def _read_back(self) -> str:
         """Give the first caller what duplicates will get. If they will get nothing, return the reason."""
@@ -495,7 +498,7 @@ class KeyRun(Run):
             if len(self._payload) <= MAX_PAYLOAD or self._lease.ended:
                 raise
             # A full server or a proxy may refuse only what is large. A record without the result still stops the work.
-            log.warning("%r is recorded without its large result, if that has not arrived: %s", self._name, error)
+            log.warning("trying to record %r without its large result: %s", self._name, error)
             self._payload = results.without_result(self._digests.plain)
             await self._write_payload()
         self.is_recorded = True

@@ -27,7 +27,7 @@ class Digests(NamedTuple):
     plain: bytes = b""
     whole: str = ""
 
-    def after(self, owner: str) -> str:
+    def record_owner(self, owner: str) -> str:
         """Return the owner for the call's record."""
         return f"{owner}{AFTER_OWNER}{self.whole}" if self.whole else owner
 
@@ -111,13 +111,23 @@ class _WholeText:
             return kind.__name__
 
 
+def _is_from_factory(model: Any, name: str, field: Any) -> bool:
+    """Return whether a field has a value that its caller has not chosen, such as a new id for a trace."""
+    if field.default_factory is None:
+        return False
+    value = getattr(model, name, None)
+    # An empty list that was passed must count as the same as the one that the factory makes.
+    return name not in model.model_fields_set or (type(value) in (list, dict, set) and not value)
+
+
 def _fields_of(value: Any) -> dict[str, object] | None:
     """Return the fields of a pydantic model or a dataclass, whatever their serialization hides."""
     kind: type = value.__class__
     if hasattr(kind, "model_fields") and hasattr(kind, "model_extra"):
-        declared: dict[str, object] = getattr(kind, "model_fields")  # noqa: B009
+        declared: dict[str, Any] = getattr(kind, "model_fields")  # noqa: B009
+        given = [name for name, field in declared.items() if not _is_from_factory(value, name, field)]
         extra: dict[str, object] = value.model_extra or {}
-        return {name: getattr(value, name, None) for name in declared} | extra
+        return {name: getattr(value, name, None) for name in given} | extra
     if dataclasses.is_dataclass(kind):
         return {field.name: getattr(value, field.name, None) for field in dataclasses.fields(kind)}
     return None

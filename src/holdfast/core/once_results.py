@@ -53,7 +53,7 @@ def encode(result: Any, digest: bytes, serializer: Serializer | None, most_bytes
     """Return the payload for a result, and what is wrong with the result if the payload lacks it."""
     try:
         form, stored = _dump(result, serializer)
-        data = stored.encode("utf-8", "surrogatepass") if isinstance(stored, str) else bytes(stored)
+        data = stored.encode("utf-8", "surrogatepass") if isinstance(stored, str) else b"" + stored
         if len(data) > most_bytes:
             raise ValueError(f"it has {len(data):,} bytes, and this engine keeps {most_bytes:,}")
     except Exception as error:  # whatever a serializer raises, the run has to be recorded
@@ -101,6 +101,11 @@ def _load_typed(name: str, data: bytes) -> Any:
     except Exception as error:  # a class of the application may have changed in any way
         raise_interruption(error)
         raise NoResult(f"{name!r} has run, but its result cannot be read: {error}") from error
+
+
+def is_typed(payload: bytes) -> bool:
+    """Return whether a payload has a result of the form ``typed``, which comes back as it was."""
+    return payload.startswith(b"#") and payload.split(b":", 2)[1] == b"typed"
 
 
 def key_reused(name: str) -> KeyReused:

@@ -48,7 +48,8 @@ def _pack(value: Any) -> object:
         return ["model", _name_of(kind), _pack(value.__getstate__())]
     if dataclasses.is_dataclass(kind):
         fields = {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
-        return ["dataclass", _name_of(kind), _pack(fields)]
+        attributes: dict[str, object] = getattr(value, "__dict__", {})  # `__post_init__` may have set more
+        return ["dataclass", _name_of(kind), _pack(attributes | fields)]
     return _pack_standard(value)
 
 
@@ -89,7 +90,7 @@ def _name_of(kind: type) -> str:
     except LookupError:
         is_found = False
     if not is_found:
-        raise TypeError(f"other processes cannot find the class {kind.__qualname__}: define it at the top of a module")
+        raise TypeError(f"other processes cannot find the class {kind.__qualname__} by its name")
     return name
 
 
@@ -133,8 +134,15 @@ def _make_enum(name: str, value: object) -> object:
     return _class_that(lambda kind: issubclass(kind, Enum), name)(value)
 
 
-def _make_model(name: str, state: dict[str, object]) -> object:
-    model: Any = object.__new__(_class_that(is_model, name))
+def _make_model(name: str, state: dict[str, Any]) -> object:
+    kind = _class_that(is_model, name)
+    values = state["__dict__"]
+    for field_name, field in kind.model_fields.items():
+        if field_name not in values:  # a deploy has added the field since the value was stored
+            if field.is_required():
+                raise LookupError(f"the stored value has no field {field_name}")
+            values[field_name] = field.get_default(call_default_factory=True)
+    model: Any = object.__new__(kind)
     model.__setstate__(state)
     return model
 
@@ -142,10 +150,10 @@ def _make_model(name: str, state: dict[str, object]) -> object:
 def _make_dataclass(name: str, values: dict[str, object]) -> object:
     kind = _class_that(dataclasses.is_dataclass, name)
     instance: object = object.__new__(kind)
-    for field in dataclasses.fields(kind):
-        # A deploy may have added the field since the value was stored.
-        value = values[field.name] if field.name in values else _default_of(field)
-        object.__setattr__(instance, field.name, value)  # this also works if the class is frozen
+    # A deploy may have added fields since the value was stored.
+    added = {field.name: _default_of(field) for field in dataclasses.fields(kind) if field.name not in values}
+    for attribute, value in (values | added).items():
+        object.__setattr__(instance, attribute, value)  # this also works if the class is frozen
     return instance
 
 

@@ -48,7 +48,7 @@ class ThreadSelector:
             self._on_writable = None
             self._handled.set()
             self._wake.wake()
-        with self._waiting:
+        with self._waiting:  # the thread has been woken, and has left `select` once this lock is free
             pass
 
     @property
