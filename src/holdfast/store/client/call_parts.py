@@ -6,6 +6,7 @@ A call with several parts is checked whole before its first part is sent.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from operator import length_hint
 
 from ..data import validation
 from ..data.validation import K
@@ -14,7 +15,8 @@ from .operations import MOST_AT_ONCE, MOST_BYTES_AT_ONCE
 
 def of_keys(keys: Iterable[K]) -> list[Iterable[K]]:
     """Return the parts of a call on ``keys``, and at least one. Raises `Misuse` for a bad key."""
-    if type(keys) is list and len(keys) <= MOST_AT_ONCE:
+    is_short_list = issubclass(type(keys), list) and length_hint(keys) <= MOST_AT_ONCE
+    if is_short_list:
         return [keys]  # the operation checks them
     checked = list(validation.keys_of(keys))
     return [checked[start : start + MOST_AT_ONCE] for start in range(0, max(1, len(checked)), MOST_AT_ONCE)]
