@@ -162,8 +162,8 @@ class _Program:
             runs.append(result)
             return result
 
-        with self._refused("its result is no JSON"):
-            await once.call(work, host.random.choice((host, "x" * 5000)))
+        result = host.random.choice((object(), "x" * 300_000))
+        expect(host, await once.call(work, result) is result, "the first caller gets a result that cannot be stored")
         with contextlib.suppress(NoResult):
             await once.call(work, "again")
         if scheduler.now < kept_until:

@@ -171,7 +171,7 @@ BUGS = {
     ),
     "a result that is no JSON leaves no record": Bug(
         "mistakes", "promises: a key whose result", once.KeyRun, "finish", "await self._write()",
-        "wrong or await self._write()",
+        "why_not_stored or await self._write()",
     ),
     "two live members have one name": Bug(
         "mistakes", "promises: a member that clashes", Membership, "check_name_is_free", "if not former", "if True"

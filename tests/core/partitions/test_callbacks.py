@@ -379,7 +379,7 @@ class Alone:
         self.runtime.at(seconds, self._end)
         drive(self.share.start())
         self.runtime._background.pop().close()
-        self.runtime.spawn = lambda protocol, name: drive(protocol)  # type: ignore[method-assign]
+        self.runtime.spawn = lambda protocol, *_: drive(protocol)  # type: ignore[method-assign]
         drive(self.share._run())
         assert not self.runtime.engine.queues
         ended(self.runtime.events)

@@ -59,7 +59,7 @@ class ClaimWarnings:
             for why, claims in reasons.items():
                 # A line about the claims of several requests belongs to none of them.
                 context = shared_by([context for _, context in claims])
-                in_context(context, log.warning, message, some_of([name for name, _ in claims]), why)
+                in_context(context, log.warning, message, some_of([name for name, _ in claims]), why, stacklevel=2)
         self._next_at = self._now() + EVERY_S
 
 
