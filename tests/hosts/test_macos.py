@@ -205,6 +205,36 @@ def test_a_command_is_suspended_and_continued_with_holdfast(sqlite_url: str, tmp
         process.wait(60)
 
 
+SUSPENDED_DURING_START = """
+import signal, subprocess, sys
+from holdfast._commands.cli import main
+
+class Popen(subprocess.Popen):
+    def __init__(self, command, **options):
+        super().__init__(command, **options)
+        if "180" in command:
+            with open("pid", "w") as file:
+                print(self.pid, file=file)
+            signal.raise_signal(signal.SIGTSTP)
+
+subprocess.Popen = Popen
+sys.argv[1:] = ["run", "x", "--engine", sys.argv[1], "--ttl", "600", "--", "sleep", "180"]
+main()
+"""
+
+
+def test_a_command_is_suspended_even_if_the_signal_interrupts_its_start(sqlite_url: str, tmp_path: Path) -> None:
+    command = [sys.executable, "-c", SUSPENDED_DURING_START, sqlite_url]
+    with subprocess.Popen(command, cwd=tmp_path, process_group=0, stdin=subprocess.DEVNULL) as process:
+        try:
+            assert os.WIFSTOPPED(os.waitpid(process.pid, os.WUNTRACED)[1])
+            state = ["ps", "-o", "stat=", "-p", (tmp_path / "pid").read_text().strip()]
+            eventually(lambda: subprocess.check_output(state).strip().startswith(b"T"))
+        finally:
+            process.send_signal(signal.SIGCONT)
+            process.terminate()
+
+
 def test_a_probe_notices_at_once_that_lead_was_killed(sqlite_url: str, tmp_path: Path) -> None:
     state = str(tmp_path / "state")
     with contextlib.closing(Commands(tmp_path, sqlite_url)) as commands:

@@ -161,6 +161,8 @@ REMAINING = {
     "_util/modules.py": "_initializing",
     # trio cannot cancel a task without a scope, and scopes must nest. `test_trio_blocks` of the programs checks these.
     "_runtime/trio_blocks.py": "_activate_cancel_status _cancel_status",
+    # Only a traceback tells aiohttp's full pool from a silent node. `test_failures` of routing checks the name.
+    "routing/client_frames.py": "_wait_for_available_connection",
     # The documented ways to the stacks of this thread and of others.
     "_runtime/call_stack.py": "_current_frames _getframe",
 }

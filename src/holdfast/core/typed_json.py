@@ -140,7 +140,7 @@ def _make_model(name: str, state: dict[str, Any]) -> object:
     for field_name, field in kind.model_fields.items():
         if field_name not in values:  # a deploy has added the field since the value was stored
             if field.is_required():
-                raise LookupError(f"the stored value has no field {field_name}")
+                raise LookupError(f"the result has no field {field_name}")
             values[field_name] = field.get_default(call_default_factory=True)
     model: Any = object.__new__(kind)
     model.__setstate__(state)
@@ -161,7 +161,7 @@ def _default_of(field: dataclasses.Field[Any]) -> object:
     if field.default_factory is not dataclasses.MISSING:
         return field.default_factory()
     if field.default is dataclasses.MISSING:
-        raise LookupError(f"the stored value has no field {field.name}")
+        raise LookupError(f"the result has no field {field.name}")
     return field.default
 
 

@@ -58,6 +58,7 @@ class Supervisor:
         self._forks_until = 0.0
         self._client: ClientBase | None = None
         self._guard: Guard | None = None
+        self._put_off: list[int] | None = None  # the signals to suspend that wait for the main thread's `start`
         self._needs_guard = self._is_at_terminal = self._is_single = self._adopts = False
 
     @contextlib.contextmanager
@@ -121,7 +122,11 @@ class Supervisor:
         marks = f"{environment.get(MARKS, '')} {child.mark}".lstrip()
         # SQLite keeps the locks of a killed client while its lifeline is open, also where there is no guard.
         copies = [os.dup(lifeline)] if lifeline is not None and self._is_single else []
+        # Without a table, a command is known only by its pid. A handler that interrupts its start cannot wait for that.
+        puts_off = not (self._has_table or shares_group) and threading.current_thread() is threading.main_thread()
         try:
+            if puts_off:
+                self._put_off = []
             self._starting.add(child)
             while self._is_suspending:
                 self._starting.discard(child)
@@ -138,7 +143,14 @@ class Supervisor:
             self._starting.discard(child)
             for copy in copies:
                 os.close(copy)
+            if puts_off:
+                self._suspend_if_put_off()
         return child
+
+    def _suspend_if_put_off(self) -> None:
+        signums, self._put_off = self._put_off, None
+        if signums:
+            self._suspend(signums[-1], None)
 
     def _spawn(self, child: Child, command: Any, files: Sequence[int], **options: Any) -> subprocess.Popen[Any]:
         if os.name == "nt":
@@ -272,6 +284,9 @@ class Supervisor:
     def _suspend(self, signum: int, frame: object) -> None:
         """Suspend all commands and then this process, which renews no lease meanwhile. Return when it is continued."""
         if self._is_suspending:
+            return
+        if self._put_off is not None:
+            self._put_off.append(signum)
             return
         self._is_suspending = True
         stopped: dict[int, Child] = {}

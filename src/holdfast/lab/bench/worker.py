@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import multiprocessing
 import os
 import signal
+import sys
 import threading
 import time
 from collections.abc import Generator
@@ -99,8 +101,16 @@ def _contest(number: int, lock: Contender, inside_s: float, shared: Any, parent:
                 time.sleep(inside_s)
             # Check for the end of the benchmark only after getting the lock. That way, the waits still under way at the
             # end, which may be the longest, are counted too.
-            counting = not shared[STOP] and os.getppid() == parent
+            counting = not shared[STOP] and _is_running(parent)
     return waits, time.process_time() - cpu_s, lock.calls - calls
+
+
+def _is_running(parent: int) -> bool:
+    """Return whether the benchmark, whose pid is ``parent``, is still there."""
+    if sys.platform == "win32":  # there, `getppid` goes on naming a parent that has ended
+        process = multiprocessing.parent_process()
+        return process is not None and process.is_alive()
+    return os.getppid() == parent
 
 
 def _wait(lock: Contender, pipe: Connection, settle_s: float, measure_s: float) -> None:
