@@ -108,7 +108,8 @@ def _find_class(name: str) -> Any:
 def _unpack(packed: Any) -> Any:
     if not issubclass(type(packed), list):
         return packed
-    kind, parts = packed[0], [_unpack(part) for part in packed[1:]]
+    kind = packed[0]
+    parts = [_unpack(part) for part in packed[1:]]
     if kind in _COLLECTIONS:
         return _COLLECTIONS[kind](parts)
     if kind == "dict":

@@ -148,7 +148,8 @@ class Supervisor:
         return child
 
     def _suspend_if_put_off(self) -> None:
-        signums, self._put_off = self._put_off, None
+        signums = self._put_off
+        self._put_off = None  # a signal between these two lines is still added to `signums`
         if signums:
             self._suspend(signums[-1], None)
 

@@ -133,7 +133,8 @@ class MongoWatch(DocumentWatch):
         """Report the documents whose versions are not those in ``versions``, and return all their versions."""
         with pymongo.timeout(READ_S):
             cursor = documents.find({"_id": {"$in": sorted(keys)}}, session=session)
-            found = {one["_id"]: one for one in call_without_new_trace(lambda: list(cursor))}
+            rows = call_without_new_trace(lambda: list(cursor))
+            found = {row["_id"]: row for row in rows}
         now = {key: found[key]["version"] if key in found else None for key in keys}
         for key, version in now.items():
             if versions.get(key, "") != version:
