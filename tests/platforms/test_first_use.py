@@ -1,4 +1,4 @@
-"""Clients that create an SQLite file at the same moment can all write to it."""
+"""Clients that create an SQLite file at the same moment are not refused."""
 
 import sqlite3
 import sys
