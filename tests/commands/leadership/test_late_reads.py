@@ -35,6 +35,17 @@ def test_a_paused_probe_finds_a_leader_healthy_that_kept_writing(monkeypatch, tm
     assert state_file.probe(path, "leading") == (True, "leading")
 
 
+def test_a_state_file_from_before_a_reboot_is_no_sign_of_life(monkeypatch, tmp_path):
+    clock = Clock()
+    monkeypatch.setattr(state_file, "monotonic", clock)
+    path = str(tmp_path / "state")
+    state_file.StateFile(path, ttl_s=4).say(status="leading", serves=True)
+    clock.now = 100.0
+    is_healthy, status = state_file.probe(path, "leading")
+    assert not is_healthy
+    assert status.startswith("no sign of life")
+
+
 def test_a_watchdog_message_that_arrives_while_lead_is_paused_counts(monkeypatch):
     clock = Clock()
     monkeypatch.setattr(command, "monotonic", clock)

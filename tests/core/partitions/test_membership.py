@@ -116,6 +116,38 @@ def test_a_member_that_comes_back_while_a_listing_is_late_keeps_its_partitions(
     Api("aio").run(scenario)
 
 
+def test_a_late_look_does_not_count_as_a_listing_from_after_the_grace(monkeypatch: pytest.MonkeyPatch) -> None:
+    call_many = Session.call_many
+
+    async def scenario(hf: Any) -> None:
+        stays = await joined(hf)
+        goes = await joined(hf.other(), name="w", grace_s=60)
+        await goes.leave()
+        await hf.clock.advance(50)
+        assigner = stays._share._assigner
+        (grace_ends_at,) = assigner._ends_of_graces()
+        await hf.clock.advance(grace_ends_at - 0.002 - hf.session.runtime.now())
+
+        async def call_and_read_late(session: Session, *args: Any, **options: Any) -> Any:
+            replies = await call_many(session, *args, **options)
+            if any(isinstance(reply, Snapshot) for reply in replies):
+                monkeypatch.setattr(Session, "call_many", call_many)
+                await hf.other().partitions("p", COUNT).join(name="w", grace_s=60)
+                await session.runtime.sleep(0.004)
+            return replies
+
+        monkeypatch.setattr(Session, "call_many", call_and_read_late)
+        assigner._list_at = 0.0
+        await assigner.look()
+        assert Session.call_many is call_many, "the members were listed"
+        await assigner.act()
+        await hf.clock.advance(10)
+        history = (await hf.partitions("p", COUNT).assignment()).history
+        assert [change.why for change in history if "did not come back" in change.why] == []
+
+    Api("aio").run(scenario)
+
+
 def test_a_member_absent_beyond_its_grace_loses_its_partitions(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         stays = await joined(hf)
