@@ -22,7 +22,8 @@ Each workload's class says what its hosts do. Besides the common checks, these a
   live node.
 - ``router``: one failing node fails no repeatable call, and any other is sent once; trials, the budget,
   ``max_avoided``.
-- ``partitions``, ``balancing``: no checkpoint is lost; the shares are right in the end.
+- ``partitions``, ``balancing``: no checkpoint is lost; the shares are right in the end. In ``partitions``, a member
+  that comes back within its grace is not given up.
 - ``store``, ``store-list``, ``store-restores``, ``store-hours``, ``store-days``: each key is linearizable, through
   losses of data, snapshots and purges.
 - ``store-fills``: the same, and each node gets its vote back, though no maintainer lives as long as a fill takes.

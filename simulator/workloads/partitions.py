@@ -23,6 +23,7 @@ from holdfast.model import Turnstile
 
 from ..host import Exposed, Held, Host, Interrupted
 from ..plan import Plan
+from . import graces
 from .base import Workload
 from .locks import read_modify_write
 
@@ -57,11 +58,11 @@ class Member:
         # Once true, the member starts no work on newly assigned partitions. Running work would delay handing them over.
         self.rests = False
         self._streams = random() < 0.5
-        named = plan.tasks == 1 and random() < 0.5
-        grace_s = plan.ttl_s * random() if named else 0.0
+        self.is_named = plan.tasks == 1 and random() < 0.5
+        grace_s = plan.ttl_s * random() if self.is_named else 0.0
         self.share = ShareBase[LeaseBase](
             host.session, group(plan), plan.ttl_s,
-            member_info(host.name if named else None, 1, "", grace_s, b""), self._own,
+            member_info(host.name if self.is_named else None, 1, "", grace_s, b""), self._own,
             None if self._streams else self._assigned, None if self._streams else self._revoked,
             revoke_timeout_s=86_400,  # a hand-over by force would not be recorded here; `Balancing` has those
         )  # fmt: skip
@@ -161,11 +162,17 @@ class Partitions(Workload):
             host.note("failed", id=id)
             return False
         host.note("done", id=id)
+        member_id = member.share.member_id
+        grace: graces.Grace | None = host.memory.pop("grace", None)
+        is_in_time = grace is not None and host.environment.scheduler.now < grace.until
         await member.use(LEAST_STAY_S + 3 * plan.work_s * random())
+        if grace and is_in_time and member.is_named:
+            graces.note_return(host, key, member_id, grace)
         if host.rounds_left <= plan.tasks and random() < 0.5:
             member.rests = True
             host.memory.setdefault("stays", []).append(member)
             return True
+        host.memory["grace"] = graces.begun(host, key, member.share.member_id)
         id = host.new_id()
         host.note("call", id=id, op="leave", key=key)
         try:
@@ -178,7 +185,7 @@ class Partitions(Workload):
         return True
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        return [*super().judge(plan, events), owners.check(events)]
+        return [*super().judge(plan, events), owners.check(events), graces.check(plan, events)]
 
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
         """Check that, once the simulated run is over, all partitions are divided evenly among the

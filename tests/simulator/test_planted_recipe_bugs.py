@@ -28,6 +28,7 @@ from holdfast.core.locks.kept_lease import KeptLease
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.once import marks
 from holdfast.core.partitions import assignment, loads, preferences
+from holdfast.core.partitions.assigner import Assigner
 from holdfast.core.partitions.membership import Membership
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
@@ -294,5 +295,15 @@ def test_a_bug_planted_in_a_recipe_is_found(name: str, monkeypatch: pytest.Monke
         bug.plant(patch)
         plans = (plan_of(bug.protocol, seed) for seed in bug.seeds)
         plan = next((plan for plan in plans if any(one.startswith(bug.violation) for one in violations(plan))), None)
+    assert plan is not None
+    assert not violations(plan), "without the bug, the same seed is fine"
+
+
+def test_a_grace_that_is_cut_short_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        for function in ("_ends_of_graces", "_next"):
+            rewrite(patch, Assigner, function, "+ worker.grace_s", "+ worker.grace_s / 10")
+        plans = (plan_of("partitions", seed) for seed in range(150, 1500))
+        plan = next((plan for plan in plans if "grace: cut short" in violations(plan)), None)
     assert plan is not None
     assert not violations(plan), "without the bug, the same seed is fine"
