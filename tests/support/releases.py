@@ -6,7 +6,7 @@ import os
 
 from tests.support import ROOT
 
-RELEASES = ("first", "second", "third", "fourth")
+RELEASES = ("first", "second", "third", "fourth", "fifth")
 """Oldest first. The tests of upgrades run beside each."""
 
 
