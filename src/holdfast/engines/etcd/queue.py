@@ -36,6 +36,14 @@ from .requests import KeyRange, absent, after, get, under
 MIN_SLOTS = 8
 MAX_FREE_SLOTS = 1024
 
+SPARE_SLOTS = 64
+MAX_SPARE_SLOTS = 1 << 14
+"""How many more slots a client picks from after a collision: for each claim that it has, and in all.
+
+Other clients probably have as many claims, which this one does not see, and each collision makes etcd send the whole
+queue. Clients need not agree on these numbers, since etcd refuses a key that exists.
+"""
+
 SMALL_CAPACITY = 16
 """Up to this capacity, a new claim reads only the newest claims of the queue."""
 
@@ -55,8 +63,8 @@ class TurnstileKeys:
     """The etcd keys of a turnstile."""
 
     __slots__ = (
-        "_free", "_used", "base", "claims", "last_released", "listing", "newest", "same_capacity", "turnstile",
-        "wanted",
+        "_free", "_has_collided", "_used", "base", "claims", "last_released", "listing", "newest", "same_capacity",
+        "turnstile", "wanted",
     )  # fmt: skip
 
     def __init__(self, space: bytes, turnstile: Turnstile) -> None:
@@ -82,6 +90,7 @@ class TurnstileKeys:
             self.newest = get(self.claims, keys_only=True, newest_first=True, limit=turnstile.capacity + 1)
         self._free: list[int] = []
         self._used: set[int] = set()
+        self._has_collided = False
 
     @property
     def claims_and_want_note(self) -> KeyRange:
@@ -106,6 +115,8 @@ class TurnstileKeys:
                     self._used.add(slot)
                     return slot
         slots = 2 * (len(taken) + len(self._used)) + MIN_SLOTS
+        if self._has_collided:
+            slots += min(SPARE_SLOTS * len(self._used), MAX_SPARE_SLOTS)
         while (slot := chance.randrange(slots)) in self._used or slot in taken:
             pass
         self._used.add(slot)
@@ -114,7 +125,9 @@ class TurnstileKeys:
     def free_slot(self, slot: int, reusable: bool = True) -> None:
         """Give back a slot. Pass ``reusable=False`` if another client has taken it."""
         self._used.discard(slot)
-        if reusable and len(self._free) < MAX_FREE_SLOTS:
+        if not reusable:
+            self._has_collided = True
+        elif len(self._free) < MAX_FREE_SLOTS:
             self._free.append(slot)
 
 
