@@ -13,6 +13,7 @@ import pytest
 from holdfast import AcquireTimeout, LeaseLost, sync
 from holdfast.core.locks import sticky
 from holdfast.core.locks.kept_lease import KeptLease
+from holdfast.model import WANTED
 from tests.support.apis import Api
 from tests.support.sticky import holders, take, take_from_engine
 
@@ -47,6 +48,27 @@ def test_others_come_between_the_tasks_of_one_process() -> None:
 
         await asyncio.gather(turns(hf, "a"), turns(hf.other(), "b"))
         assert "".join(order) in ("ab" * 5, "ba" * 5), order
+
+    Api("aio").run(scenario)
+
+
+def test_a_batch_ends_while_tasks_queue_even_if_only_a_renewal_shows_that_others_wait() -> None:
+    async def scenario(hf: Any) -> None:
+        # etcd watches a lease for waiters only from its first renewal.
+        deliver = hf.session.deliver
+        hf.session.deliver = lambda signal: signal.kind == WANTED or deliver(signal)
+        lock = hf.lock("x", sticky=True, ttl_s=600, batch_s=1)
+        lease = await lock.acquire()
+        other = asyncio.ensure_future(take(hf.other().lock("x")))
+        for _ in range(2):
+            following = asyncio.ensure_future(lock.acquire())
+            await hf.clock.advance(2)
+            assert not other.done()
+            await lease.release()
+            lease = await following
+        await hf.clock.advance(0)
+        assert other.done()
+        await lease.release()
 
     Api("aio").run(scenario)
 

@@ -240,6 +240,8 @@ class KeptLease:
         """
         if claim_state is None:
             self.drop()
+        elif not self._has_asked:  # also if this client's threads queue, since the lease may then never be idle
+            self._ask_if_wanted(claim_state)
         queue = self.queue
         while queue and queue[0] is self.user:  # an interrupted call has left the user in the queue
             queue.popleft()
@@ -258,8 +260,10 @@ class KeptLease:
             self._forget(self)
         elif self.yield_at < NEVER_S:
             self.schedule_release(claim_state)
-        elif claim_state.terms.renews and not self._has_asked:
-            # Some engines say that a lease is wanted only after a renewal.
+
+    def _ask_if_wanted(self, claim_state: ClaimState) -> None:
+        """Renew the lease early, because some engines say that it is wanted only after a renewal."""
+        if claim_state.terms.renews and self.yield_at == NEVER_S:
             self._has_asked = True
             self._session.renewer.hurry(claim_state, self._session.runtime.now())
 
