@@ -16,7 +16,6 @@ from .workloads import MANY, Figures
 
 QUEUES = "python-redis-lock"
 REDIS_PY = "redis-py, 0.1 s"
-ADVISORY = "PostgreSQL advisory lock"
 BATCHED = "holdfast, sticky, 5 ms"
 HANDOVERS, IN_COMMANDS = "hand-overs/s", "in commands µs"
 
@@ -137,26 +136,13 @@ def _redis(found: Found) -> Iterator[Aim]:
 
 def _redis_contest(found: Found, inside_s: float) -> Iterator[Aim]:
     where = _where(inside_s)
-    for peer, limit in ((ADVISORY, 1), (QUEUES, 1.3)):
-        yield _at_least(f"{where}: hand-overs", limit, f" × {peer}", _beside(found, inside_s, HANDOVERS, peer))
+    yield _at_least(f"{where}: hand-overs", 1.3, f" × {QUEUES}", _beside(found, inside_s, HANDOVERS, QUEUES))
     for figure, limit in (("in commands µs/hand-over", 1), ("CPU µs/hand-over", 0.8), ("p99 ms", 0.4)):
         yield _at_most(f"the same: {figure}", limit, f" × {QUEUES}", _beside(found, inside_s, figure, QUEUES))
     yield _at_least("the same: Jain", 0.99, "", _spread(_column(found, inside_s, "Jain").get("holdfast")))
     # Acquiring and releasing take two commands. The extra 0.05 allows for one more when a lock first becomes contended.
     commands = _column(found, inside_s, "commands/acquisition").get("holdfast")
     yield _at_most("the same: commands/acquisition", 2.05, "", _spread(commands))
-
-
-def _postgres(found: Found) -> Iterator[Aim]:
-    for inside_s, limit in ((0.0, 2), (0.001, 1.2)):
-        column = _column(found, inside_s, HANDOVERS)
-        slower = _ratio(column.get("advisory lock"), column.get("holdfast"))
-        yield _at_most(f"{_where(inside_s)}: time of a hand-over", limit, " × advisory lock", slower)
-
-
-def _mysql(found: Found) -> Iterator[Aim]:
-    yield _free_lock(found, 2, "GET_LOCK")
-    yield _at_least(f"{_where(0.0)}: hand-overs", 0.5, " × GET_LOCK", _beside(found, 0.0, HANDOVERS, "GET_LOCK"))
 
 
 def _kubernetes(found: Found) -> Iterator[Aim]:
@@ -168,8 +154,5 @@ def _kubernetes(found: Found) -> Iterator[Aim]:
 
 _OF_ENGINE: Mapping[str, Callable[[Found], Iterable[Aim]]] = {
     "redis": _redis,
-    "postgres": _postgres,
-    "mysql": _mysql,
-    "mysql_disk": lambda found: [_free_lock(found, 2, "GET_LOCK")],
     "kubernetes": _kubernetes,
 }

@@ -96,9 +96,10 @@ def made_up(name: str) -> Found:
 
 
 def test_an_aim_holds_or_falls_short_or_says_that_it_was_not_measured() -> None:
-    assert [[str(cell) for cell in one.cells()[1:]] for one in targets.of_locks(made_up("mysql"))][-2:] == [
-        ["≤ 2 × GET_LOCK", "3.00", "**falls short**"],
-        ["≥ 0.5 × GET_LOCK", "0.60", "holds"],
+    found = made_up("kubernetes")._replace(pairs={"holdfast": [300.0], "floor": [100.0]})
+    assert [[str(cell) for cell in one.cells()[1:]] for one in targets.of_locks(found)][-2:] == [
+        ["≤ 1.3 × floor", "3.00", "**falls short**"],
+        ["≥ 0.8 × its own among 8", "1.00", "holds"],
     ]
     for name in ENGINES:
         nothing = Found(name, "", TINY, {}, {}, {}, {}, {})
