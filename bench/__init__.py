@@ -13,6 +13,8 @@ the ``placement_*`` modules.
 ``bench.fleet`` (`make bench-fleet`) measures how soon other processes take over from a killed
 leader or owner of partitions.
 
+``bench.rush`` (`make bench-rush`) measures locks under more callers than they can serve.
+
 ``bench.store`` measures the sharded key-value store. ``bench.soak`` checks that memory and other resources do not
 keep growing in a long run.
 

@@ -1,0 +1,6 @@
+"""Measure locks under more callers than they can serve: `make bench-rush`.
+
+`load` describes a crowd, and `plan` lists the crowds that run on the `engines`. `crew` starts the processes, in which
+`threads` or `tasks` call one of the `subjects` and keep a `tally`. `outcome` turns the tallies into figures, which
+`targets` judges, and `page` and `chart` show.
+"""

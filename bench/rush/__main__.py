@@ -1,0 +1,51 @@
+"""Measure locks under overload: ``python -m bench.rush``, or `make bench-rush`.
+
+A full run writes docs/measured/rush.md and its picture. ``--quick`` runs fewer crowds, not shorter ones, because a
+lock only jams after the first timeouts. `bench.parts` has the options.
+"""
+
+from __future__ import annotations
+
+import argparse
+import resource
+import sys
+from collections.abc import Callable, Iterator
+
+from .. import parts
+from . import page, plan
+from .engines import ENGINES, RushEngine
+
+KINDS_ON = ("redis", "postgres")
+"""The other engines' kinds run only with ``--part``, so that a full run stays within ten minutes."""
+OPEN_FILES = 10_000
+
+
+def _parts(engine: RushEngine) -> Iterator[tuple[str, Callable[[argparse.Namespace], object]]]:
+    yield "locks", lambda options: plan.locks(engine, options.quick)
+    if engine.peers:
+        yield "peers", lambda options: plan.peers(engine, options.quick)
+    yield "kinds", lambda options: plan.kinds(engine)
+    if engine.server is not None:
+        yield "trips", lambda options: plan.trips(engine)
+
+
+BENCH = parts.Bench(
+    "rush",
+    "make bench-rush",
+    {f"{kind}-{name}": part for name, engine in ENGINES.items() for kind, part in _parts(engine)},
+    page.report,
+    page.publish,
+    lambda: parts.versions("redis", "kazoo", "psycopg", "psycopg-pool", "pymysql", "pymongo"),
+    extras=[f"kinds-{name}" for name in ENGINES if name not in KINDS_ON],
+)
+
+
+def main() -> int:
+    # redis-py opens a connection for each caller that has a request under way.
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(OPEN_FILES, hard)), hard))
+    return parts.run(BENCH, parts.parser(BENCH).parse_args())
+
+
+if __name__ == "__main__":
+    sys.exit(main())
