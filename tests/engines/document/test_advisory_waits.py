@@ -13,16 +13,23 @@ import pytest
 from holdfast.engines.document import advisory_waits
 from holdfast.engines.document.advisory_waits import AdvisoryWaits
 from holdfast.engines.document.engine import DocumentEngine
+from holdfast.engines.document.hand_over_locks import HandOverLocks
 from holdfast.engines.document.observed_queues import WAITING_S
+from holdfast.engines.document.steps import Call
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, State
 from tests.support.document_clients import LOCK
 
 
+def waits_on(locks: Any, ahead: Any, look: Any) -> AdvisoryWaits:
+    backend = mock.Mock(advisory_locks=lambda timeout_s: locks)
+    return AdvisoryWaits(backend, ahead, look, lambda turnstile, read: bool(read("key")))
+
+
 def test_a_claim_that_leaves_just_as_the_thread_is_done_is_released_once() -> None:
     aheads, locks, has_left = iter(["ahead"]), mock.Mock(), threading.Event()
-    waits = AdvisoryWaits(lambda timeout_s: locks, lambda *place: next(aheads, ""), lambda turnstile: None)
+    waits = waits_on(locks, lambda *place: next(aheads, ""), lambda turnstile: None)
 
     class Mutex:
         """Lets the claim leave when the thread first unlocks it."""
@@ -36,7 +43,7 @@ def test_a_claim_that_leaves_just_as_the_thread_is_done_is_released_once() -> No
                 waits.leave("a")
 
     waits._mutex = Mutex()  # type: ignore[assignment]
-    assert waits.join(LOCK, "a", 0)
+    assert waits.join(LOCK, ["a"], 0)
     assert has_left.wait(60)
     waits._places.put(None)
     assert waits._thread is not None
@@ -79,9 +86,9 @@ def test_a_waiter_with_nothing_to_block_on_polls_ever_more_slowly_up_to_a_limit(
         return ""
 
     monkeypatch.setattr(advisory_waits, "monotonic", lambda: now)
-    with contextlib.closing(AdvisoryWaits(lambda timeout_s: None, ahead, look)) as waits:
+    with contextlib.closing(waits_on(None, ahead, look)) as waits:
         waits._left = mock.Mock(wait=let_pass)
-        assert waits.join(LOCK, "a", 0)
+        assert waits.join(LOCK, ["a"], 0)
         assert is_over.wait(60)
     pauses = [later - earlier for earlier, later in itertools.pairwise(looks)]
     assert len(looks) < 100
@@ -120,15 +127,57 @@ def test_a_claim_that_has_vanished_frees_its_advisory_lock_and_the_thread() -> N
         waiter.enter("next")
 
 
+def test_claims_in_a_row_hold_the_advisory_lock_that_the_next_client_blocks_on() -> None:
+    with contextlib.ExitStack() as stack:
+        waiter = Waiter(stack)
+        waiter.enter("first")
+        for id, link in zip("abcd", (waiter.link, waiter.link, waiter.other, waiter.link), strict=True):
+            link.call(waiter.engine.enter(LOCK, Claim(id, 1, 600.0, link.inbox), False), 60.0)
+        waiter.link.call(waiter.engine.leave(LOCK, "first", False), 60.0)
+        eventually(lambda: waiter.locks.wait.call_args.args[0] != "first")
+        assert waiter.locks.wait.call_args.args[:2] == ("b", "holder")
+
+
+@pytest.mark.parametrize("meanwhile", ["leave", "close", "interruption"])
+def test_a_connection_that_carries_a_call_serves_nothing_else_and_is_freed_afterwards(
+    monkeypatch: pytest.MonkeyPatch, meanwhile: str
+) -> None:
+    monkeypatch.setattr(advisory_waits, "FRESH_S", 3600.0)
+    aheads = iter(["ahead"])
+    locks = mock.Mock(spec=HandOverLocks)
+    call = Call("read", ("key",), 60.0)
+    free = locks.release if meanwhile == "leave" else locks.close
+
+    def read(*arguments: object) -> None:
+        assert waits.carry(call, lambda call: "from the backend") == "from the backend"
+        if meanwhile == "interruption":
+            raise KeyboardInterrupt
+        if meanwhile == "leave":
+            waits.leave("a")
+        else:
+            waits.close()
+            assert waits._thread is not None
+            waits._thread.join(60)
+        assert not free.called
+
+    locks.read.side_effect = read
+    with contextlib.closing(waits_on(locks, lambda *place: next(aheads, ""), None)) as waits:
+        assert waits.join(LOCK, ["a"], 0)
+        eventually(lambda: waits._is_idle)
+        with pytest.raises(KeyboardInterrupt) if meanwhile == "interruption" else contextlib.nullcontext():
+            waits.carry(call, mock.Mock())
+        eventually(lambda: free.call_count == 1)
+
+
 def test_a_claim_that_returns_while_the_thread_lets_go_of_it_has_to_poll() -> None:
     locks, may_go_on = mock.Mock(), threading.Event()
     locks.wait.side_effect = lambda *arguments: may_go_on.wait(60)
-    waits = AdvisoryWaits(lambda timeout_s: locks, lambda *place: "ahead", lambda turnstile: None)
+    waits = waits_on(locks, lambda *place: "ahead", lambda turnstile: None)
     with contextlib.closing(waits):
-        assert waits.join(LOCK, "a", 0)
+        assert waits.join(LOCK, ["a"], 0)
         eventually(lambda: locks.wait.called)
         waits.leave("a")
-        is_woken = waits.join(LOCK, "a", 0)
+        is_woken = waits.join(LOCK, ["a"], 0)
         may_go_on.set()
     assert not is_woken
 

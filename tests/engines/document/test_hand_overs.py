@@ -10,6 +10,7 @@ from unittest import mock
 import pytest
 
 from holdfast.engines.document import contents, stamps
+from holdfast.engines.document.links import call_backend
 from holdfast.engines.document.names import key_of
 from holdfast.model import ADMITTED, CHANGED, Signal, State
 from tests.support.document_clients import LOCK, FaultyStore, Machine
@@ -146,6 +147,22 @@ def test_a_release_reads_nothing_and_makes_way_only_among_clients_that_enter_aga
     assert queue.last.leave("c")
     assert queue.last.now - before == pytest.approx(0.02 * waits)
     assert queue.store.calls == {"write": 1}
+
+
+@pytest.mark.parametrize(("leaving", "rings"), [("holder", 1), ("waiter", 0)])
+def test_only_a_holders_release_ends_the_pause_of_the_write_that_it_rides_on(leaving: str, rings: int) -> None:
+    store = FaultyStore()
+    one = Machine(store)
+    one.enter("holder")
+    one.enter("waiter")
+    Machine(store).enter("rival")
+    requests: list[Any] = [one.engine.enter(LOCK, one.claim("new"), False), one.engine.leave(LOCK, leaving, False)]
+    enter, leave = (request.body(one.client, one.deadline()) for request in requests)
+    pause = enter.send(call_backend(store, next(enter)))  # the write is refused
+    wake = mock.Mock()
+    pause.alarm.on_ring(wake)
+    next(leave)
+    assert wake.call_count == rings
 
 
 def test_a_release_does_not_wait_for_a_previous_holder_that_is_back() -> None:

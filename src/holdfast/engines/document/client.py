@@ -13,7 +13,7 @@ from ..common.queue_change import ClaimQueue, QueueChange
 from . import anchors
 from .cells import Cells
 from .contents import QUEUE, Known, from_text
-from .documents import Documents, Environment, Outcome
+from .documents import Documents, Environment, Outcome, sleep
 from .names import LAYOUT_KEY, key_of, space
 from .observed_queues import ObservedQueues
 from .queue_cache import QueueCache
@@ -123,7 +123,14 @@ class _QueueDecision(Generic[T]):
         after = before._replace(queue=change.after, last_token=change.last_token, tombstones=change.tombstones)
         is_urgent = any(written.is_urgent for written in (update, *rider_replies))
         finds_taken = isinstance(reply, ClaimStatus) and reply.state in (State.BUSY, State.WAITING)
-        return Outcome(stamped(after, reading, now), (reply, rider_replies), change.signals, is_urgent, finds_taken)
+        return Outcome(
+            state=stamped(after, reading, now),
+            reply=(reply, rider_replies),
+            signals=change.signals,
+            is_urgent=is_urgent,
+            finds_taken=finds_taken,
+            leaving=tuple(written.leaving for written in (update, *rider_replies) if written.leaving),
+        )
 
     def _apply_riders(self, change: QueueChange, now: float, may_be_done: bool) -> dict[Update[Any], Any]:
         """Add the waiting renewals and releases to ``change``, and return their replies."""
@@ -199,6 +206,7 @@ class DocumentClient:
 
         decision = _QueueDecision(update, documents, self._turns, anchor_end=self._anchor_end, stamps=stamps)
         keep = functools.partial(self._keep_queue, key, turnstile)
+        may_delay_release = self.observed.is_watched(turnstile) and not update.hands_over
         while True:
             replies = yield from documents.change(
                 QUEUE,
@@ -209,6 +217,7 @@ class DocumentClient:
                 decide=decision.decide,
                 keep=keep,
                 until=until,
+                back_off=update.back_off if may_delay_release else sleep,
             )
             if replies is not None:
                 break
@@ -357,6 +366,16 @@ class DocumentClient:
         key = self._key(turnstile)
         known = yield from self._documents.read(QUEUE, key, turnstile.address, self._queues.get(key), until)
         self._keep_queue(key, turnstile, known)
+
+    def look_by(self, turnstile: Turnstile, read: Callable[[str], Document | None]) -> bool:
+        """Poll a queue by calling ``read`` with its key, which may block. Return whether that gave a copy."""
+        key = self._key(turnstile)
+        asked_at = self._clock()
+        if (found := read(key)) is None:
+            return False
+        known = self._documents.parse(QUEUE, turnstile.address, found, self._queues.get(key), asked_at)
+        self._keep_queue(key, turnstile, known)
+        return True
 
     def receive(self, turnstile: Turnstile, found: Document) -> None:
         """Take note of a copy of a queue that the backend has pushed."""

@@ -16,6 +16,7 @@ from ...errors import Misuse, OutcomeUnknown, Unavailable
 from ...model import Signal
 from .blocking_inbox import send
 from .contents import RECENT, Format, Known, from_text, to_text
+from .hand_over_locks import Conflict
 from .requests import Deadline, Requests
 from .steps import LEAST_CALL_S, Sleep, Steps
 from .store import Document
@@ -65,6 +66,8 @@ class Outcome(NamedTuple, Generic[S, T]):
     is_urgent: bool = False
     finds_taken: bool = False
     """Whether the update is an enter, and the old content has no room for its claim."""
+    leaving: tuple[str, ...] = ()
+    """The ids of the claims that the write releases."""
 
 
 class Environment(NamedTuple):
@@ -123,6 +126,10 @@ class _Attempts(Generic[S, T]):
         return self.unanswered or (OutcomeUnknown if self.may_be_done else Unavailable)(why)
 
 
+def sleep(pause: Sleep) -> Steps[None]:
+    yield pause
+
+
 class Documents:
     """One client's reads and updates of documents of any kind."""
 
@@ -159,14 +166,22 @@ class Documents:
         """Read a document, which may not exist. ``known`` is the result of the previous read."""
         asked_at = self._clock()
         found: Document | None = yield from self.ask(until, "read", key)
+        return self.parse(form, name, found, known, asked_at)
+
+    def parse(
+        self, form: Format[S], name: str, found: Document | None, known: Known[S] | None, asked_at: float
+    ) -> Known[S]:
+        """Return the copy in a reply that has just come, to a read that was sent at the time ``asked_at``."""
         if found is None:
             return Known(asked_at=asked_at, answered_at=self._clock())
         state = None if known is None else known.state
         known = from_text(form, name, found, state, self.timing)
         return known._replace(asked_at=asked_at, answered_at=self._clock())
 
-    def _write(self, key: str, text: str, version: Any, attempts: _Attempts[S, T], until: Deadline) -> Steps[Any]:
-        """Write a document that has ``version``. Return its new version, or None if the write is not confirmed."""
+    def _write(
+        self, key: str, text: str, version: Any, attempts: _Attempts[S, T], until: Deadline, *, leaving: tuple[str, ...]
+    ) -> Steps[Any]:
+        """Write a document that has ``version``. Return its new version, or None or a `Conflict` if it has none."""
         if len(text) > self._environment.most_bytes:
             raise Misuse(
                 f"the stored data for {key} would have {len(text):,} bytes, but this store allows at most "
@@ -174,7 +189,7 @@ class Documents:
                 "wait, since each waiter is stored too"
             )
         try:
-            new_version = yield from self.ask(until, "write", key, text, version)
+            new_version = yield from self.ask(until, "write", key, text, version, leaving=leaving)
         except OutcomeUnknown as error:
             attempts.unanswered = error
             return None
@@ -182,7 +197,7 @@ class Documents:
             if attempts.unanswered is not None or attempts.may_be_done:  # an earlier attempt may have been executed
                 raise OutcomeUnknown(*error.args) from error
             raise
-        until.has_lost_race |= new_version is None
+        until.has_lost_race |= new_version is None or isinstance(new_version, Conflict)
         return new_version
 
     def change(
@@ -196,12 +211,13 @@ class Documents:
         keep: Callable[[Known[S]], None],
         until: Deadline,
         is_outdated: bool = False,
+        back_off: Callable[[Sleep], Steps[None]] = sleep,
     ) -> Steps[T]:
         """Update a document by compare-and-swap, and return the reply of the `Outcome` that was written.
 
         ``decide`` gets the content, and whether an earlier attempt may have been written. If it must find something out
         first, it returns the steps for that, and is called again. ``known`` is the cached copy, and ``keep`` is called
-        with each newer one.
+        with each newer one. ``back_off`` makes the pause after a conflict.
         """
         # A write proves by its version that the copy was current. A reply without a write needs a read to prove that.
         was_read = False
@@ -220,6 +236,7 @@ class Documents:
                 yield from attempts.find_out(outcome)
                 continue
             until.found_taken |= was_read and outcome.finds_taken
+            current: Known[S] | None = None
             if outcome.state is not known.state and outcome.state is not None:
                 if is_too_late:
                     raise attempts.timeout_error(name)
@@ -228,8 +245,8 @@ class Documents:
                 writes = known.writes + 1
                 recent = (*known.recent, write_id)[-RECENT:]
                 text = to_text(form, name, outcome.state, writes, recent)
-                version = yield from self._write(key, text, known.version, attempts, until)
-                if version is not None:
+                version = yield from self._write(key, text, known.version, attempts, until, leaving=outcome.leaving)
+                if version is not None and not isinstance(version, Conflict):
                     written = Known(
                         state=outcome.state,
                         version=version,
@@ -245,12 +262,14 @@ class Documents:
                 attempts.outcomes[write_id] = outcome
                 conflicts = len(attempts.outcomes) - (URGENT_ATTEMPTS if outcome.is_urgent else 0)
                 if conflicts > 0:
-                    yield self._back_off(until, conflicts, outcome.is_urgent)
+                    yield from back_off(self._back_off(until, conflicts, outcome.is_urgent))
+                elif version is not None:  # after a pause, its copy would be outdated
+                    current = self.parse(form, name, version.found, known, asked_at)
             elif was_read:
                 return outcome.reply
 
             before = known
-            known = yield from attempts.find_out(self.read(form, key, name, known, until))
+            known = current or (yield from attempts.find_out(self.read(form, key, name, known, until)))
             was_read = True
             keep(known)
             if (executed := attempts.recognise(before, known)) is not None:

@@ -96,12 +96,22 @@ class DocumentEngine:
             return change.leave(claim_id, tombstone)
 
         def body(client: DocumentClient, until: Deadline) -> Steps[bool]:
-            has_copy = client.observed.is_followed(turnstile) and client.observed.is_admitted(turnstile, claim_id)
+            is_holder = client.observed.is_admitted(turnstile, claim_id)
+            has_copy = is_holder and client.observed.is_followed(turnstile)
             if has_copy:
                 yield from client.make_way(turnstile, until)
             client.observed.remove(turnstile, claim_id)
             client.last_writes.forget(claim_id)
-            update = Update(turnstile, leave, until, rides=True, is_urgent=True, has_copy=has_copy)
+            update = Update(
+                turnstile,
+                leave,
+                until,
+                rides=True,
+                is_urgent=True,
+                has_copy=has_copy,
+                leaving=claim_id,
+                hands_over=is_holder,
+            )
             try:
                 return (yield from client.update(update))
             finally:

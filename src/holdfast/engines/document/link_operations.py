@@ -114,6 +114,12 @@ class LinkOperations:
             else:
                 self.client.receive(turnstile, pushed)
 
+    def look_by(self, turnstile: Turnstile, read: Callable[[str], Document | None]) -> bool:
+        """Do `DocumentClient.look_by`. Errors are logged."""
+        with self._logging_errors(f"read the queue of {turnstile.address}"):
+            return self.client.look_by(turnstile, read)
+        return False
+
     def close(self) -> Steps[None]:
         """Delete the empty queues that are due and this client's inbox, sweep if that is owed, and end the loops."""
         until = Deadline(self._clock, CLOSE_S)

@@ -95,7 +95,7 @@ class DocumentLink:
         self._calling: set[int] = set()
         """The threads that are inside `call`."""
         observed = self.operations.client.observed
-        self._advisory_waits = AdvisoryWaits(self._backend.advisory_locks, observed.ahead, self._look)
+        self._advisory_waits = AdvisoryWaits(self._backend, observed.ahead, self._look, self.operations.look_by)
         if has_advisory_locks(self._backend):
             observed.waker = self._advisory_waits
         if self._following.watch is not None:
@@ -117,6 +117,8 @@ class DocumentLink:
             if self.operations.is_closed:
                 # The backend would open a new connection, and nobody would close it.
                 return Unavailable("this client is closed")
+            if self._advisory_waits.can_carry(step):
+                return self._advisory_waits.carry(step, functools.partial(call_backend, self._backend))
             return call_backend(self._backend, step)
         if isinstance(step, Sleep):
             return time.sleep(step.pause_s)

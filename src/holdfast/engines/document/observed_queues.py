@@ -5,8 +5,9 @@ The further back a waiter is, the less often it polls, so a long queue costs the
 
 from __future__ import annotations
 
+import itertools
 from collections import OrderedDict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -103,6 +104,11 @@ class _Watched:
     def is_used(self) -> bool:
         return bool(self.places) or self.members is not None
 
+    def row(self, queue: ClaimQueue, first: str) -> list[str]:
+        """Return the id ``first``, and those of this client's claims that stand directly behind it."""
+        ids = list(queue.claims)
+        return [first, *itertools.takewhile(self.places.__contains__, ids[ids.index(first) + 1 :])]
+
     def move_to(self, ahead: int, now: float) -> None:
         if ahead < self.ahead:
             pace_s = (now - self.moved_at) / (self.ahead - ahead)
@@ -122,7 +128,7 @@ MOST_EARLY = 256
 class Waker(Protocol):
     """Wakes a waiter when the claim ahead of it leaves. See `AdvisoryWaits`."""
 
-    def join(self, turnstile: Turnstile, claim_id: str, waiters_ahead: int) -> bool: ...
+    def join(self, turnstile: Turnstile, claim_ids: Sequence[str], waiters_ahead: int) -> bool: ...
 
     def leave(self, claim_id: str, *, may_block: bool = True) -> None: ...
 
@@ -185,12 +191,16 @@ class ObservedQueues:
             self._drop_unused(watched)
 
     def ahead(self, turnstile: Turnstile, claim_id: str) -> str:
-        """Return the id of the claim just ahead of a waiting one, or '' if that does not wait."""
-        queue = self._queues.get(turnstile.address, _UNWATCHED).queue
+        """Return the id of the claim that a waiting one blocks on, or '' if it does not wait.
+
+        That is the nearest claim ahead that belongs to another client, or else the holder's.
+        """
+        watched = self._queues.get(turnstile.address, _UNWATCHED)
+        queue = watched.queue
         if queue is None or claim_id not in queue.claims or queue.claims[claim_id].admitted:
             return ""
         ids = list(queue.claims)
-        return ids[ids.index(claim_id) - 1]
+        return next((id for id in reversed(ids[: ids.index(claim_id)]) if id not in watched.places), ids[0])
 
     def _forget(self, watched: _Watched, claim_id: str) -> None:
         watched.places.pop(claim_id, None)
@@ -319,7 +329,7 @@ class ObservedQueues:
                     if claim_id in watched.places:
                         waits = True
                         if self.deliver is not None and self.waker is not None and queue.turnstile.capacity == 1:
-                            watched.has_waker = self.waker.join(queue.turnstile, claim_id, ahead)
+                            watched.has_waker = self.waker.join(queue.turnstile, watched.row(queue, claim_id), ahead)
                         pauses.append(min(self._waiting_pause_s(watched, ahead, now), _permit_pause_s(queue, entry)))
                         break
                     ahead += 1

@@ -96,8 +96,8 @@ class Requests:
         self._write_every_s = write_every_s
         self._pauses: dict[tuple[str, ...], tuple[float, str]] = {}  # by method and key: until when, and why
 
-    def ask(self, until: Deadline, method: str, *args: Any) -> Steps[Any]:
-        """Call ``method`` of the backend, and return its reply.
+    def ask(self, until: Deadline, method: str, *args: Any, leaving: tuple[str, ...] = ()) -> Steps[Any]:
+        """Call ``method`` of the backend, and return its reply. ``leaving`` is as in `Call`.
 
         A write gets twice the timeout if the last one was slow. If it times out while the backend answers reads, it is
         sent once more with that much. Late in an operation, when its caller may no longer retry, any request that times
@@ -108,7 +108,7 @@ class Requests:
             until.extend(2)
         is_late = self._clock() - until.began_at > until.timeout_s / 2
         try:
-            return (yield from self._send(until, method, args))
+            return (yield from self._send(until, method, args, leaving))
         except OutcomeUnknown as unknown:
             self.unanswered_at = self._clock()
             until.may_have_written |= is_write
@@ -125,7 +125,7 @@ class Requests:
                 raise
         return (yield from self._send(until, method, args))
 
-    def _send(self, until: Deadline, method: str, args: tuple[Any, ...]) -> Steps[Any]:
+    def _send(self, until: Deadline, method: str, args: tuple[Any, ...], leaving: tuple[str, ...] = ()) -> Steps[Any]:
         kind = (method, *args[:1])
         is_write = method in ("write", "delete")
         while True:
@@ -137,7 +137,7 @@ class Requests:
                 self._hold_back(kind, self._write_every_s, f"the store allows a write in {self._write_every_s:g} s")
             began = self._clock()
             until.expected_at = began + 2 * max(self.read_s, self.write_s)
-            reply = yield Call(method, args, max(LEAST_CALL_S, until.left_s))
+            reply = yield Call(method, args, max(LEAST_CALL_S, until.left_s), leaving)
             if not isinstance(reply, Exception):
                 break
             until.is_failing = True

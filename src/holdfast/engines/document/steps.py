@@ -19,6 +19,8 @@ class Call(NamedTuple):
     method: str
     args: tuple[Any, ...]
     timeout_s: float
+    leaving: tuple[str, ...] = ()
+    """The ids of the claims that a write releases. The link may wake their successors in the same request."""
 
 
 class Sleep(NamedTuple):

@@ -17,7 +17,7 @@ from ...errors import Unavailable
 from ...model import Turnstile
 from ..common.queue_change import QueueChange
 from .requests import Deadline
-from .steps import LEAST_CALL_S, Alarm, Steps, Wait
+from .steps import LEAST_CALL_S, Alarm, Sleep, Steps, Wait
 
 T = TypeVar("T")
 
@@ -38,11 +38,23 @@ class Update(Generic[T]):
     """Whether it is a release or a holder's renewal, which others should not delay."""
     has_copy: bool = False
     """Whether the backend has pushed the changes of the queue until now, so that it needs no read."""
+    leaving: str = ""
+    """The id of the claim that it releases, if any."""
+    hands_over: bool = False
+    """Whether it is a holder's release, for which the whole queue waits."""
     carrier: object = None
     """The other update that has tried to write it, or something else if several have."""
     done: tuple[T] | None = None
     """The reply, once another update has written it."""
     alarm: Alarm = field(default_factory=Alarm)
+    hurry: Alarm = field(default_factory=Alarm)
+    """Rings when a holder's release begins to wait for this update's write."""
+
+    def back_off(self, pause: Sleep) -> Steps[None]:
+        """Pause after a conflict, but only until a holder's release needs a ride."""
+        if not (yield Wait(self.hurry, pause.pause_s)):
+            yield pause
+        self.hurry = Alarm()
 
 
 class _Turns:
@@ -73,6 +85,8 @@ class WriteSharing:
                 if not turns.updates:
                     turns.since = self._clock()
                 turns.updates.append(update)
+                if update.hands_over:
+                    turns.updates[0].hurry.ring()
             may_begin = yield from self._wait(turns, update)
             if not may_begin and not update.rides:
                 is_failing = turns.updates[0].until.is_failing

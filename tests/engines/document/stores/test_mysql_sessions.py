@@ -12,6 +12,7 @@ import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest import mock
 from urllib.parse import quote
 
 import pytest
@@ -257,6 +258,31 @@ def test_a_waiter_without_its_advisory_lock_polls(
             (wait,) = wait_in_threads(account, threads, [waiter])
             assert failed.wait(60)
         wait.result()
+
+
+def test_a_wait_brings_no_copy_from_a_server_that_has_become_read_only(sql: Sql, account: Account) -> None:
+    with contextlib.closing(MySqlStore(account.url)) as store:
+        version = store.write("x", "1", None, 60)
+        locks: Any = store.advisory_locks(60)
+        with contextlib.closing(locks):
+            assert locks.wait_and_read(account.name, "nobody", "x", 60) == ("1", version)
+            with global_settings(sql, read_only=1):
+                assert locks.wait_and_read(account.name, "nobody", "x", 60) is None
+
+
+def test_advisory_locks_bypass_no_wrapper_no_subclass_and_no_new_primary(account: Account) -> None:
+    class Subclass(MySqlStore):
+        pass
+
+    with contextlib.ExitStack() as stack:
+        store, other = (stack.enter_context(contextlib.closing(kind(account.url))) for kind in (MySqlStore, Subclass))
+        locks: Any = stack.enter_context(contextlib.closing(store.advisory_locks(60)))
+        others_locks: Any = stack.enter_context(contextlib.closing(other.advisory_locks(60)))
+        assert locks.stands_in_for(store)
+        assert not locks.stands_in_for(mock.Mock(wraps=store))
+        assert not others_locks.stands_in_for(other)
+        store._primaries.saw(mock.Mock(), 60)
+        assert not locks.stands_in_for(store)
 
 
 def test_a_long_queue_needs_one_connection_for_most_waiters_and_gives_all_back(

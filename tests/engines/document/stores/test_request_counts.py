@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import queue
 import socket
-from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
@@ -13,6 +12,7 @@ import pytest
 
 from holdfast.engines import engine_for
 from holdfast.engines.document import advisory_waits, observed_queues, timing, unused_queues
+from holdfast.engines.document.client import DocumentClient
 from holdfast.engines.document.names import key_of
 from holdfast.engines.document.stores.kubernetes import KubernetesStore
 from holdfast.engines.document.stores.kubernetes.api import ApiServer
@@ -30,7 +30,7 @@ LONG_S = 3600.0
 def no_timers(monkeypatch: pytest.MonkeyPatch) -> None:
     """However slow the machine is, nothing is sent because time has passed."""
     for module, names in {
-        advisory_waits: ("SLICE_S", "IDLE_S"),
+        advisory_waits: ("SLICE_S", "IDLE_S", "FRESH_S"),
         observed_queues: ("WAITING_S", "HELD_S", "FOLLOWED_S"),
         timing: ("REFRESH_S",),
         unused_queues: ("REST_S",),
@@ -53,7 +53,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         send = connection.MySqlConnection.send
 
         def counted(one: Any, statement: str, *args: Any) -> Any:
-            found.append("LOCKS" if "_LOCK(" in statement else statement.split()[0])
+            found.append("LOCKS" if "_LOCK(" in statement.partition(";")[0] else statement.split()[0])
             return send(one, statement, *args)
 
         monkeypatch.setattr(connection.MySqlConnection, "send", counted)
@@ -114,34 +114,110 @@ def test_a_free_lock_takes_two_writes(
         assert sent == [write, write]
 
 
-def test_a_hand_over_on_mysql_takes_two_writes_and_wakes_one_waiter(
-    mysql_session: MySqlServer, mysql_url: str, sent: list[str]
-) -> None:
+class MySqlQueue:
+    """Four clients. The first has waited and now holds the lock, and the others block behind it."""
+
+    def __init__(self, cursor: Any, team: list[Contender]) -> None:
+        self.cursor = cursor
+        self.team = team
+        team[0].enter()
+        for one in team[1:]:
+            self.enter(one)
+        self.enter(self.hand_over())
+
+    def has_advisory_lock(self, one: Contender) -> bool:
+        return bool(self.cursor.execute(f"SELECT 1 FROM DUAL WHERE IS_USED_LOCK('holdfast:{one._id}')"))
+
+    def enter(self, one: Contender) -> None:
+        one.enter()
+        eventually(lambda: self.has_advisory_lock(one))
+
+    def hand_over(self) -> Contender:
+        """Pass the lock on, and return the previous holder."""
+        previous = self.team.pop(0)
+        self.team.append(previous)
+        previous.leave()
+        self.team[0].wait()
+        eventually(lambda: self.holders_waits._is_idle)
+        return previous
+
+    @property
+    def holders_waits(self) -> Any:
+        link: Any = self.team[0].link
+        return link._advisory_waits
+
+
+@pytest.fixture
+def mysql_queue(mysql_session: MySqlServer, mysql_url: str, sent: list[str]) -> Iterator[MySqlQueue]:
     import pymysql
 
     root = pymysql.connect(host="127.0.0.1", port=mysql_session.port, user="root")
     with root, root.cursor() as cursor, contenders(mysql_url, 4) as team:
+        yield MySqlQueue(cursor, team)
 
-        def enter(one: Contender) -> None:
-            one.enter()
-            eventually(lambda: cursor.execute(f"SELECT 1 FROM DUAL WHERE IS_USED_LOCK('holdfast:{one._id}')"))
 
-        team[0].enter()
-        for one in team[1:]:
-            enter(one)
-        for number in range(4 + 8):
-            one, following = team[number % 4], team[(number + 1) % 4]
-            if number == 4:
-                sent.clear()
-            one.leave()
-            following.wait()
-            link: Any = following.link
-            eventually(lambda link=link: link._advisory_waits._is_idle)
-            enter(one)
-        counts = Counter(sent)
-        # The next holder reads when it is woken and before it leaves. So does the last one, if it is slow to come back.
-        assert 2 * 8 <= counts.pop("SELECT") <= 3 * 8
-        assert counts == {"UPDATE": 2 * 8, "LOCKS": 2 * 8}
+def test_a_hand_over_on_mysql_takes_two_round_trips_and_wakes_one_waiter(
+    mysql_queue: MySqlQueue, sent: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # As after a long wait, each use of the pool would begin with a check of its connection.
+    monkeypatch.setattr("holdfast.engines.document.stores.mysql.connection.IDLE_S", 0.0)
+    for _ in range(8):
+        sent.clear()
+        previous = mysql_queue.hand_over()
+        assert sent == ["SELECT", "UPDATE"]
+        sent.clear()
+        mysql_queue.enter(previous)
+        assert sent in (["UPDATE", "LOCKS"], ["SELECT", "UPDATE", "LOCKS"])  # it reads if it is slow to come back
+
+
+def test_a_conflict_costs_a_release_on_mysql_one_round_trip_and_wakes_nobody(
+    mysql_queue: MySqlQueue, sent: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    locks = mysql_queue.holders_waits._locks
+    holder = mysql_queue.team[0]
+    write = locks.write_and_release
+    is_held: list[bool] = []
+    locks.write_and_release = lambda *args: is_held.append(mysql_queue.has_advisory_lock(holder)) or write(*args)
+    monkeypatch.setattr(DocumentClient, "_is_outdated", lambda *args: False)  # its copy lacks the last enter
+    sent.clear()
+    mysql_queue.hand_over()
+    assert sent == ["UPDATE", "UPDATE"]
+    assert is_held == [True, True]
+
+
+def test_a_hand_over_on_mysql_after_a_long_hold_does_not_rely_on_the_idle_connection(
+    mysql_queue: MySqlQueue, sent: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(advisory_waits, "FRESH_S", 0.0)
+    sent.clear()
+    mysql_queue.hand_over()
+    assert sent == ["SELECT", "UPDATE", "LOCKS"]
+
+
+@pytest.mark.parametrize("is_executed", [False, True])
+def test_a_release_on_mysql_survives_the_end_of_its_connection(mysql_queue: MySqlQueue, is_executed: bool) -> None:
+    locks = mysql_queue.holders_waits._locks
+    write = locks.write_and_release
+
+    def write_without_reply(*args: Any) -> Any:
+        if is_executed:
+            write(*args)
+        locks._connection._connection._sock.shutdown(socket.SHUT_RDWR)
+        return write(*args)
+
+    locks.write_and_release = write_without_reply
+    mysql_queue.hand_over()
+    assert locks._connection.closed
+
+
+def test_a_hand_over_on_mysql_works_where_a_request_may_have_only_one_statement(
+    request: pytest.FixtureRequest, sent: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pymysql.constants.CLIENT.MULTI_STATEMENTS", 0)
+    mysql_queue = request.getfixturevalue("mysql_queue")
+    sent.clear()
+    mysql_queue.hand_over()
+    assert sent == ["SELECT", "UPDATE", "LOCKS", "SELECT"]
 
 
 def test_a_hand_over_on_kubernetes_takes_two_writes(kubernetes_url: str, sent: list[str]) -> None:

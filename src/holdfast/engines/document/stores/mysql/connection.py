@@ -88,11 +88,11 @@ def wants_tls(connection: Any) -> bool:
     return bool(getattr(connection, "_ssl_required", connection.ssl))
 
 
-def _log_in(settings: dict[str, Any], timeout_s: float) -> Any:
+def _log_in(settings: dict[str, Any], timeout_s: float, flags: int) -> Any:
     def connect(password: bytes) -> Any:
         arguments: dict[str, Any] = dict.fromkeys(("connect_timeout", "read_timeout", "write_timeout"), timeout_s)
         arguments |= settings | {"password": password}
-        return _PyMySqlConnection(**arguments, autocommit=None, charset="utf8mb4", client_flag=CLIENT.FOUND_ROWS)
+        return _PyMySqlConnection(**arguments, autocommit=None, charset="utf8mb4", client_flag=flags)
 
     password = settings.get("password", b"")
     try:
@@ -105,9 +105,14 @@ def _log_in(settings: dict[str, Any], timeout_s: float) -> Any:
 
 
 class MySqlConnection:
-    """A connection for one thread at a time. ``settings`` are for PyMySQL, ``where`` and ``table`` for messages."""
+    """A connection for one thread at a time. ``settings`` are for PyMySQL, ``where`` and ``table`` for messages.
 
-    def __init__(self, settings: dict[str, Any], where: str, table: str, timeout_s: float) -> None:
+    With ``batches``, one request may have several statements.
+    """
+
+    def __init__(
+        self, settings: dict[str, Any], where: str, table: str, timeout_s: float, *, batches: bool = False
+    ) -> None:
         self.closed = False
         self.is_reusable = False
         self.on_demoted: Callable[[MySqlConnection], None] | None = None
@@ -118,8 +123,9 @@ class MySqlConnection:
         self._pid = os.getpid()
         began = monotonic()
         timeout_s = max(1.0, timeout_s)
+        flags = CLIENT.FOUND_ROWS | (CLIENT.MULTI_STATEMENTS if batches else 0)
         try:
-            self._connection: Any = _log_in(settings, timeout_s)
+            self._connection: Any = _log_in(settings, timeout_s, flags)
         except pymysql.err.MySQLError as error:
             raise self._refusal(error) or Unavailable(self._text(error)) from error
         except (struct.error, IndexError, ValueError, UnboundLocalError) as error:
@@ -152,19 +158,25 @@ class MySqlConnection:
         self._check_s = max(1.0, self._checked_at - began)  # a distant server is not a dead one
 
     def send(self, statement: str, values: Sequence[str], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
-        """Run an SQL statement. Return the number of rows that it found or changed, and the rows."""
+        """Run an SQL statement. Return the number of rows that it found or changed, and the rows.
+
+        Of several statements, return the first one's number, and the rows of all.
+        """
         self._connection._read_timeout = self._connection._write_timeout = max(0.01, timeout_s)
         self.is_reusable = False  # if this is interrupted, half a request may have been sent, or the reply still come
         try:
             with self._connection.cursor() as cursor:
-                result = cursor.execute(statement % tuple(map(self._literal, values))), cursor.fetchall()
+                count = cursor.execute(statement % tuple(map(self._literal, values)))
+                rows = cursor.fetchall()
+                while cursor.nextset():
+                    rows = (*rows, *cursor.fetchall())
         except pymysql.err.MySQLError as error:
             raise_interruption(error)  # PyMySQL takes a time limit's TimeoutError for a lost connection
             # Only the server has these numbers, and its error ends the reply.
             self.is_reusable = number_of(error) in ANSWERS or self._refusal(error) is not None
             raise
         self.is_reusable = True
-        return result
+        return count, rows
 
     def _literal(self, value: str) -> str:
         # PyMySQL's escaping is slow on JSON, since it escapes every double quote.

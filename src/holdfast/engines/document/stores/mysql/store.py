@@ -16,12 +16,13 @@ from pymysql.constants import ER  # type: ignore[import-untyped]
 from ....._util.clock import monotonic
 from .....errors import Misuse, OutcomeUnknown, Unavailable, shown
 from ....common.facts import ServerAccess
-from ...store import AdvisoryLocks, Document
+from ...store import AdvisoryLocks, Document, DocumentStore
 from ..server_store import ServerStore, version_of
 from .connection import REFUSED, MySqlConnection, number_of
-from .named_locks import NamedLocks
+from .named_locks import BatchedNamedLocks, NamedLocks, takes_batches
 from .pool import ShrinkingPool
 from .settings import parse_url, settings_of
+from .statements import READ, REPLACE
 from .switchover import Primaries
 
 CREATE = """
@@ -73,7 +74,7 @@ class MySqlStore(ServerStore):
         return ShrinkingPool(self._connect, f"MySQL at {self.where}")
 
     def read(self, key: str, timeout_s: float) -> Document | None:
-        rows = self._query("SELECT document, version FROM {table} WHERE name = %s", (key,), timeout_s)
+        rows = self._query(READ, (key,), timeout_s)
         return Document(*rows[0]) if rows else None
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
@@ -81,8 +82,7 @@ class MySqlStore(ServerStore):
         if version is None:
             statement = "INSERT INTO {table} (name, version, document) VALUES (%s, %s, %s)"
             return new if self._execute(statement, (key, new, text), timeout_s) else None
-        statement = "UPDATE {table} SET version = %s, document = %s WHERE name = %s AND version = %s"
-        return new if self._execute(statement, (new, text, key, version), timeout_s) else None
+        return new if self._execute(REPLACE, (new, text, key, version), timeout_s) else None
 
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
         return self._execute("DELETE FROM {table} WHERE name = %s AND version = %s", (key, version), timeout_s) == 1
@@ -160,8 +160,8 @@ class MySqlStore(ServerStore):
                 f"can run: {command}"
             ) from error
 
-    def _connect(self, timeout_s: float) -> MySqlConnection:
-        connection = MySqlConnection(self._settings, self.where, self.table, timeout_s)
+    def _connect(self, timeout_s: float, *, batches: bool = False) -> MySqlConnection:
+        connection = MySqlConnection(self._settings, self.where, self.table, timeout_s, batches=batches)
         self._is_cluster |= connection.is_cluster
         self.continuity.is_reached = True
         connection.on_demoted = self._primaries.keep_demoted
@@ -174,7 +174,19 @@ class MySqlStore(ServerStore):
         return connection
 
     def advisory_locks(self, timeout_s: float) -> AdvisoryLocks:
-        return NamedLocks(self._connect(timeout_s))
+        if self._is_cluster:  # it has no single primary, by which to tell that a connection is still the right one
+            return NamedLocks(self._connect(timeout_s))
+        connection = self._connect(timeout_s, batches=True)
+        if not takes_batches(connection, timeout_s):
+            connection.close()
+            return NamedLocks(self._connect(timeout_s))
+
+        def stands_in_for(backend: DocumentStore) -> bool:
+            # A wrapper or a subclass may change keys or texts, so its `read` and `write` must be called.
+            is_this_store = backend is self and type(self) is MySqlStore
+            return is_this_store and self._primaries.is_current(connection)
+
+        return BatchedNamedLocks(connection, self.table, stands_in_for)
 
     def close(self) -> None:
         self._pool.close()

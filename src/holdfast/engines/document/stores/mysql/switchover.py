@@ -37,11 +37,15 @@ class Primaries:
         is_replica = connection.is_read_only and not connection.is_cluster
         return is_replica and last is not None and connection.origin != last.origin
 
+    def is_current(self, connection: MySqlConnection) -> bool:
+        """Return whether ``connection`` leads to the primary that this client has last seen."""
+        last = self._last
+        return last is not None and connection.origin == last.origin
+
     def keep_demoted(self, connection: MySqlConnection) -> None:
         """Take over a connection to a read-only server that is being closed, if that server was the last primary."""
-        last = self._last
         # Without a binary log, the server could prove nothing.
-        if last is not None and connection.origin == last.origin and connection.has_binary_log:
+        if self.is_current(connection) and connection.has_binary_log:
             with self._mutex:
                 self.close()
                 self._demoted = connection.handed_over()
