@@ -52,7 +52,7 @@ def _legend(canvas: Canvas, subjects: Sequence[str]) -> None:
 
 
 def _panel(canvas: Canvas, outcomes: Sequence[Outcome], subjects: Sequence[str], *, left: float, bottom: float) -> None:
-    most_offered = _round_up(max(outcome.offered_per_s for outcome in outcomes))
+    most_offered = _round_up(max(outcome.load.arrivals_per_s for outcome in outcomes))
     most_served = _round_up(max(outcome.served_per_s for outcome in outcomes))
     for part in (0, 0.5, 1):
         y = bottom - part * PLOT_HEIGHT
@@ -64,7 +64,7 @@ def _panel(canvas: Canvas, outcomes: Sequence[Outcome], subjects: Sequence[str],
     y_scale = PLOT_HEIGHT / most_served
     for index, subject in enumerate(subjects):
         points = sorted(
-            (left + outcome.offered_per_s * x_scale, bottom - outcome.served_per_s * y_scale)
+            (left + outcome.load.arrivals_per_s * x_scale, bottom - outcome.served_per_s * y_scale)
             for outcome in outcomes
             if outcome.load.subject == subject
         )

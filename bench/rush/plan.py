@@ -104,6 +104,7 @@ def locks(engine: RushEngine, is_quick: bool) -> list[Row]:
 def peers(engine: RushEngine, is_quick: bool) -> list[Row]:
     with engine.serve() as url:
         series = _Series(url)
+        crew.measure(url, RUSH.calm())  # a new server is slow at first
         for peer in engine.peers:
             load = replace(RUSH, subject=peer, api="tasks" if peer in OF_TASKS else "threads")
             series.add(load)

@@ -49,11 +49,6 @@ class Subject(NamedTuple):
     use: Callable[..., Any]
 
 
-def bystander_ttl_s(url: str) -> float | None:
-    """Return a TTL that ends within a load unless it is renewed. On ZooKeeper, the session decides."""
-    return None if url.startswith("zookeeper") else 2.0
-
-
 def _blocking_lock(client: holdfast.Client, name: str, timeout_s: float | None, work: Callable[[str], None]) -> None:
     with client.lock(name, timeout_s=timeout_s):
         work(name)

@@ -15,6 +15,8 @@ import holdfast.aio
 from .load import Load
 
 BYSTANDER_PAUSE_S = 0.2
+BYSTANDER_TTL_S = 2.0
+"""So short that a lease ends within a load unless it is renewed."""
 
 
 class Refused(Exception):

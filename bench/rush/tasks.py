@@ -14,8 +14,8 @@ from multiprocessing.connection import Connection
 import holdfast.aio
 
 from .load import WORK_S, Load
-from .subjects import OF_TASKS, bystander_ttl_s
-from .tally import BYSTANDER_PAUSE_S, Hold, Refused, Tally
+from .subjects import OF_TASKS
+from .tally import BYSTANDER_PAUSE_S, BYSTANDER_TTL_S, Hold, Refused, Tally
 
 
 async def serve(url: str, prefix: str, loads: Sequence[Load], pipe: Connection, *, has_bystander: bool) -> None:
@@ -26,9 +26,8 @@ async def serve(url: str, prefix: str, loads: Sequence[Load], pipe: Connection, 
         leases = []
         has_bystander = has_bystander and isinstance(client, holdfast.aio.Client)
         if has_bystander:
-            ttl_s = bystander_ttl_s(url)
-            leases.append(await stack.enter_async_context(client.lock(f"{prefix}-held", ttl_s=ttl_s)))
-            leases.append(await client.election(f"{prefix}-led", ttl_s).campaign())
+            leases.append(await stack.enter_async_context(client.lock(f"{prefix}-held", ttl_s=BYSTANDER_TTL_S)))
+            leases.append(await client.election(f"{prefix}-led", BYSTANDER_TTL_S).campaign())
         for load in loads:
             await _Crowd(client, prefix, Tally(load, leases)).run(pipe, has_bystander)
 

@@ -12,8 +12,8 @@ from multiprocessing.connection import Connection
 import holdfast
 
 from .load import WORK_S, Load
-from .subjects import OF_THREADS, bystander_ttl_s
-from .tally import BYSTANDER_PAUSE_S, Hold, Tally, sleep_until
+from .subjects import OF_THREADS
+from .tally import BYSTANDER_PAUSE_S, BYSTANDER_TTL_S, Hold, Tally, sleep_until
 
 
 def serve(url: str, prefix: str, loads: Sequence[Load], pipe: Connection, *, has_bystander: bool) -> None:
@@ -24,9 +24,8 @@ def serve(url: str, prefix: str, loads: Sequence[Load], pipe: Connection, *, has
         leases = []
         has_bystander = has_bystander and isinstance(client, holdfast.Client)
         if has_bystander:
-            ttl_s = bystander_ttl_s(url)
-            leases.append(stack.enter_context(client.lock(f"{prefix}-held", ttl_s=ttl_s)))
-            leases.append(stack.enter_context(client.election(f"{prefix}-led", ttl_s).campaign()))
+            leases.append(stack.enter_context(client.lock(f"{prefix}-held", ttl_s=BYSTANDER_TTL_S)))
+            leases.append(stack.enter_context(client.election(f"{prefix}-led", BYSTANDER_TTL_S).campaign()))
         for load in loads:
             _Crowd(client, prefix, Tally(load, leases)).run(pipe, has_bystander)
 
