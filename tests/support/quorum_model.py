@@ -88,8 +88,10 @@ class Requests:
     """The requests of a client, as data."""
 
     take: Message = ("take",)
-    undo: Message = ("undo",)
     state: Message = ("state",)
+
+    def undo(self, score: bytes = b"") -> Message:
+        return ("undo",)
 
     def store_token(self, number: int) -> Message:
         return ("store_token", number)
@@ -165,7 +167,7 @@ _alike: dict[Any, History] = {}
 def step(operation: str, size: int, rounds: History) -> Any:
     """Run the real protocol with the replies of these rounds. Return its next `QuorumRound`, or its outcome."""
     if operation == "take":
-        running: Any = protocol.take(size, REQUESTS, False, lambda: 0.0)
+        running: Any = protocol.take(size, REQUESTS, None, lambda: 0.0)
     else:
         running = protocol.renew(size, ("renew",), [("me", REQUESTS, int(operation))])
     try:
@@ -261,7 +263,7 @@ class Checker:
             outcome = step(client.operation, size, client.rounds)
             if not isinstance(outcome, QuorumRound):
                 return self.end(runtime._replace(columns=columns), who, client, outcome)
-            if set(outcome.bodies.values()) == {REQUESTS.undo}:
+            if set(outcome.bodies.values()) == {REQUESTS.undo()}:
                 return self.over(runtime._replace(columns=columns), who, client)
             client = client._replace(rounds=same_history(client.operation, size, client.rounds, outcome))
             lease = len(client.valid) - 1

@@ -44,7 +44,8 @@ class Node(ScriptServer):
         return self.ask(script, [*_keys(lock), f"{lock}:x:{id}"], *arguments, *more)
 
     def take(self, id: str, **options: Any) -> str:
-        return str(self.claim(scripts.TAKE, id, **options))
+        """Return the reply without a waiter's score."""
+        return " ".join(self.claim(scripts.TAKE, id, **options).split()[:3])
 
     def grant(self, id: str, **options: Any) -> int:
         kind, token, _ = self.take(id, **options).split()
@@ -54,8 +55,8 @@ class Node(ScriptServer):
     def store_token(self, id: str, token: int, **options: Any) -> bool:
         return bool(self.claim(scripts.STORE_TOKEN, id, token, **options))
 
-    def undo(self, id: str, **options: Any) -> bool:
-        return bool(self.claim(scripts.UNDO, id, **options))
+    def undo(self, id: str, score: str = "", **options: Any) -> bool:
+        return bool(self.claim(scripts.UNDO, id, score, **options))
 
     def regrant(self, id: str, token: int, strict: bool = False, **options: Any) -> bool:
         return bool(self.claim(scripts.REGRANT, id, token, int(strict), **options))
@@ -370,6 +371,38 @@ def test_a_waiter_that_leaves_in_its_turn_is_not_queued_again(node: Node) -> Non
     node.leave("a"), node.leave("b")
     node.now_s += 1.0
     assert node.take("c") == f"G {token + 1} 0"
+
+
+def test_a_node_that_the_holder_lacked_wakes_the_next_waiter_at_the_release(node: Node) -> None:
+    queue(node, "failed", "holder", "next")
+    node.undo("failed")
+    node.messages()
+    node.leave("holder")
+    assert node.messages() == [("to next", "anext")]
+    assert node.take("failed") == "W 100 1"
+
+
+def test_waiters_that_leave_do_not_prolong_the_turn_of_another(node: Node) -> None:
+    queue(node, "a", "dead", "b", "c")
+    node.leave("a")
+    node.now_s += 3 * TICK_S
+    node.leave("b")
+    node.now_s += TICK_S
+    node.grant("c")
+
+
+def test_an_undone_grant_returns_to_the_place_of_its_score(node: Node) -> None:
+    queue(node, "a", "b", "c")
+    node.leave("a"), node.grant("b")
+    assert node.undo("b", score="1")
+    assert node.waiters() == ["b", "c"]
+
+
+def test_a_late_score_does_not_queue_a_waiter_that_has_left(node: Node) -> None:
+    queue(node, "a", "b")
+    node.leave("b")
+    node.undo("b", score="1")
+    assert node.command("KEYS", "x:w") == []
 
 
 def test_no_claim_lasts_longer_than_its_ttl_after_the_clock_was_set_back(node: Node) -> None:

@@ -331,7 +331,7 @@ def test_a_node_of_the_model_answers_as_the_scripts_do(three: Three) -> None:
         direct = Direct(url, f"agree {next(names)}")
         try:
             first = direct.ask(direct.attempt(9).take)[0]
-            direct.ask(direct.attempt(9).undo)
+            direct.ask(direct.attempt(9).undo(b""))
             base = int(first.split(b" ")[1])
             model = Node(number=base)
             for step, who in steps:

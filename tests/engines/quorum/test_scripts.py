@@ -6,6 +6,8 @@ The nodes are databases of the simulator's Redis server, whose clock the tests s
 from __future__ import annotations
 
 import contextlib
+import itertools
+from collections import Counter
 from collections.abc import Collection
 from typing import Any, TypeVar
 
@@ -41,6 +43,7 @@ class Quorum:
         self.delays_s = [0.0, 0.0, 0.0]
         self.away: Collection[int] = ()
         self.silent: Collection[int] = ()
+        self.rounds = 0
         self.signals: list[bytes] = []
         self.undelivered: list[Any] = []
         """The requests that were sent to silent nodes."""
@@ -49,6 +52,7 @@ class Quorum:
         return request.parse(run(self.nodes.with_readmission(request.body.start, lambda: False), self.exchange))
 
     def exchange(self, round: QuorumRound) -> list[Any]:
+        self.rounds += 1
         sent, received = self.now, RoundReplies(self.nodes, round, lambda: self.now, self.now + HOUR_S)
         self.undelivered += [body for node, body in round.bodies.items() if node in self.silent]
         for node in sorted(set(round.bodies) - set(self.silent), key=self.delays_s.__getitem__):
@@ -341,3 +345,74 @@ def test_an_operator_who_ends_the_pause_readmits_an_emptied_majority(quorum: Quo
         database.forget()
     quorum.call(quorum.engine._board.end_pause())
     assert all(map(quorum.has_vote, range(3)))
+
+
+def enter_together(quorum: Quorum, orders: list[str]) -> None:
+    """Let waiters enter whose requests reach each node in its own order. A waiter's id is one letter."""
+    for node, order in enumerate(orders):
+        for id in order:
+            quorum.execute(node, quorum.engine._attempt(LOCK, Claim(id, 1, 10.0, "inbox"), 0, waits=True).take)
+    for id in orders[0]:
+        assert quorum.enter(id) is State.WAITING  # which gets the same replies
+
+
+def hand_over(quorum: Quorum, holder: str) -> str:
+    """Release the lock, and return the waiter that has it two round trips later, without a poll."""
+    quorum.signals.clear()
+    quorum.rounds = 0
+    quorum.leave(holder)
+    woken = [signal[1:].decode() for signal, nodes in Counter(quorum.signals).items() if nodes >= 2]
+    assert len(woken) == 1, f"no majority has woken one waiter: {quorum.signals}"
+    assert quorum.renew(woken[0]) is State.ADMITTED
+    assert quorum.rounds == 2
+    return woken[0]
+
+
+ORDERS = ["".join(order) for order in itertools.permutations("abc")]
+
+
+@pytest.mark.parametrize("second", ORDERS)
+@pytest.mark.parametrize("third", ORDERS)
+def test_a_hand_over_takes_two_round_trips_in_whatever_order_waiters_reach_the_nodes(
+    quorum: Quorum, second: str, third: str
+) -> None:
+    enter_together(quorum, ["abc", second, third])
+    quorum.enter("Later")  # its id would put it first
+    holders = ["holder"]
+    for _ in range(4):
+        holders.append(hand_over(quorum, holders[-1]))
+    assert holders[-1] == "Later"
+
+
+def test_a_waiter_sends_one_round_if_the_nodes_agree_on_the_order(quorum: Quorum) -> None:
+    quorum.rounds = 0
+    quorum.delays_s = [0.0, 0.001, 0.001]
+    for id in "abc":
+        quorum.enter(id)
+    assert quorum.rounds == 3
+
+
+def test_a_waiter_that_has_missed_its_turn_on_one_node_keeps_its_place(quorum: Quorum) -> None:
+    enter_together(quorum, ["ab"] * 3)
+    (waiters,) = quorum.databases[0].execute(pack("KEYS", "*:w"), 1)[0][0]
+    quorum.databases[0].execute(pack("ZINCRBY", waiters, "10", "a"), 1)
+    assert quorum.renew("a") is State.WAITING
+    quorum.away = [2]
+    assert hand_over(quorum, "holder") == "a"
+
+
+def test_a_waiter_that_has_missed_its_turn_on_all_nodes_stays_at_the_end(quorum: Quorum) -> None:
+    enter_together(quorum, ["abc"] * 3)
+    quorum.leave("holder")
+    quorum.now += 0.2
+    assert quorum.renew("b") is State.ADMITTED
+    quorum.delays_s = [0.0, 0.0, 0.001]  # so the last node gets an undo, with the score
+    assert quorum.renew("a") is State.WAITING
+    quorum.away = [0]
+    assert hand_over(quorum, "b") == "c"
+
+
+def test_a_waiter_that_gives_up_in_its_turn_hands_the_turn_on(quorum: Quorum) -> None:
+    enter_together(quorum, ["ab"] * 3)
+    quorum.leave("holder")
+    assert hand_over(quorum, "a") == "b"

@@ -34,6 +34,7 @@ from .links import QuorumLink
 from .losses import QuorumLosses
 from .nodes import NODE_KEYS, READMISSION, QuorumNodes, targets_at, warn_if_even
 from .nodes import QuorumOperation as QuorumOperation
+from .order import WaiterScore
 from .rounds import Operation, run_on_majority
 
 CAPABILITIES = Capabilities(
@@ -86,7 +87,7 @@ class QuorumEngine:
         self.continuity.board = self._board
         self._namespace = namespace
         self._attempts = itertools.count(1)
-        self._waiting: set[str] = set()  # the ids of this client's claims that are still waiting
+        self._waiting: dict[str, WaiterScore] = {}  # by the ids of this client's claims that are still waiting
         self._tokens: OrderedDict[str, int] = OrderedDict()  # by the id of each admitted claim
 
     def blocking_link(self) -> BlockingLink:
@@ -107,15 +108,17 @@ class QuorumEngine:
 
     def _take(self, nodes: QuorumNodes, turnstile: Turnstile, claim: Claim, *, waits: bool) -> Operation[ClaimStatus]:
         # A claim that already waits stays in the nodes' queues, so a repetition with nowait must not call it BUSY.
-        waits = waits or claim.id in self._waiting
+        score = self._waiting.get(claim.id)
+        if waits and score is None:
+            score = WaiterScore()
         yield from self._board.stamp()
         yield from nodes.announce(claim.ttl_s * 1000)
-        attempt = self._attempt(turnstile, claim, next(self._attempts), waits)
-        status = yield from protocol.take(nodes.size, attempt, waits, nodes.random)
-        if status.state is State.WAITING:
-            self._waiting.add(claim.id)
+        attempt = self._attempt(turnstile, claim, next(self._attempts), waits=score is not None)
+        status = yield from protocol.take(nodes.size, attempt, score, nodes.random)
+        if status.state is State.WAITING and score is not None:
+            self._waiting[claim.id] = score
         else:
-            self._waiting.discard(claim.id)
+            self._waiting.pop(claim.id, None)
         self._remember_token(claim.id, status)
         return status
 
@@ -135,14 +138,14 @@ class QuorumEngine:
         body = ScriptCall(scripts.LEAVE, 10, _SIX + self._keys(turnstile, claim_id) + rest)
 
         def start(nodes: QuorumNodes) -> Operation[bool]:
-            self._waiting.discard(claim_id)
+            self._waiting.pop(claim_id, None)
             self._tokens.pop(claim_id, None)
             return protocol.leave(nodes.size, body)
 
         return _request("leave", start, claim_id=claim_id)
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
-        waiting = {claim.id for _, claim in items if claim.id in self._waiting}  # other threads change that set
+        waiting = {claim.id for _, claim in items if claim.id in self._waiting}  # other threads change that dict
         held = [(turnstile, claim) for turnstile, claim in items if claim.id not in waiting]
         for start in range(0, len(held), RENEW_BATCH):
             batch = held[start : start + RENEW_BATCH]
@@ -257,9 +260,8 @@ class _ClaimAttempt:
         ))  # fmt: skip
         self.take = ScriptCall(scripts.TAKE, 15, self._rest)
 
-    @property
-    def undo(self) -> ScriptCall:
-        return ScriptCall(scripts.UNDO, 15, self._rest)
+    def undo(self, score: bytes) -> ScriptCall:
+        return ScriptCall(scripts.UNDO, 16, self._rest + bulk(score))
 
     def store_token(self, number: int) -> ScriptCall:
         return ScriptCall(scripts.STORE_TOKEN, 16, self._rest + bulk(b"%d" % number))

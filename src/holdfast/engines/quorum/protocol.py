@@ -50,6 +50,7 @@ from typing import Any, Protocol
 
 from ...errors import OutcomeUnknown, Unavailable
 from ...model import ClaimStatus, State
+from .order import WaiterScore
 from .rounds import (
     Operation,
     QuorumRound,
@@ -85,14 +86,17 @@ class ClaimRequests(Protocol):
 
         - ``G token wanted``: it is granted. ``wanted`` is 1 if others wait, else 0.
         - ``H token wanted``: this claim already held it.
-        - ``W left_ms place``: it is held for ``left_ms`` unless renewed, and ``place`` claims wait ahead.
+        - ``W left_ms place score``: it is held for ``left_ms`` unless renewed, and ``place`` claims wait ahead. Only a
+          claim that waits gets a ``score``, which `order` explains.
         - ``B``: the claim has a tombstone.
         """
         ...
 
-    @property
-    def undo(self) -> Any:
-        """The request that releases what this attempt acquired, unless a later attempt or a renewal relies on it."""
+    def undo(self, score: bytes) -> Any:
+        """Return the request that releases what this attempt acquired, unless a later one or a renewal relies on it.
+
+        It also gives the waiter ``score``, unless that is empty.
+        """
         ...
 
     def store_token(self, number: int) -> Any:
@@ -127,11 +131,13 @@ def is_decided(replies: Replies) -> bool:
     return has_failed and answers_are_decided(replies)
 
 
-def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], float]) -> Operation[ClaimStatus]:
+def take(
+    size: int, requests: ClaimRequests, score: WaiterScore | None, random: Callable[[], float]
+) -> Operation[ClaimStatus]:
     """Try once to acquire a lock on a majority.
 
-    A failed attempt is undone on the nodes that granted it or still may. With ``waits``, the status then says when to
-    try again.
+    A failed attempt is undone on the nodes that granted it or still may. A claim that waits has a ``score``, and its
+    status then says when to try again.
     """
     replies = yield QuorumRound(everywhere(size, requests.take), is_decided)
     numbers = granted(replies)
@@ -148,14 +154,17 @@ def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], f
     # keeps others waiting until it expires.
     doubtful = [node for node, reply in enumerate(replies) if reply is None or node in numbers]
     doubtful += [node for node, reply in enumerate(replies) if isinstance(reply, OutcomeUnknown)]
+    if score is not None and score.choose(replies):
+        doubtful = list(range(size))  # the undo also brings the nodes' queues into one order
     if doubtful:
+        undo = requests.undo(b"" if score is None else score.chosen)
         sure = [node for node in doubtful if node in numbers]
-        yield QuorumRound(dict.fromkeys(doubtful, requests.undo), answered_by(sure))
+        yield QuorumRound(dict.fromkeys(doubtful, undo), answered_by(sure))
     if sum(reply == b"B" for reply in replies) > size - majority(size):
         return ClaimStatus(State.TOMBSTONED)
     if answered < majority(size):
         raise majority_error("enter", replies)
-    if not waits:
+    if score is None:
         return ClaimStatus(State.BUSY)
     return ClaimStatus(State.WAITING, check_in_s=check_in_s(replies, random))
 
@@ -173,7 +182,7 @@ def check_in_s(replies: Replies, random: Callable[[], float]) -> float:
     place = 0
     for reply in replies:
         if type(reply) is bytes and reply[:1] == b"W":
-            _, left_ms, at = reply.split(b" ")
+            _, left_ms, at, _ = reply.split(b" ")
             left_s.append(int(left_ms) / 1000)
             place = max(place, int(at))
         elif is_answer(reply):

@@ -20,7 +20,7 @@ server's clock. Counters never expire. To limit how many there are, several lock
 Each lock has keys with these suffixes:
 
     h   the current holder; the key expires with the holder's lease
-    w   a sorted set of the waiters, in order of arrival
+    w   a sorted set of the waiters, by the scores that `order` explains
     c   a hash with the details of the waiters
     x   a claim's tombstone
 

@@ -76,10 +76,10 @@ local function waiter(c, id)
   return one
 end
 
--- Put a waiter at the end of the queue, also if the clock was set back.
+-- Put a waiter at the end of the queue. Nodes that have the same queue give it the same score.
 local function append(w, id)
   local last = tonumber(call('ZRANGE', w, -1, -1, 'WITHSCORES')[2]) or 0
-  call('ZADD', w, string.format('%.3f', math.max(now, last + 0.001)), id)
+  call('ZADD', w, string.format('%.0f', math.floor(last) + 1), id)
 end
 
 -- Add a waiter to the queue, or renew its lease without changing its position. `since` dates an earlier wait.

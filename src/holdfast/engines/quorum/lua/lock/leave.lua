@@ -13,6 +13,14 @@ forget(w, c, id)
 if ours then
   call('DEL', h)
   nudge(w, c, true)
+elseif there == 1 and not held then
+  -- The claim has held the lock on the other nodes, or gives up in its turn. Either way, the next waiter needs this
+  -- node's signal. Another waiter's turn is not begun anew, or a dead waiter could keep it for ever.
+  local turn = call('HGET', c, NEXT)
+  if not turn or unpack(turn)[1] == id then
+    call('HDEL', c, NEXT)
+    nudge(w, c, true)
+  end
 end
 if bury == '1' or there == 0 then call('SET', KEYS[6], there, 'PX', ARGV[3]) end
 return publish(there)

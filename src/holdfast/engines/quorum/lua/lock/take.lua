@@ -11,8 +11,9 @@ if ours then  -- keep the latest attempt, so that a delayed earlier one cannot u
 end
 if held or is_kept(w, c, id) then
   if held then want(h, held) end
-  if waits == '1' then await(w, c, id, ttl, channel, owner, payload) end
-  return publish(waiting(held, w, id))
+  if waits ~= '1' then return publish(waiting(held, w, id)) end
+  await(w, c, id, ttl, channel, owner, payload)
+  return publish(waiting(held, w, id) .. ' ' .. (call('ZSCORE', w, id) or 0))
 end
 local number = number_of(shard) + 1
 raise(shard, number)
