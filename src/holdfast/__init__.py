@@ -18,7 +18,7 @@ import time
 
 from ._migration import old_paths as _old_paths
 
-__version__ = "0.2.0"
+__version__ = "0.3.0.dev0"
 
 # redis-py and some engines import this module, which Python refuses once the main thread has ended. Another thread may
 # connect only then.

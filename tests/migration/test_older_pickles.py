@@ -82,6 +82,7 @@ OBJECTS = {
             )
         ),
     ],
+    "fifth": ["(lambda error: setattr(error, 'held_back_s', 2.0) or error)(holdfast.AcquireTimeout('paused'))"],
 }
 """What can be pickled, by the first release that could. `pickled.make` evaluates it."""
 
@@ -141,8 +142,9 @@ def test_each_public_class_of_an_earlier_release_is_loaded_with_all_its_fields_i
     assert wrong == {}, MEND
 
 
-def test_the_release_before_loads_the_pickles_of_this_one() -> None:
-    assert answer_of(RELEASES[-1]).differences == {}
+@pytest.mark.parametrize("release", since("fourth"))
+def test_each_numbered_release_loads_the_pickles_of_this_one(release: str) -> None:
+    assert answer_of(release).differences == {}
 
 
 def test_the_third_release_loads_the_pickles_of_this_one() -> None:

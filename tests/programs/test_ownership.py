@@ -16,7 +16,8 @@ import pytest
 import holdfast
 from holdfast import AcquireTimeout, LeaseLost, Misuse, aio
 from tests.programs.holding import WRAPPERS, PassingOn, async_with, blocking_with, wrapper_factory
-from tests.support.releases import RELEASES
+
+BEFORE_FIFTH = ("first", "second", "third", "fourth")
 
 
 def failing(parameter, *releases):
@@ -87,7 +88,7 @@ def test_a_release_that_may_be_the_callers_second_is_refused_and_a_new_thread_ca
     assert is_free(hf)
 
 
-@pytest.mark.fails_on("first", "fourth")
+@pytest.mark.fails_on("first", "fourth", "fifth")
 @pytest.mark.corrected("a second release freed the lease that an ended thread had handed on")
 def test_a_thread_that_has_had_the_lock_frees_what_an_ended_thread_has_left(hf):
     lock = hf.lock("x")
@@ -115,7 +116,7 @@ def test_a_release_after_a_failed_acquire_does_not_free_the_holder(hf):
         assert lease.is_held
 
 
-@pytest.mark.fails_on(*RELEASES)
+@pytest.mark.fails_on(*BEFORE_FIFTH)
 def test_a_release_from_elsewhere_leaves_the_permit_of_a_stack_to_that_stack(hf):
     permits = hf.semaphore("x", 2)
     with contextlib.ExitStack() as stack:
@@ -164,7 +165,7 @@ def test_the_wrappers_of_one_statement_end_in_the_reverse_order(hf):
     assert states == [("HELD", "RELEASED")]
 
 
-@pytest.mark.fails_on(*RELEASES)
+@pytest.mark.fails_on(*BEFORE_FIFTH)
 def test_an_exit_by_hand_is_for_an_entry_by_hand_and_not_for_the_callers_own_block(hf):
     lock = hf.lock("x")
     hf.lose(in_new_thread(lock.__enter__))
@@ -235,7 +236,7 @@ def test_a_block_on_a_shared_wrapper_that_has_acquired_again_leaves_other_thread
         pool.submit(block.close).result()
 
 
-@pytest.mark.fails_on(*RELEASES)
+@pytest.mark.fails_on(*BEFORE_FIFTH)
 def test_a_wrapper_that_shields_its_exit_ends_its_own_permit(url):
     class Shielding(PassingOn):
         async def __aexit__(self, *error):
@@ -257,7 +258,7 @@ def test_a_wrapper_that_shields_its_exit_ends_its_own_permit(url):
 # -- Warnings
 
 
-@pytest.mark.fails_on(*RELEASES)
+@pytest.mark.fails_on(*BEFORE_FIFTH)
 def test_an_acquire_after_a_lost_and_unreleased_lease_warns_once(hf, caplog):
     lock = hf.lock("x")
     for _ in range(3):
@@ -413,7 +414,7 @@ def test_a_block_inside_its_own_block_does_not_wait_until_that_has_lost_its_leas
         pass
 
 
-@pytest.mark.fails_on(*RELEASES)
+@pytest.mark.fails_on(*BEFORE_FIFTH)
 def test_a_program_with_one_thread_waits_for_its_own_lease_to_expire(script):
     source = """
         import holdfast
@@ -467,7 +468,7 @@ def test_a_streamed_response_enters_its_own_reentrant_lock_in_any_task(url, wrap
     assert asyncio.run(main()) == [0, 1, 2, None]
 
 
-@pytest.mark.fails_on(*RELEASES)
+@pytest.mark.fails_on(*BEFORE_FIFTH)
 def test_a_streamed_response_enters_the_reentrant_lock_on_its_stack(client):
     lock = client.lock("x", reentrant=True, timeout_s=0)
 

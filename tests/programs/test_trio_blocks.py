@@ -10,8 +10,8 @@ import trio
 import holdfast
 from holdfast import aio
 
-ALL = ("first", "second", "third", "fourth")
-LOOPS = ["asyncio", pytest.param("trio", marks=pytest.mark.fails_on(*ALL))]
+BEFORE_FIFTH = ("first", "second", "third", "fourth")
+LOOPS = ["asyncio", pytest.param("trio", marks=pytest.mark.fails_on(*BEFORE_FIFTH))]
 
 KINDS = {
     "lock": lambda hf, name: hf.lock(name),
@@ -73,7 +73,10 @@ def test_a_generator_enters_its_consumers_reentrant_lock_and_ends_under_a_timeou
     ("loop", "kind"),
     [
         *(("asyncio", kind) for kind in ("lock", "both")),
-        *(pytest.param("trio", kind, marks=pytest.mark.fails_on(*ALL)) for kind in ("lock", "reentrant", "both")),
+        *(
+            pytest.param("trio", kind, marks=pytest.mark.fails_on(*BEFORE_FIFTH))
+            for kind in ("lock", "reentrant", "both")
+        ),
         pytest.param("trio", "set", marks=pytest.mark.since("fourth")),
     ],
 )
@@ -167,7 +170,7 @@ def test_a_loss_cancels_a_service_that_has_reported_its_start(run):
     run(program)
 
 
-@pytest.mark.fails_on(*ALL)
+@pytest.mark.fails_on(*BEFORE_FIFTH)
 def test_a_loss_reaches_the_consumer_of_a_generator_as_lease_lost(run):
     async def consume(hf):
         async with contextlib.aclosing(rows(expiring(hf))) as stream:
@@ -182,7 +185,7 @@ def test_a_loss_reaches_the_consumer_of_a_generator_as_lease_lost(run):
     run(program)
 
 
-@pytest.mark.fails_on(*ALL)
+@pytest.mark.fails_on(*BEFORE_FIFTH)
 def test_a_loss_cancels_nothing_once_the_task_that_entered_has_ended(run):
     async def program(hf):
         stack = contextlib.AsyncExitStack()

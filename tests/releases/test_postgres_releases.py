@@ -48,7 +48,7 @@ def listed_records(hf: holdfast.Client) -> list[str]:
 
 
 @pytest.mark.parametrize("upgrader", ["keeper", "postgres"])
-@pytest.mark.parametrize("release", since("third"))
+@pytest.mark.parametrize("release", ["third", "fourth"])
 def test_no_key_runs_twice_across_the_upgrade_and_no_role_loses_its_access(
     server: PostgresServer, schema: str, release: str, upgrader: str
 ) -> None:
@@ -75,6 +75,20 @@ def test_no_key_runs_twice_across_the_upgrade_and_no_role_loses_its_access(
             guest.lock(f"order:{number}").acquire().release()
     owners = "SELECT proowner::regrole::text FROM pg_proc WHERE pronamespace = %s::regnamespace GROUP BY 1"
     assert server.sql(owners, schema) == [("keeper",)]
+
+
+@pytest.mark.parametrize("release", since("fifth"))
+def test_the_table_of_records_that_an_earlier_release_has_made_is_shared(
+    server: PostgresServer, schema: str, release: str
+) -> None:
+    url = url_of(server, schema, "keeper")
+    older = Peer("sync", url, launcher=launcher(release), patience_s=PATIENCE_S)
+    with closing(older), holdfast.connect(url, patience_s=PATIENCE_S) as hf:
+        older.do("evaluate", "hf.once('a').call(lambda: 'old')")
+        assert [hf.once(key).call(lambda: "new") for key in "ab"] == ["old", "new"]
+        assert older.do("evaluate", "hf.once('b').call(lambda: 'again')") == "new"
+        assert server.sql(f"SELECT count(*) FROM {schema}.mark") == [(2,)]
+        assert listed_records(hf) == ["done:a", "done:b"]
 
 
 def test_a_call_of_a_replaced_function_does_not_set_a_second_record(server: PostgresServer, schema: str) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from holdfast.compat import RedisLock
 from holdfast.engines.redis.engine import RedisEngine
 from holdfast.errors import AcquireTimeout, Misuse
 from holdfast.lab.servers import eventually
@@ -213,6 +214,36 @@ def test_releases_that_know_the_new_layout_take_their_turns_in_it(
         tokens.append(old.answer())
         assert server.client.hget("holdfast:{:lock:x}:h", "v") == b"1.1"
     assert tokens == sorted(set(tokens))
+
+
+@pytest.mark.parametrize("release", since("fifth"))
+def test_redis_locks_of_two_releases_share_one_queue_and_their_tokens(server: LiveRedis, release: str) -> None:
+    def queue_lengths() -> list[int]:
+        return [server.client.zcard(key) for key in server.client.scan_iter("*redis-py:x*", _type="zset")]
+
+    connection = f"__import__('redis').Redis.from_url({server.url!r})"
+    their_lock = f"__import__('holdfast.compat').compat.RedisLock({connection}, 'x')"
+    first, last = (RedisLock(server.client, "x", blocking_timeout=60, thread_local=False) for _ in range(2))
+    with (
+        contextlib.closing(Peer("sync", server.url, launcher=launcher(release))) as old,
+        ThreadPoolExecutor() as threads,
+    ):
+
+        def take_turn() -> Any:
+            with last:
+                return last.fencing_token
+
+        old.do("evaluate", f"setattr(peer, 'lock', {their_lock})")
+        with first:
+            token = first.fencing_token
+            old.order("evaluate", "[peer.lock.acquire(), peer.lock.fencing_token, peer.lock.release()][1]")
+            eventually(lambda: queue_lengths() == [1])
+            ours = threads.submit(take_turn)
+            eventually(lambda: queue_lengths() == [2])
+        later = {old.answer(), ours.result()}  # on a busy machine, a waiter may miss its turn
+    assert len(later) == 2
+    assert min(later) > token
+    assert queue_lengths() == []
 
 
 def test_an_unknown_layout_cannot_be_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:

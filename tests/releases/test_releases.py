@@ -12,6 +12,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
 from importlib.metadata import version
 from typing import Any
 
@@ -19,7 +20,7 @@ import pytest
 
 import holdfast
 from holdfast.engines import resolve
-from holdfast.errors import LeaseLost, Misuse, StaleToken, Unavailable
+from holdfast.errors import KeyReused, LeaseLost, Misuse, StaleToken, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
 from tests.support.engines import DOCUMENT_STORES, EXCLUSIVE, ON_SESSIONS, SHARED
@@ -266,6 +267,24 @@ def a_latch_and_the_records_of_once_are_shared(older: Peer, hf: holdfast.Client)
         assert older.do("evaluate", "hf.once('order 2').call(lambda: 'again')") == {"paid": 2}
 
 
+@beside(since("fifth"), ["sqlite", "redis", "postgres", "etcd", "mysql"])
+def test_typed_and_large_results_of_once_are_shared(release: str, start: Start, hf: holdfast.Client) -> None:
+    def call_in_older(key: str, amount: int) -> str:
+        function = "lambda amount: [__import__('decimal').Decimal(amount), 'old' * 3000]"
+        return older.do("evaluate", f"repr(hf.once({key!r}, same_arguments=True).call({function}, {amount}))")
+
+    def call_here(key: str, amount: int) -> str:
+        return repr(hf.once(key, same_arguments=True).call(lambda amount: [Decimal(amount), "new" * 3000], amount))
+
+    older = start(release)
+    assert call_in_older("theirs", 5) == call_here("theirs", 5) == repr([Decimal(5), "old" * 3000])
+    assert call_here("ours", 5) == call_in_older("ours", 5) == repr([Decimal(5), "new" * 3000])
+    with pytest.raises(KeyReused):
+        call_here("theirs", 6)
+    with pytest.raises(KeyReused):
+        call_in_older("ours", 6)
+
+
 @beside(since("third"), [engine for engine in (*SHARED, *DOCUMENT_STORES) if engine not in EXCLUSIVE])
 def test_two_releases_meet_at_a_barrier_and_see_each_others_weights_and_zones(
     release: str, start: Start, hf: holdfast.Client
@@ -312,7 +331,8 @@ def test_the_functions_of_an_earlier_release_are_replaced_under_its_holders_and_
 
     holder = start(release)
     token, theirs = holder.do("acquire", "x", TTL_S), functions()
-    revisions = {"third": ["revision_4"], "fourth": ["revision_4", "revision_5"]}.get(release, [])
+    added_by = {"third": "revision_4", "fourth": "revision_5", "fifth": "revision_6"}
+    revisions = [revision for first, revision in added_by.items() if release in since(first)]
     assert sorted(name for name in theirs if name.startswith("revision")) == revisions
     assert hf.lock("x").try_acquire() is None
     ours = functions()

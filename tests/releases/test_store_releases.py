@@ -16,11 +16,12 @@ import pytest
 import holdfast
 from holdfast import StoreAdmin
 from holdfast.lab.servers import eventually
-from holdfast.lab.servers.quorum import QuorumServers
+from holdfast.lab.servers.quorum import SYNCED, QuorumServers
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.store.data.map import StoreMap
 from holdfast.store.maintenance import copying, purging
-from tests.support.releases import RELEASES, archive
+from holdfast.store.maintenance.bookmark import Bookmark
+from tests.support.releases import RELEASES, archive, launcher, since
 
 pytestmark = pytest.mark.live
 
@@ -139,7 +140,7 @@ def test_what_an_older_release_has_deleted_is_purged_by_agreement_while_it_runs(
         for key in ("stays", "gone"):
             older.call("set", key, "old")
         older.call("delete", "gone")
-        assert (max(lifetimes()) > 0) == (release != "fourth")  # earlier releases let the mark of a deletion expire
+        assert (max(lifetimes()) > 0) == (release not in since("fourth"))  # the previews let a tombstone expire
         admin.repair()
         assert lifetimes() == [-1] * 3
         monkeypatch.setattr(copying, "GRACE_MS", -10_000)
@@ -202,3 +203,64 @@ def test_a_program_of_an_older_release_follows_other_urls(nodes: QuorumServers, 
                 assert store.get("k") == b"changed"
     finally:
         older.close()
+
+
+@pytest.mark.parametrize("release", since("fifth"))
+def test_an_older_releases_hints_without_values_are_delivered(tmp_path: Path, release: str) -> None:
+    import redis
+
+    def keys_on(server: RedisServer, pattern: str) -> list[bytes]:
+        with redis.Redis(port=server.port) as connection:
+            return connection.keys(pattern)
+
+    with QuorumServers(tmp_path, *SYNCED, count=4) as nodes:
+        absent, *others = nodes.servers
+        with contextlib.closing(OlderUser(urls(nodes), release=release)) as older:
+            older.call("set", "first use", "old")
+            absent.kill()
+            for key in KEYS[:20]:
+                older.call("set", key, "missed")
+            eventually(lambda: any(keys_on(server, "*hints:n0") for server in others))
+        absent.start()
+        StoreAdmin(None, NAME, map=StoreMap.static(urls(nodes), name=NAME)).repair()
+        assert not any(keys_on(server, "*hints:n0") for server in others)
+        with redis.Redis(port=absent.port) as connection:
+            assert {connection.get(key)[-6:] for key in connection.keys("*:key-*")} == {b"missed"}
+
+
+INTERRUPTED_REPAIR = """
+import json, os, sys
+from holdfast import StoreAdmin
+from holdfast.store.data.map import StoreMap
+from holdfast.store.maintenance.bookmark import Bookmark
+
+async def save_and_die(bookmark):
+    await bookmark.save()
+    print(json.dumps([bookmark.pages, bookmark.facts]), flush=True)
+    os._exit(0)
+
+Bookmark.save_if_due = save_and_die
+StoreAdmin(None, "upgraded", map=StoreMap.static(json.loads(sys.argv[1]), name="upgraded")).repair()
+"""
+
+
+@pytest.mark.parametrize("release", since("fifth"))
+def test_the_bookmark_of_an_older_releases_repair_is_read(
+    nodes: QuorumServers, release: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    load = Bookmark.load
+    loaded: list[str] = []
+
+    async def load_and_record(bookmark: Bookmark) -> bool:
+        counts = await load(bookmark)
+        loaded.append(json.dumps([bookmark.pages, bookmark.facts]))
+        return counts
+
+    with holdfast.ShardedStore(urls(nodes), name=NAME, within_s=20.0) as store:
+        store.set_many(dict.fromkeys(KEYS, b"value"))
+    command = [*launcher(release), sys.executable, "-c", INTERRUPTED_REPAIR, json.dumps(urls(nodes))]
+    saved = subprocess.check_output(command, text=True).strip()
+    assert "began_ms" in saved
+    monkeypatch.setattr(Bookmark, "load", load_and_record)
+    StoreAdmin(None, NAME, map=StoreMap.static(urls(nodes), name=NAME)).repair()
+    assert saved in loaded

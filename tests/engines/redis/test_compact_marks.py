@@ -115,7 +115,7 @@ def test_a_full_server_still_shows_and_forgets_a_compact_record(server, compact)
     assert compact.once("order").forget()
 
 
-@pytest.mark.parametrize("release", since("third"))
+@pytest.mark.parametrize("release", ["third", "fourth"])
 def test_an_earlier_release_refuses_a_compact_record_and_its_own_records_count(server, compact, release):
     with contextlib.closing(Peer("sync", server.url, launcher=launcher(release))) as older:
         assert older.do("evaluate", "hf.once('theirs').call(lambda: 'ran')") == "ran"
@@ -124,6 +124,15 @@ def test_an_earlier_release_refuses_a_compact_record_and_its_own_records_count(s
         compact.once("order").call(lambda: "ran")
         with pytest.raises(Misuse, match="newer release"):
             older.do("evaluate", "hf.once('order').call(lambda: 1 / 0)")
+
+
+@pytest.mark.parametrize("release", since("fifth"))
+def test_compact_records_are_shared_with_a_release_that_knows_them(server, compact, release):
+    with contextlib.closing(Peer("sync", server.url, launcher=[*launcher(release), f"{VARIABLE}=2"])) as older:
+        older.do("evaluate", "hf.once('order').call(lambda: 'old')")
+        assert keys_of(server, "order") == [RECORD]
+        assert [compact.once(key).call(lambda: "new") for key in ("order", "ours")] == ["old", "new"]
+        assert older.do("evaluate", "hf.once('ours').call(lambda: 'again')") == "new"
 
 
 def test_an_unknown_layout_is_refused_by_name(monkeypatch):
