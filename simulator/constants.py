@@ -47,6 +47,16 @@ CORE: Choices = {
     "core.session.CLEANUP_S": (0.1, 1.0),
 }
 
+CROWDS: Choices = {
+    "core.crowds.guests.OWN_CLAIMS": (0, 2),
+    "core.crowds.lobby.LEAST_AT_ONCE": (1, 2, 4),
+    "core.crowds.overload.GIVE_UPS": (1, 2, 4),
+    "core.crowds.overload.LASTS_S": (0.1, 0.5, 1.5),
+    "core.crowds.questions.FEW_CLAIMS": (0, 4),
+    "core.crowds.usher.SURVEYED_FROM": (2, 4, 8),
+}
+"""The thresholds of overload. Only runs about crowds draw them, since the others check the exact order of a queue."""
+
 
 def draw(random: Random, choices: Choices) -> Drawn:
     """Return other values for none, some or most of the constants."""

@@ -69,6 +69,8 @@ class _Session(Session):
     on_claim: Callable[[str], None]
     let_go: set[str]
     """The ids of the claims that the session has stopped renewing on purpose, without releasing them."""
+    sent: list[str]
+    """The claim's id for each enter so far."""
 
     def new_claim_state(self, turnstile: Turnstile, *args: Any, **options: Any) -> ClaimState:
         self.turnstiles[turnstile.address] = turnstile
@@ -84,6 +86,7 @@ class _Session(Session):
     def _sending(self, claim_state: ClaimState) -> float:
         sent = super()._sending(claim_state)  # which may give the claim a new id
         self.addresses[claim_state.claim.id] = claim_state.turnstile.address
+        self.sent.append(claim_state.claim.id)
         return sent
 
     def detach(self, claim_state: ClaimState) -> None:
@@ -163,6 +166,7 @@ class Host:
         # A simulated link has only the methods that the simulated runtime calls.
         self.session = _Session(engine, cast(Runtime, self.runtime), patience_s=self.plan.patience_s, owner=self.name)
         self.session.turnstiles, self.session.let_go = environment.turnstiles, set()
+        self.session.sent = []
         self.session.addresses = environment.addresses
         self.session.on_claim = partial(environment.breaches.claimed, self.name)
 

@@ -47,6 +47,7 @@ from .workloads.pauses import Pauses
 from .workloads.rate_limits import RateLimit
 from .workloads.rings import Ring
 from .workloads.routers import Routing
+from .workloads.rush import Rush
 from .workloads.sticky_locks import Sticky
 from .workloads.store_caches import StoreCache
 from .workloads.store_counters import ReliableNodes, StoreCounter, StrictCounter
@@ -101,6 +102,7 @@ RECIPES: tuple[type[Workload], ...] = (
     LostLeaders,
     Threads,
     Mistakes,
+    Rush,
 )
 
 BACKENDS: tuple[type[Backend], ...] = (

@@ -119,6 +119,7 @@ EXCUSES: dict[str, Excuse] = {
     "owners: two owners": Excuse(EXCLUSION),
     "token order": Excuse(EXCLUSION, during=True),  # either token may be the one from an old primary
     "fairness": Excuse(EXCLUSION, during=True),
+    "order within": Excuse(CALM, during=True),  # a caller whose claim has expired queues anew
     "register": Excuse((*EXCLUSION, A.NO_EVICTION)),
     "fault_free": Excuse(RENEWED, own_host=True),
     "deadlines": Excuse((A.HOST_CLOCK, A.ENGINE_CLOCK, A.ONE_PRIMARY, A.DISKS_KEPT)),
@@ -144,6 +145,7 @@ EXCUSES: dict[str, Excuse] = {
     "newcomer": Excuse((A.HOST_CLOCK, A.ENGINE_CLOCK, A.NO_STEP_BACK)),
     "patience": Excuse((A.HOST_CLOCK, *DELAYS), own_host=True),
     "promises: an extended lease lasts as long as was asked": Excuse((*RENEWED, A.QUICK), own_host=True),
+    "promises: a crowd is not taken for an outage": Excuse(CALM, during=True),
     "promises: a lease without progress ends": Excuse((A.RUNNING,), own_host=True),  # timed by the host's own clock
     "promises: a holder finds itself among the holders": Excuse(RENEWED, own_host=True),
     "promises: held and waiting time are apart": Excuse((*CALM, A.PLACES_KEPT), during=True),

@@ -10,7 +10,7 @@ import functools
 import gc
 import types
 import weakref
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
@@ -30,6 +30,7 @@ _PLAIN = (enum.Enum, type, types.EllipsisType, types.BuiltinFunctionType)
 
 _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     dict: lambda value: [part for item in value.items() for part in item],
+    OrderedDict: lambda value: [part for item in value.items() for part in item],
     set: lambda value: sorted(value, key=_order),
     list: iter,
     deque: iter,

@@ -35,6 +35,7 @@ from holdfast.core.claim_rules import ClaimEvent, Phase
 from holdfast.core.renewal import renewer
 from holdfast.model import ClaimStatus
 
+from .. import usher_errors
 from .parts import LEFT, LOCK, ONE_HOLDER, Client, ClientView, Input, Program, Server
 from .runtime import SIDES, ChosenRuntime
 
@@ -364,7 +365,11 @@ def _observed(taken: set[tuple[ClaimEvent, Phase]]) -> Iterator[None]:
     noting = {event: Steps(steps) for event, steps in claim_state._STEPS.items()}
     for event, steps in noting.items():
         steps.event = event
-    with mock.patch.dict(claim_state._STEPS, noting), mock.patch.object(renewer.log, "exception", raise_again):
+    with (
+        mock.patch.dict(claim_state._STEPS, noting),
+        mock.patch.object(renewer.log, "exception", raise_again),
+        usher_errors.raised(),
+    ):
         disabled = logging.root.manager.disable
         logging.disable(logging.WARNING)
         try:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 from random import Random
 
-from .plan import CELLS, SHORT_S, TTL_S, Disturbance, LockUse, Plan, Step
+from .plan import CELLS, SHORT_S, TIMEOUT_S, TTL_S, Disturbance, LockUse, Plan, Step
 
 HOSTS = {
     "threads": "threads use the blocking client",
@@ -53,6 +53,9 @@ PASSING_WORDS = {
 }
 """More words, about acquisitions that are passed on. A seed that draws none keeps the program that `WORDS` give it."""
 
+CROWD_WORDS = {"crowd": "several callers ask at once, and so few count as overload"}
+"""This word is drawn by itself too, and more rarely, since its programs take longer."""
+
 NOTHING_ELSE = "nothing-else"
 """If a program needs this word, it has only the words that it needs, and a host."""
 
@@ -81,6 +84,7 @@ def draw(seed: int, *, needs: Collection[str] = ()) -> Plan:
     words = {word for word in WORDS if random.random() < (0.45 if word in _ONLY_WITH else 0.3)}
     passing = Random(f"passing {seed}")
     words |= {word for word in PASSING_WORDS if passing.random() < 0.25}
+    words |= {word for word in CROWD_WORDS if Random(f"{word} {seed}").random() < 0.1}
     words = {word for word in words if host in _ONLY_WITH.get(word, HOSTS) and NOTHING_ELSE not in needs}
     return _Author(random, frozenset({*words, host, *needs})).plan(seed)
 
@@ -121,6 +125,8 @@ class _Author:
             self._steps(random.randint(1, 5) if number else random.randint(3, 6), 0, [], is_main=not number)
             for number in range(random.randint(2, 3))
         ]
+        if "crowd" in self._words:
+            actors[0] = (*self._crowd(), *actors[0])
         latencies_s = tuple(random.choice((0.0, 0.001, 0.001, 0.004)) for _ in range(5))
         chance = random.choice((0.001, 0.003, 0.01, 0.03))
         return Plan(seed, self._words, tuple(self._locks), tuple(actors), latencies_s, chance)
@@ -176,6 +182,28 @@ class _Author:
         if verb == "sleep":
             return [self._sleep()]
         return [Step(verb, target=self._client(), amount=random.randrange(CELLS) if verb == "read" else 0)]
+
+    def _crowd(self) -> list[Step]:
+        """Draw the start of several callers, and calls of the main actor among them, since only that gets signals."""
+        random = self._random
+        try_share = random.choice((0.0, 0.2, 0.8))
+        bodies = tuple(tuple(self._visits(try_share, is_main=False)) for _ in range(random.randint(3, 5)))
+        return [Step("children", "leave", bodies=bodies), *self._visits(try_share, is_main=True)]
+
+    def _visits(self, try_share: float, *, is_main: bool) -> Iterable[Step]:
+        """Draw what one caller of a crowd does. Most holds are short, and a few make the others time out."""
+        random = self._random
+        for _ in range(random.randint(1, 2) + is_main):
+            work = Step("sleep", amount=random.choices((0.001, 0.02, 0.7, TIMEOUT_S), (8, 8, 2, 1))[0])
+            if random.random() < try_share:
+                taken = self._taking("acquire", "try_acquire", [])
+                rest = [work, Step("release", "lease.release", lease=taken.lease)]
+            else:
+                taken = replace(self._taking("block", "with", []), bodies=((work,),))
+                rest = []
+            yield Step("sleep", amount=random.choice((0, 0, 0.002, 0.03)))
+            yield self._disturbed(taken, [], is_main)
+            yield from rest
 
     def _hand_over(self, depth: int) -> list[Step]:
         """Draw an acquisition, and the start of the worker that ends it. No other step gets its lease."""
@@ -240,6 +268,8 @@ class _Author:
             return step  # the exception may come before the wrapper's call has told holdfast of the exit
         is_detached = at_exit and any((one.verb, one.lease) == ("detach", step.lease) for one in step.bodies[0])
         lengths = (3, 6, 16) if kind == "cancel" else (25,) if is_detached else (12, 25, 60, 150, 300)
+        if "crowd" in self._words and kind != "cancel" and not at_exit:
+            lengths = (100, 150, 200, 300)  # the way through a lobby comes after the first places of a call
         most = 1 if step.verb == "sleep" else random.choice(lengths)
         places = [random.randrange(most)]
         if kind == "handler" or self._has("again", 0.7):

@@ -11,6 +11,8 @@ from holdfast import aio
 from holdfast._runtime import call_stack
 from holdfast._runtime.blocks import Block
 from holdfast._transport import connection_pool
+from holdfast.core.claim_state import ClaimState
+from holdfast.core.crowds.usher import Usher
 from holdfast.core.held_leases import Acquisition, HeldLeases
 from simulator.one_process.scheduler import LIBRARY
 
@@ -81,3 +83,22 @@ def cancelled_block_keeps_lock() -> None:
             await leave(lock, entry, error)
 
     _replace(aio.Lock, "_exit", leave_unless_cancelled)
+
+
+def place_stays_free_after_its_take_over() -> None:
+    take_over = ClaimState.take_over
+
+    def take_over_without_detaching(claim_state: ClaimState, place: ClaimState) -> Any:
+        phase = place.phase
+        effects = take_over(claim_state, place)
+        place.phase = phase
+        return effects
+
+    _replace(ClaimState, "take_over", take_over_without_detaching)
+
+
+def place_of_interrupted_guest_is_forgotten() -> None:
+    def forget_offers(usher: Usher) -> None:
+        usher._offers.clear()
+
+    _replace(Usher, "_settle_offers", forget_offers)

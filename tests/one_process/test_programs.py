@@ -25,6 +25,8 @@ HARD_MIXES = [
     "time-limit children",
     "hand-over semaphore stall",
     "generator wrapper semaphore max-hold",
+    "crowd ctrl-c time-limit handler",
+    "crowd cancel close",
 ]
 """Words that are dangerous together, and that few programs would have by chance."""
 

@@ -15,8 +15,8 @@ from tests.support.saved_plans import saved_plan
 MODELS = ("memory", "store")
 """The engines that are quick enough for 50 seeds of each workload. The others get 5."""
 
-LONG = {"store-progress": 15}
-"""The seeds of workloads that take seconds for each. Twelve reach each chore, by command and in the background."""
+LONG = {"store-progress": 15, "rush": 25}
+"""The seeds of workloads with long runs. Twelve reach each chore of a store, by command and in the background."""
 
 BATCH = 5
 
