@@ -21,13 +21,15 @@ from .tally import BYSTANDER_PAUSE_S, BYSTANDER_TTL_S, Hold, Refused, Tally
 async def serve(url: str, prefix: str, loads: Sequence[Load], pipe: Connection, *, has_bystander: bool) -> None:
     """Run the loads one after the other on one client, with names that begin with ``prefix``."""
     subject = OF_TASKS[loads[0].subject]
-    async with subject.connect(url) as client, contextlib.AsyncExitStack() as stack:
+    async with subject.connect(url) as client:
         await subject.use(client, f"{prefix}-first-{os.getpid()}", None, lambda *_, **__: asyncio.sleep(0))
         leases = []
         has_bystander = has_bystander and isinstance(client, holdfast.aio.Client)
         if has_bystander:
-            leases.append(await stack.enter_async_context(client.lock(f"{prefix}-held", ttl_s=BYSTANDER_TTL_S)))
-            leases.append(await client.election(f"{prefix}-led", BYSTANDER_TTL_S).campaign())
+            # In a block, the loss of this lease would cancel the crowd.
+            leases.append(await client.lock(f"{prefix}-held", ttl_s=BYSTANDER_TTL_S).acquire())
+            with contextlib.suppress(holdfast.Unsupported):  # a quorum that does not sync has no elections
+                leases.append(await client.election(f"{prefix}-led", BYSTANDER_TTL_S).campaign())
         for load in loads:
             await _Crowd(client, prefix, Tally(load, leases)).run(pipe, has_bystander)
 

@@ -19,13 +19,14 @@ from .tally import BYSTANDER_PAUSE_S, BYSTANDER_TTL_S, Hold, Tally, sleep_until
 def serve(url: str, prefix: str, loads: Sequence[Load], pipe: Connection, *, has_bystander: bool) -> None:
     """Run the loads one after the other on one client, with names that begin with ``prefix``."""
     subject = OF_THREADS[loads[0].subject]
-    with subject.connect(url) as client, contextlib.ExitStack() as stack:
+    with subject.connect(url) as client:
         subject.use(client, f"{prefix}-first-{os.getpid()}", None, lambda name: None)
         leases = []
         has_bystander = has_bystander and isinstance(client, holdfast.Client)
         if has_bystander:
-            leases.append(stack.enter_context(client.lock(f"{prefix}-held", ttl_s=BYSTANDER_TTL_S)))
-            leases.append(stack.enter_context(client.election(f"{prefix}-led", BYSTANDER_TTL_S).campaign()))
+            leases.append(client.lock(f"{prefix}-held", ttl_s=BYSTANDER_TTL_S).acquire())
+            with contextlib.suppress(holdfast.Unsupported):  # a quorum that does not sync has no elections
+                leases.append(client.election(f"{prefix}-led", BYSTANDER_TTL_S).campaign())
         for load in loads:
             _Crowd(client, prefix, Tally(load, leases)).run(pipe, has_bystander)
 
