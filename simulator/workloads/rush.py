@@ -33,6 +33,12 @@ LONG_QUEUES = (1, 2, 4, 8)
 MOST_CALLERS = 14
 """How many callers one wave has at most, on one host."""
 
+# Each wave draws one of each.
+PAYLOADS = (1, 1, 2, 1000)  # how many different ones there are
+TRY_SHARES = (0.0, 0.1, 0.1, 0.9)
+IMPATIENT_SHARES = (0.0, 0.3, 0.8)
+GAPS = (0.0, 0.1, 1.0, 5.0)  # the longest time between two arrivals, in turns of the lock
+
 
 class Rush(Application):
     """Each round is a wave of callers for one lock. They wait, time out, are cancelled or only try."""
@@ -144,10 +150,10 @@ class _Wave:
         self._host = host
         self._turnstile = turnstile
         self._turn_s = host.plan.work_s + 4 * host.plan.base_s
-        self._payloads = random.choice((1, 1, 2, 1000))
-        self._try_share = random.choice((0.0, 0.1, 0.1, 0.9))
-        self._impatient_share = random.choice((0.0, 0.3, 0.8))
-        self.gap_s = self._turn_s * random.choice((0.0, 0.1, 1.0, 5.0))
+        self._payloads = random.choice(PAYLOADS)
+        self._try_share = random.choice(TRY_SHARES)
+        self._impatient_share = random.choice(IMPATIENT_SHARES)
+        self.gap_s = self._turn_s * random.choice(GAPS)
         self.ends = host.runtime.mailbox()
         """Gets a signal from each caller that has ended."""
 

@@ -11,8 +11,10 @@ from holdfast.core.crowds.guest_list import GuestList
 from holdfast.core.crowds.places import Place
 from holdfast.core.crowds.shared_answers import SharedAnswers
 from holdfast.core.crowds.usher import Usher
+from simulator.faults import Fault
 from simulator.protocols import plan_of
 from simulator.simulation import run
+from simulator.workloads import rush
 from tests.support.planting import rewrite
 
 Plant = Callable[[pytest.MonkeyPatch], None]
@@ -68,3 +70,21 @@ def test_a_planted_bug_is_found(plant: Plant, check: str, monkeypatch: pytest.Mo
         seed = next(filter(shows_bug, range(1, 60)), None)
     assert seed is not None
     assert failed_checks(seed) == set()
+
+
+def test_a_permit_that_was_granted_before_its_caller_asked_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    def violations(seed: int) -> list[str]:
+        """Run a semaphore on which one host learns late of its admissions, while its callers come and go."""
+        plan = plan_of("rush", seed)
+        deaf = Fault(0.1, "deaf", 0, 3.0)
+        return run(plan.but(least_ttl_s=plan.ttl_s, faults=(deaf,))).violations
+
+    monkeypatch.setattr(rush, "PAYLOADS", (1,))
+    monkeypatch.setattr(rush, "TRY_SHARES", (0.0,))
+    monkeypatch.setattr(rush, "IMPATIENT_SHARES", (0.9,))
+    monkeypatch.setattr(rush, "GAPS", (2.0,))
+    with monkeypatch.context() as patch:
+        patch.setattr(Place, "is_too_old_for", lambda *_: False)
+        seed = next((seed for seed in range(2, 1000, 5) if "tokens: " in "".join(violations(seed))), None)
+    assert seed is not None
+    assert violations(seed) == []
