@@ -29,6 +29,7 @@ PAYMENTS, CARRIER = os.environ["PAYMENTS_URL"], os.environ["CARRIER_URL"]
 TTL_S = float(os.environ.get("TTL_S", "15"))
 DAY_S = float(os.environ.get("DAY_S", "86400"))
 PARTITIONS = 8
+ORDERS_AT_ONCE = 16  # in each web process
 ITEM = r"/items/{item:\d{1,9}}"
 # holdfast's Unavailable and OutcomeUnknown are ConnectionErrors.
 TRY_AGAIN = (
@@ -53,6 +54,7 @@ class Shop:
         async def charge(key: str, cents: int) -> int:
             return await self.ask("POST", f"{PAYMENTS}/charges", json={"order": key, "cents": cents})
 
+        @at_most(ORDERS_AT_ONCE)
         async def put_order(request: web.Request) -> web.Response:
             key, item = request.match_info["key"], int(request.match_info["item"])
             # The row comes first, so that the night finds an order for every charge.
@@ -187,6 +189,23 @@ class Shop:
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self.stopping.set)
         log.info("ready")
         await self.stopping.wait()
+
+
+def at_most(requests: int):
+    """Let a handler work on so many requests at a time, and turn the others away before they cost anything."""
+    places = asyncio.Semaphore(requests)
+
+    def decorate(handler):
+        async def limited(request: web.Request) -> web.StreamResponse:
+            # In a rush, a queue would only grow, until the shop works for customers who have left.
+            if places.locked():
+                return web.Response(status=503, text="the shop is busy", headers={"Retry-After": "1"})
+            async with places:
+                return await handler(request)
+
+        return limited
+
+    return decorate
 
 
 @web.middleware

@@ -4,6 +4,7 @@ import asyncio
 import inspect
 import multiprocessing
 import os
+import random
 import runpy
 import signal
 import sys
@@ -77,6 +78,11 @@ class Fleet:
             if not process.os.is_alive():
                 raise RuntimeError(f"{process.name} has crashed:\n{process.log.read_text()[-3000:]}")
 
+    def web_url(self) -> str:
+        """Return the address of any web process."""
+        port = random.choice([process.port for process in self.serving if process.role == "web"])
+        return f"http://127.0.0.1:{port}"
+
     def pause(self, process: Process) -> None:
         self.serving.remove(process)
         process.signal(signal.SIGSTOP)
@@ -111,6 +117,7 @@ class Partners:
 
     def __init__(self) -> None:
         self.charges: list[dict] = []
+        self.charge_s = 0.0
         self.traps: dict[tuple[str, str], Trap] = {}
         self.app = web.Application()
         self.app.router.add_post("/{caller}/charges", self.charge)
@@ -125,6 +132,7 @@ class Partners:
 
     async def charge(self, request: web.Request) -> web.Response:
         charge = await request.json()
+        await asyncio.sleep(self.charge_s)
         await self._pass("before the charge", charge["order"], request)
         charge |= {"id": len(self.charges), "refunded": False}
         self.charges.append(charge)

@@ -57,6 +57,18 @@ def test_the_shop_fails_its_audit_without_a_guard(guard: str, error: str) -> Non
     assert error in found, told
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_in_a_rush_with_kills_the_shop_goes_on_selling_and_turns_the_rest_away_at_no_cost() -> None:
+    told, found = run("--rush")
+    assert not found, told
+    assert "is killed in the middle of an order, which is then shipped" in told
+    assert "is killed with orders under way" in told
+    assert "200 orders that came after the kills are shipped" in told
+    assert re.search(r" [1-9]\d* turned away", told), told
+    assert " 0 of those turned away have reached the database" in told
+
+
 def charge(order: str, refunded: bool = False) -> dict[str, Any]:
     return {"order": order, "refunded": refunded}
 
