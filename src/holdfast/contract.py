@@ -101,6 +101,8 @@ class Capabilities:
     """How long a claim that nobody renews may outlast its ``remaining_s``."""
     anchors_partitions: bool = False
     """Whether the claim on a partition may last as long as its member's, unless it is released."""
+    long_queue: int = 64
+    """About how many waiters in one queue halve the rate of hand-overs. Further callers wait inside their process."""
 
 
 with_all_features = partial(Capabilities, fair=True, weighted=True, signals=True, cells=True, groups=True)
@@ -131,6 +133,11 @@ class LostRacesUnwritten(LostRaces, Unavailable):
 
 class LostRacesUnsure(LostRaces, OutcomeUnknown):
     """The request may have been executed."""
+
+
+def found_taken(error: HoldfastError) -> bool:
+    """Return whether the retries of an enter have failed only in races for a lock that was taken."""
+    return isinstance(error.__cause__, LostRaces) and error.__cause__.found_taken
 
 
 Deliver = Callable[[Signal], None]

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import selectors
 import threading
-from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -18,7 +16,6 @@ import trio
 import holdfast
 from holdfast import Misuse, Unavailable, aio
 from holdfast._runtime import trio_tasks
-from holdfast._runtime.asyncio_tasks import AsyncioRuntime
 from holdfast._runtime.threads import ThreadMailbox
 from holdfast.contract import Request
 from holdfast.core import engine_client
@@ -26,99 +23,19 @@ from holdfast.core.claim_parts import Terms
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.renewal import pacer, queue
 from holdfast.core.renewal.due import DueRenewals
-from holdfast.core.session import Session
 from holdfast.engines import engine_for
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.memory import MemoryEngine
 from holdfast.engines.sqlite import async_links as sqlite_links
 from holdfast.engines.sqlite.process import in_transaction
-from holdfast.errors import OutcomeUnknown
 from holdfast.lab.servers import eventually
 from holdfast.model import NEVER_S, Claim, Turnstile
+from tests.support.slow_server import COST_S, PATIENCE_S, SlowServer, run
 
 CROWD = 500
-COST_S = 0.01
 TTL_S = 3.0
 """The requests of the whole crowd take longer than this."""
-
-PATIENCE_S = 4.0
-
-
-class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop that moves its clock forward instead of sleeping."""
-
-    def __init__(self) -> None:
-        self.now = 0.0
-        loop = self
-
-        class Selector(selectors.DefaultSelector):
-            def select(self, timeout: float | None = None) -> Any:
-                assert timeout is not None, "all tasks wait for ever"
-                loop.now += max(timeout, 1e-6)
-                return super().select(0)
-
-        super().__init__(Selector())
-
-    def time(self) -> float:
-        return self.now
-
-
-class SlowServer:
-    """An engine that serves one request at a time."""
-
-    def __init__(self, loop: VirtualLoop) -> None:
-        self.engine = MemoryEngine(loop.time, lambda: loop.now * 1e6)
-        self.served = 0
-        self.hangs = 0  # how many of the next requests are never answered
-        self._loop = loop
-        self._free_at = 0.0
-
-    def connect(self) -> aio.Client:
-        server, link = self, self.engine.async_link()
-        call, call_many = link.call, link.call_many
-
-        async def slow_call(request: Request[Any], timeout_s: float) -> Any:
-            await self._serve(timeout_s)
-            return await call(request, timeout_s)
-
-        async def slow_call_many(requests: Sequence[Request[Any]], timeout_s: float) -> Any:
-            try:
-                await self._serve(timeout_s)
-            except OutcomeUnknown as error:
-                return [error] * len(requests)
-            return await call_many(requests, timeout_s)
-
-        link.call, link.call_many = slow_call, slow_call_many
-
-        class Client(aio.Client):
-            def _new_session(self) -> Session:
-                return Session(server.engine, AsyncioRuntime(link, server._loop.time), patience_s=PATIENCE_S, owner="")
-
-        return Client(self.engine)
-
-    async def _serve(self, timeout_s: float) -> None:
-        self.served += 1
-        if self.hangs:
-            self.hangs -= 1
-            wait_s = 2 * timeout_s
-        else:
-            self._free_at = max(self._free_at, self._loop.now) + COST_S
-            wait_s = self._free_at - self._loop.now
-        await asyncio.sleep(min(wait_s, timeout_s))
-        if wait_s > timeout_s:
-            raise OutcomeUnknown("no reply")
-
-
-def run(scenario: Callable[[SlowServer, aio.Client], Awaitable[None]]) -> None:
-    async def main() -> None:
-        server = SlowServer(loop)
-        async with server.connect() as client:
-            await scenario(server, client)
-
-    loop = VirtualLoop()
-    with asyncio.Runner(loop_factory=lambda: loop) as runner:
-        runner.run(main())
 
 
 async def gather_crowd(client: aio.Client, size: int) -> list[asyncio.Task[aio.Lease]]:

@@ -18,7 +18,7 @@ class Phase(StrEnum):
     RELEASED = auto()  # its holder has let it go; the renewer may still owe the leave
     LOST = auto()  # it has ended under its holder
     GIVEN_UP = auto()  # it has ended before it was held
-    DETACHED = auto()  # it stays in the engine, for another process
+    DETACHED = auto()  # it stays in the engine, for another process or for the caller that has taken it over
 
 
 class ClaimEvent(StrEnum):
@@ -42,6 +42,7 @@ class ClaimEvent(StrEnum):
     MISSED = "the leave finds no claim"
     DROPPED = "it is given up, orphaned or closed"
     DETACHED = "it is detached"
+    TOOK_OVER = "it takes over a place, which is thereby detached"
     FORKED = "the process is a fork"
 
 
@@ -112,6 +113,7 @@ RULES: tuple[tuple[ClaimEvent, tuple[Phase, ...], Phase | None, Effects], ...] =
     # repeats them: FILE and SCHEDULE act on the current state, and those who hear of an END ignore a second one.
     (ClaimEvent.DROPPED, OVER, None, (FILE, SCHEDULE, END)),
     (ClaimEvent.DETACHED, (NEW, *LIVE), DETACHED, (FILE, END)),
+    (ClaimEvent.TOOK_OVER, (NEW,), QUEUED, (FILE, SCHEDULE)),
     (ClaimEvent.FORKED, LIVE, LOST, ()),
 )
 """Each event, the phases in which it counts, the next phase unless that stays, and the effects. Others are ignored."""

@@ -17,6 +17,7 @@ from ..continuity import Continuity
 from ..contract import Engine, Request, Switching, continuity_of
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable
 from ..model import NEVER_S, Signal, Turnstile
+from .claim_state import ClaimState
 from .patience import Patience
 from .renewal.pacer import Pacer
 from .renewal.renewer import Renewer
@@ -214,8 +215,11 @@ class EngineClient:
                 mailbox.post(signal)
             return
         claim_state = self.claim_states.get(signal.key)
-        if claim_state is None:
-            return
+        while claim_state is not None:
+            self._deliver_to_claim(claim_state, signal)
+            claim_state = claim_state.heir  # a caller may have taken the claim over meanwhile
+
+    def _deliver_to_claim(self, claim_state: ClaimState, signal: Signal) -> None:
         renewer = self.renewer
         now = self.runtime.now
         if signal.kind == model.WANTED:

@@ -79,8 +79,11 @@ class OwnWaits:
     def own_reason(self, turnstile: Turnstile, weight: int) -> str:
         """Return a sentence if the running thread or task has acquired the lock, and the lease is still held."""
         held = self._session.held_leases
+        if not held.by_key:
+            return ""
         # The key of a lock has its weight, and the caller may hold either side of a read-write lock.
-        if not held.by_key or not any(held.leases(f"{side} {turnstile.address}") for side in {weight, 1, UNBOUNDED}):
+        keys = {f"{side} {turnstile.address}" for side in (weight, 1, UNBOUNDED)}
+        if not any(held.leases(key) for key in keys if key in held.by_key):
             return ""
         return (
             "this thread or task acquired it earlier, and that lease is still held; unless the lease was passed to "

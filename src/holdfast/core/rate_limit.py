@@ -13,6 +13,7 @@ from ..contract import Capabilities
 from ..errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, RateLimited, Unsupported, shown
 from ..model import NEVER_S, UNBOUNDED, Turnstile, check_name
 from .claim_state import ClaimState
+from .crowds import questions
 from .locks import detaching
 from .locks import lease as leases
 from .locks.options import QUEUE, check_ttl, deadline, timeout_until
@@ -85,7 +86,7 @@ async def _refusal(session: Session, rules: RateLimitRules) -> RateLimited:
 
 async def retry_after_s(session: Session, rules: RateLimitRules, give_up_at: float = NEVER_S) -> float:
     """Return when a permit is free for a new caller, if each present waiter takes one as soon as it can."""
-    queue = await session.call(session.engine.look(rules.turnstile), give_up_at)
+    queue = await questions.look(session, rules.turnstile, give_up_at)
     calls = rules.turnstile.capacity
     lag_s = session.engine.capabilities.expiry_lag_s
     # The waiters use up all permits for so many whole periods, and then the first `place` that become free.

@@ -13,13 +13,15 @@ from .._runtime.interface import Mailbox, Runtime
 from .._runtime.strands import Strand
 from .._util import forks
 from .._util.messages import get_logger
-from ..contract import Engine, LostRaces, reply_thread_check
+from ..contract import Engine, found_taken, reply_thread_check
 from ..errors import HoldfastError, LeaseLost, OutcomeUnknown, Unavailable
 from ..hooks.event import Hook, LeaseLife
-from ..model import NEVER_S, STATE_ADMITTED, STATE_GONE, STATE_WAITING, Claim, ClaimStatus, State, Turnstile
+from ..model import NEVER_S, STATE_ADMITTED, STATE_GONE, STATE_WAITING, Claim, ClaimStatus, Snapshot, State, Turnstile
 from .claim_parts import shared_terms
 from .claim_rules import LOST, RELEASING
 from .claim_state import ClaimState, lost_message
+from .crowds.lobby import NUDGE, Lobby
+from .crowds.shared_answers import SharedAnswers
 from .engine_client import LEAST_TRY_S, EngineClient
 from .held_leases import HeldLeases
 from .own_waits import OwnWaits
@@ -49,6 +51,11 @@ class Session(EngineClient):
         self.held_leases = HeldLeases(runtime.strand, runtime.mutex, blocks=runtime.blocks)
         """A client replaces this by its own, which outlasts event loops and forks."""
         self.own_waits = OwnWaits(self)
+        self.sole_callers: dict[str, object] = {}
+        """By a lock's address, the caller that found no other waiting. It needs no lobby."""
+        self.lobbies: dict[str, Lobby] = {}
+        self.tries = SharedAnswers[ClaimStatus](runtime, self.patience, lambda status: status.state is State.BUSY)
+        self.looks = SharedAnswers[Snapshot](runtime, self.patience, lambda _: True)
         self.rejoiners: dict[tuple[str, bytes], list[Any]] = {}
         """What keeps this client's members in their groups, by the group's address and the member's payload."""
         capabilities = engine.capabilities
@@ -126,8 +133,7 @@ class Session(EngineClient):
             status = await self.retry(request.op, partial(self.runtime.call, request), give_up_at, claim_state)
             answered = True
         except HoldfastError as error:
-            cause = error.__cause__
-            if nowait and isinstance(cause, LostRaces) and cause.found_taken:
+            if nowait and found_taken(error):
                 # A read has shown that the lock is taken. If a write may still arrive, the caller withdraws the claim.
                 renewer.carry_out(claim_state, claim_state.refused())
                 return ClaimStatus(State.BUSY)
@@ -160,10 +166,15 @@ class Session(EngineClient):
         self.renewer.carry_out(claim_state, effects)
         return now if first_sent is None else first_sent
 
+    @property
+    def is_prepared(self) -> bool:
+        """Whether a claim can enter without a subscription first."""
+        return self.listening or not self._listens_first
+
     async def _prepare(self, give_up_at: float) -> None:
         """Subscribe to signals if the engine needs that before a claim enters. Raises `Misuse` if closed."""
         self.refuse_closed()
-        if self._listens_first and not self.listening:
+        if not self.is_prepared:
             await self.listen(give_up_at)
 
     async def _wait_to_enter(self, key: object, give_up_at: float) -> float:
@@ -422,6 +433,10 @@ class Session(EngineClient):
         """Release all leases, and wake the threads or tasks that wait for signals."""
         self.drop_finalizer()
         await self.renewer.close(closer)
+        for lobby in [*self.lobbies.values()]:
+            for claim_state in lobby.inside.copy():  # the usher may be in a request, or be cancelled before it begins
+                claim_state.mailbox.post(NUDGE)
+            lobby.wake_usher()
         self.resync()
 
     def drop_finalizer(self) -> None:

@@ -8,6 +8,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context, ContextVar, Token, copy_context
+from functools import partial
 from typing import Literal, NamedTuple, get_args
 
 from .._util.contexts import in_context
@@ -145,6 +146,21 @@ class WithHeldBack(HearsHeldBack):
 
     def __call__(self, event: Event) -> None:
         self._hook(event)
+
+
+class CountsInside(ABC):
+    """A hook that is also told how many callers wait inside the process, without a claim in the engine."""
+
+    @abstractmethod
+    def count_inside(self, event: Event, change: int) -> None:
+        """Add ``change`` to the number for the lock and the engine of ``event``."""
+
+
+def count_inside(hooks: tuple[Hook, ...], engine: str, turnstile: Turnstile, change: int) -> None:
+    for hook in hooks:
+        if isinstance(hook, CountsInside):
+            event = Event("waiting", turnstile, Claim("", 0, 0.0), token=0, elapsed_s=0.0, engine=engine)
+            _call_hooks((partial(hook.count_inside, change=change),), event)
 
 
 _ids = itertools.count(1)

@@ -13,7 +13,7 @@ from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histo
 
 from .._util import forks
 from ..errors import Misuse
-from .event import ENDS, KINDS, Event, HearsHeldBack
+from .event import ENDS, KINDS, CountsInside, Event, HearsHeldBack
 from .route_event import AVOIDS, ROUTE_KINDS, RouteEvent
 from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
@@ -68,6 +68,7 @@ class PrometheusSeries(NamedTuple):
 
     events: dict[str, Counter]
     waiting: Gauge
+    inside: Gauge
     held: Gauge
     wait_s: Histogram
     held_s: Histogram
@@ -75,7 +76,7 @@ class PrometheusSeries(NamedTuple):
     pause: PauseEnd
 
 
-class Prometheus(HearsHeldBack):
+class Prometheus(HearsHeldBack, CountsInside):
     """A hook that records metrics in one registry."""
 
     def __init__(self, registry: CollectorRegistry, label: Label | None) -> None:
@@ -96,6 +97,7 @@ class Prometheus(HearsHeldBack):
         try:
             self._events = add(Counter, "holdfast_lease_events", "Events in the lives of leases.", (*labels, "event"))
             self._waiting = gauge("holdfast_leases_waiting", "Claims that wait in a queue.")
+            self._inside = gauge("holdfast_leases_waiting_inside", "Callers that wait inside the process.")
             self._held = gauge("holdfast_leases_held", "Leases that are held.")
             self._wait_s = histogram(
                 "holdfast_lease_wait_seconds", "Time from the attempt to acquire a lease until it is held or given up."
@@ -162,6 +164,10 @@ class Prometheus(HearsHeldBack):
             series.held.dec()
             series.oldest.note(event)
 
+    def count_inside(self, event: Event, change: int) -> None:
+        key = self._keys(event)
+        (self._series.get(key) or self._make(key)).inside.inc(change)
+
     def _count_route_event(self, event: RouteEvent) -> None:
         if event.name not in self._routers:
             self._routers.add(event.name)
@@ -175,6 +181,7 @@ class Prometheus(HearsHeldBack):
         series = PrometheusSeries(
             events={kind: self._events.labels(*key, kind) for kind in KINDS},
             waiting=self._waiting.labels(*key),
+            inside=self._inside.labels(*key),
             held=self._held.labels(*key),
             wait_s=self._wait_s.labels(*key),
             held_s=self._held_s.labels(*key),

@@ -17,7 +17,7 @@ from opentelemetry.trace import Span, Status, StatusCode, TracerProvider, get_tr
 
 from .. import __version__
 from .._util import clock, forks
-from .event import ENDS, KINDS, NOT_HELD, Event, HearsHeldBack
+from .event import ENDS, KINDS, NOT_HELD, CountsInside, Event, HearsHeldBack
 from .route_event import AVOIDS, RouteEvent
 from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
@@ -37,7 +37,7 @@ class OpenTelemetrySeries:
         self.pause = HeldBackUntil()
 
 
-class OpenTelemetry(HearsHeldBack):
+class OpenTelemetry(HearsHeldBack, CountsInside):
     """A hook that records spans and metrics."""
 
     def __init__(
@@ -76,6 +76,9 @@ class OpenTelemetry(HearsHeldBack):
             "Time from acquiring a lease until it ends in any way.",
             explicit_bucket_boundaries_advisory=BUCKETS_S,
         )
+        self._inside = meter.create_up_down_counter(
+            "holdfast.lease.waiting_inside", "{caller}", "Callers that wait inside the process."
+        )
         self._routes = meter.create_counter("holdfast.route.events", "{event}", "Events of routers and rings.")
         self._avoided = meter.create_up_down_counter("holdfast.route.avoided", "{node}", "Nodes that a router avoids.")
 
@@ -86,6 +89,9 @@ class OpenTelemetry(HearsHeldBack):
             return
         self._measure(event)
         self._trace(event)
+
+    def count_inside(self, event: Event, change: int) -> None:
+        self._inside.add(change, dict(zip(ATTRIBUTES, self._keys(event), strict=False)))
 
     def _forget(self) -> None:
         """Discard the spans and counts that a forked child inherited."""

@@ -10,6 +10,8 @@ from ..._util.pickling import OneInProcess
 from ...errors import AcquireTimeout, LeaseLost, Misuse
 from ...model import NEVER_S, State
 from ..claim_state import ClaimState, lost_message
+from ..crowds import guests
+from ..crowds.questions import try_enter
 from ..held_leases import HeldLease
 from ..listeners import nudge
 from ..session import Session
@@ -57,7 +59,7 @@ async def acquire(
                 raise timeout_of(session, claim_state)
             await strategy.take(session, claim_state, give_up_at)
     except BaseException as error:
-        await session.undo_after(claim_state, error)
+        await guests.withdraw(session, claim_state, error)
         raise
     session.mark_held(claim_state)
     if claim_state.footprint.waited:
@@ -67,7 +69,7 @@ async def acquire(
 async def try_acquire(session: Session, claim_state: ClaimState, *, is_job: bool = False) -> bool:
     """Acquire a lock without waiting, and return False if it is taken. ``is_job`` is as in `acquire`."""
     try:
-        is_admitted = (await session.enter(claim_state, nowait=True)).state is State.ADMITTED
+        is_admitted = (await try_enter(session, claim_state)).state is State.ADMITTED
         if is_job and not is_admitted:
             is_admitted = await outwait_pause(session, claim_state)
     except BaseException as error:

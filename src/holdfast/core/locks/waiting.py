@@ -17,6 +17,9 @@ from ...contract import LostRaces
 from ...errors import AcquireTimeout, Misuse, Unavailable, shown
 from ...model import NEVER_S, STATE_ADMITTED, STATE_GONE, STATE_WAITING, Turnstile
 from ..claim_state import ClaimState
+from ..crowds import guests
+from ..crowds.lobby import Lobby
+from ..crowds.questions import try_enter
 from ..session import Session
 
 CROWD = 16
@@ -49,30 +52,71 @@ class Queue:
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
         if deadline <= session.runtime.now():
             # With no time to wait, the claim is not queued.
-            if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is STATE_ADMITTED:
+            if (await try_enter(session, claim_state, deadline)).state is STATE_ADMITTED:
                 return
             raise timeout_of(session, claim_state)
+        address = claim_state.turnstile.address
+        caller = claim_state.claim.id
+        is_alone = address not in session.lobbies and session.sole_callers.setdefault(address, caller) is caller
+        try:
+            lobby = None if is_alone else guests.lobby_of(session, claim_state)
+            if lobby is None:
+                await self._queue(session, claim_state, deadline)
+            else:
+                await self._wait_among_others(session, claim_state, deadline, lobby)
+        finally:
+            session.sole_callers.pop(address, None)
+
+    async def _wait_among_others(
+        self, session: Session, claim_state: ClaimState, deadline: float, lobby: Lobby
+    ) -> None:
+        """Wait inside the process if the lock is overloaded, and otherwise in the engine's queue."""
+        gave_up = True
+        try:
+            outcome = guests.Outcome.SENT_ON
+            if guests.arrive(session, lobby, claim_state):
+                outcome = await guests.wait_inside(session, lobby, claim_state, deadline)
+            if outcome is guests.Outcome.TIMED_OUT:
+                raise timeout_of(session, claim_state)
+            if outcome is guests.Outcome.SENT_ON:
+                await self._queue(session, claim_state, deadline, lobby)
+            gave_up = False
+        finally:
+            guests.leave(session, lobby, claim_state, gave_up=gave_up)
+
+    async def _queue(
+        self, session: Session, claim_state: ClaimState, deadline: float, lobby: Lobby | None = None
+    ) -> None:
         while True:
             try:
-                await self._wait_in_queue(session, claim_state, deadline)
+                await self._wait_in_queue(session, claim_state, deadline, lobby)
                 return
             except Unavailable as error:
                 # Races that are lost for a taken lock are part of the wait for it. If the lock was never seen taken,
                 # a timeout would make callers skip work that nobody does.
                 cause = error.__cause__
                 is_busy = isinstance(cause, LostRaces) and (cause.found_taken or claim_state.footprint.waited)
+                if lobby is not None and is_busy:
+                    lobby.answers.note_taken(session.runtime.now())
+                elif lobby is not None:
+                    lobby.note_failure(session.runtime.now(), claim_state, error)
+                is_late = session.runtime.now() >= deadline
+                if is_late and (is_busy or await guests.is_only_crowded(session, claim_state)):
+                    raise timeout_of(session, claim_state) from error
                 if not is_busy:
                     raise
-                if session.runtime.now() >= deadline:
-                    raise timeout_of(session, claim_state) from error
 
-    async def _wait_in_queue(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
+    async def _wait_in_queue(
+        self, session: Session, claim_state: ClaimState, deadline: float, lobby: Lobby | None
+    ) -> None:
         if len(session.claim_states) >= CROWD and not session.listening:
             await session.listen(deadline)
 
         was_listening = session.listening
         is_first_enter = claim_state.validity.deadline == NEVER_S
         status = await session.enter(claim_state, nowait=False, give_up_at=deadline)
+        if lobby is not None:
+            lobby.note_answer(session.runtime.now(), claim_state, status)
         if status.state is not STATE_ADMITTED:
             has_just_subscribed = await session.listen(deadline)
             if has_just_subscribed or not was_listening:
@@ -110,7 +154,7 @@ class _Retrying:
         """Try to acquire the lock again and again, without queueing. Raises `AcquireTimeout` at ``deadline``."""
         attempt = 0
         warn_at = session.own_waits.warn_at(claim_state.turnstile, claim_state.claim.weight)
-        while (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not STATE_ADMITTED:
+        while (await try_enter(session, claim_state, deadline)).state is not STATE_ADMITTED:
             left_s = deadline - session.runtime.now()
             if left_s <= 0:
                 raise timeout_of(session, claim_state)
@@ -218,7 +262,7 @@ class Adaptive:
         runtime = session.runtime
         spin_until = min(runtime.now() + self.spin_s, deadline)
         for _ in range(self.most_asks):
-            if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is STATE_ADMITTED:
+            if (await try_enter(session, claim_state, deadline)).state is STATE_ADMITTED:
                 return
             # One of the other threads or tasks may hold the lock, and be about to release it.
             await runtime.sleep(0.0)
@@ -236,6 +280,8 @@ async def outwait_pause(session: Session, claim_state: ClaimState) -> bool:
     """
     renewer = session.renewer
     has_noticed_loss = renewer.continuity.noticed_at != -NEVER_S
+    if has_noticed_loss and held_back(session, claim_state.turnstile, claim_state.claim.ttl_s):
+        guests.take_first_place(session, claim_state)
     if claim_state.footprint.first_sent is None or not has_noticed_loss:
         return False
     queue = await session.call(session.engine.look(claim_state.turnstile))

@@ -6,6 +6,7 @@ from ...contract import Capabilities
 from ...errors import Unsupported
 from ...model import MARK, ClaimView, Turnstile, check_name
 from ..claim_state import ClaimState
+from ..crowds import questions
 from ..locks import detaching
 from ..locks import lease as leases
 from ..locks.options import check_ttl
@@ -39,7 +40,7 @@ def new_mark(session: Session, name: str, keep_s: float, payload: bytes = b"") -
 
 
 async def find_mark(session: Session, name: str) -> ClaimView | None:
-    queue = await session.call(session.engine.look(_turnstile(name)))
+    queue = await questions.look(session, _turnstile(name))
     return queue.admitted[0] if queue.admitted else None
 
 

@@ -63,6 +63,11 @@ class Pacer:
         self._is_held_back = False
         self._is_closed = False
 
+    @property
+    def is_full(self) -> bool:
+        """Whether a further request would have to wait for its turn."""
+        return len(self._turns) >= self._at_once
+
     def try_take(self, key: object) -> bool:
         """Take a turn under ``key`` if one is free and nobody waits."""
         if self._waiting or self._is_held_back or len(self._turns) >= self._at_once:

@@ -1,0 +1,9 @@
+"""Keeps the engine's work for a lock from growing with the number of a client's callers.
+
+Usually each caller has a claim of its own. Under overload (`overload.py`), callers wait inside the process instead, as
+*guests* in the lock's *lobby* (`lobby.py`, `guests.py`). The lobby's *usher* (`usher.py`) keeps a few claims in the
+engine's queue, the *places* (`places.py`), and offers each admitted place to the oldest guest. So a guest that gives up
+costs the engine nothing. Callers that only try a lock or look at it share the engine's answers (`shared_answers.py`).
+
+Nothing here decides who holds a lock. The engine admits each place, and `ClaimState.take_over` gives it to one caller.
+"""

@@ -1,0 +1,127 @@
+"""What the callers of one lock in one client share with each other, and with their usher. No I/O."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from ... import model
+from ..._runtime.interface import Mailbox
+from ...contract import Capabilities
+from ...errors import Unavailable
+from ...model import NEVER_S, ClaimStatus, Signal, Turnstile
+from ..claim_state import ClaimState
+from ..renewal import pacer
+from .alarms import Alarms
+from .overload import Answers, Overload
+
+LEAST_AT_ONCE = 4
+"""So many requests for one lock may be under way on any engine."""
+
+NUDGE = Signal(model.NUDGE)
+
+Shape = tuple[int, int, float, bytes, bool]
+"""The options that are fixed when a claim enters. A place serves only guests with the same."""
+
+
+def shape_of(claim_state: ClaimState) -> Shape:
+    claim = claim_state.claim
+    return claim_state.turnstile.capacity, claim.weight, claim.ttl_s, claim.payload, claim_state.terms.guards
+
+
+def room_for(claim_state: ClaimState) -> int:
+    """Return how many claims like this one can be admitted together."""
+    return claim_state.turnstile.capacity // max(1, claim_state.claim.weight)
+
+
+def requests_at_once(engine: Capabilities) -> int:
+    """Return how many requests for one lock a client has under way, so that no burst makes a long queue unnoticed."""
+    return min(max(engine.long_queue // 8, LEAST_AT_ONCE), pacer.AT_ONCE)
+
+
+class Guest:
+    """A caller that waits inside the process. Its claim has not been sent."""
+
+    __slots__ = (
+        "arrived_at", "claim_state", "deadline", "grace_until", "has_left", "is_asleep", "is_sent_on", "offer", "shape",
+    )  # fmt: skip
+
+    def __init__(self, claim_state: ClaimState, arrived_at: float, deadline: float) -> None:
+        self.claim_state = claim_state
+        self.arrived_at = arrived_at
+        self.deadline = deadline
+        self.grace_until = NEVER_S
+        self.shape = shape_of(claim_state)
+        self.is_asleep = False
+        self.has_left = False
+        self.offer: ClaimState | None = None
+        """An admitted place, which the guest may take over."""
+        self.is_sent_on = False
+        """Whether the guest is to queue with its own claim."""
+
+    def wake(self) -> None:
+        self.claim_state.mailbox.post(NUDGE)
+
+
+class Lobby:
+    """The callers that wait for one lock, once there is more than one."""
+
+    # Threads share this object without a mutex: a signal handler may wait for the lock while the code that it has
+    # interrupted has the mutex. Callers only make single changes to these containers, and the usher alone keeps order.
+    # A race can at worst give a lock two lobbies for a while, each with its own usher.
+
+    def __init__(self, turnstile: Turnstile, engine: Capabilities, mailbox: Mailbox) -> None:
+        self.turnstile = turnstile
+        self.at_once = requests_at_once(engine)
+        self.overload = Overload(engine.long_queue)
+        self.answers = Answers()
+        self.callers: set[ClaimState] = set()
+        """All that wait, inside or in the engine's queue."""
+        self.inside: set[ClaimState] = set()
+        self.changed: deque[Guest] = deque()
+        """The guests that have come or left since the usher's last round."""
+        self.spare_guests = 0
+        """So many guests can come or leave without changing which places are needed."""
+        self.places: list[ClaimState] = []
+        self.leaving: set[ClaimState] = set()
+        """The claims that are being withdrawn in the background."""
+        self.last_arrival_at = -NEVER_S
+        self.cancelled_after_s = NEVER_S
+        """How long the last guest had waited that left before its timeout."""
+        self.alarms: Alarms | None = None
+        self.mailbox = mailbox
+        """The usher sleeps on this."""
+        self.is_usher_woken = False
+        self.usher_called_at = -NEVER_S
+        self.vacancy = [True]
+        """A permit that `pop` gives to one usher only."""
+
+    @property
+    def has_usher(self) -> bool:
+        return not self.vacancy
+
+    def wake_usher(self) -> None:
+        """Have the usher make a round. A thousand calls before that round cost one signal."""
+        if not self.is_usher_woken:
+            self.is_usher_woken = True
+            self.mailbox.post(NUDGE)
+
+    def announce(self, guest: Guest) -> None:
+        """Tell the usher that a guest has come or left."""
+        self.changed.append(guest)
+        if len(self.changed) > self.spare_guests or guest.offer is not None:
+            self.wake_usher()
+
+    def note_answer(self, now: float, claim_state: ClaimState, status: ClaimStatus) -> None:
+        """Take in the answer to a caller's own enter, which makes room for the next."""
+        self.answers.note_answer(now, claim_state, status)
+        if self.inside:
+            self.wake_usher()
+
+    def note_failure(self, now: float, claim_state: ClaimState, error: Unavailable) -> None:
+        """Take in that a caller's own request has failed, after which the usher asks for the guests."""
+        self.answers.note_failure(self.answers.awaited.pop(claim_state, now), error)
+        self.wake_usher()
+
+    def may_ask(self, enters: pacer.Pacer) -> bool:
+        """Return whether one more enter may be under way. If the client has too many, each lock has one at a time."""
+        return len(self.answers.awaited) < (1 if enters.is_full else self.at_once)

@@ -1,0 +1,35 @@
+"""The two requests whose answers a crowd shares: a try for a lock, and a look at a queue."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from functools import partial
+
+from ...model import NEVER_S, ClaimStatus, Snapshot, Turnstile
+from ..claim_state import ClaimState
+from ..session import Session
+from .lobby import LEAST_AT_ONCE, requests_at_once, room_for
+
+FEW_CLAIMS = 4
+"""A client with fewer claims has no crowd, and its tries take the shortest way."""
+
+
+def try_enter(session: Session, claim_state: ClaimState, give_up_at: float = NEVER_S) -> Awaitable[ClaimStatus]:
+    """Send a claim that does not wait, as `Session.enter` does, unless a like one is refused meanwhile."""
+    is_calm = len(session.claim_states) < FEW_CLAIMS and not session.tries.questions and session.is_prepared
+    # Only the engine can tell what has become of a claim that it may have.
+    if is_calm or claim_state.footprint.first_sent is not None:
+        return session.enter(claim_state, nowait=True, give_up_at=give_up_at)
+    turnstile = claim_state.turnstile
+    key = turnstile.address, turnstile.capacity, claim_state.claim.weight
+    at_once = min(room_for(claim_state) + 1, requests_at_once(session.engine.capabilities))
+    return session.tries.ask(key, at_once, partial(session.enter, claim_state, True), give_up_at)
+
+
+def look(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> Awaitable[Snapshot]:
+    """Return a queue as it was at some time during this call. Raises `Unavailable`."""
+
+    def send(give_up_at: float) -> Awaitable[Snapshot]:
+        return session.call(session.engine.look(turnstile), give_up_at)
+
+    return session.looks.ask(turnstile, LEAST_AT_ONCE, send, give_up_at)

@@ -1,0 +1,104 @@
+"""Lets a crowd that asks the engine the same question share its answers.
+
+A caller accepts only the answer to a request that was sent after its own call began. Its own request could have got
+that very answer, so nobody sees anything stale.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Generic, NamedTuple, TypeVar
+
+from ..._runtime.interface import Runtime
+from ...errors import Unavailable
+from ...model import NEVER_S
+from ..patience import Patience
+from ..renewal.pacer import Pacer
+
+T = TypeVar("T")
+
+
+class _Answer(NamedTuple, Generic[T]):
+    value: T
+    request_number: int
+    shared_until: float
+
+
+class _Question(Generic[T]):
+    """The callers that ask one question now, and the last answer."""
+
+    def __init__(self, pacer: Pacer) -> None:
+        self.pacer = pacer
+        # Calls and requests draw their numbers from one counter, since a clock may give both the same time.
+        self.numbers = itertools.count()
+        self.callers: set[int] = set()
+        self.answer: _Answer[T] | None = None
+        self.answered_at = -NEVER_S
+        self.failed_at = -NEVER_S
+        self.failure = ""
+
+
+class SharedAnswers(Generic[T]):
+    """The questions of one kind that a client is asking. ``is_shareable`` says which answers hold for others too."""
+
+    def __init__(self, runtime: Runtime, patience: Patience, is_shareable: Callable[[T], bool]) -> None:
+        self._runtime = runtime
+        self._patience = patience
+        self._is_shareable = is_shareable
+        self._first_callers: dict[Hashable, object] = {}
+        self.questions: dict[Hashable, _Question[T]] = {}
+
+    async def ask(self, key: Hashable, at_once: int, send: Callable[[float], Awaitable[T]], give_up_at: float) -> T:
+        """Return the result of ``send(give_up_at)``, or another caller's. Only ``at_once`` callers of a crowd send."""
+        caller = object()
+        is_first = self._first_callers.setdefault(key, caller) is caller
+        try:
+            if is_first and key not in self.questions:
+                return await send(give_up_at)
+            return await self._ask_in_turn(key, at_once, send, give_up_at)
+        finally:
+            self._first_callers.pop(key, None)
+
+    async def _ask_in_turn(
+        self, key: Hashable, at_once: int, send: Callable[[float], Awaitable[T]], give_up_at: float
+    ) -> T:
+        now = self._runtime.now
+        question = self.questions.get(key) or self.questions.setdefault(
+            key, _Question(Pacer(self._runtime, self._patience, at_once))
+        )
+        call_number = next(question.numbers)
+        called_at = now()
+
+        async def share_or_send(give_up_at: float) -> T:
+            answer = question.answer
+            sent = now()
+            is_late = sent >= give_up_at
+            if answer and answer.request_number > call_number and (sent <= answer.shared_until or is_late):
+                return answer.value
+            silent_since = max(called_at, question.answered_at)
+            if question.failed_at > silent_since:  # in an outage, the wait for the turn has used up patience
+                give_up_at = self._patience.ends_at(silent_since, give_up_at)
+                if sent >= give_up_at:
+                    raise Unavailable(question.failure)
+            request_number = next(question.numbers)
+            try:
+                value = await send(give_up_at)
+            except Unavailable as error:
+                question.failure = str(error)
+                question.failed_at = now()
+                raise
+            question.answered_at = now()
+            if self._is_shareable(value):
+                # An answer is passed on for as long as it took. If it served a whole crowd, nobody would ask for a
+                # lock that has become free meanwhile.
+                question.answer = _Answer(value, request_number, shared_until=now() + (now() - sent))
+            return value
+
+        try:
+            question.callers.add(call_number)
+            return await question.pacer.run(call_number, give_up_at, share_or_send)
+        finally:
+            question.callers.discard(call_number)
+            if not question.callers:
+                self.questions.pop(key, None)

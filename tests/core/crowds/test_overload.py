@@ -1,0 +1,358 @@
+"""What callers see of an overloaded lock, in virtual time."""
+
+import asyncio
+import collections
+import contextlib
+import itertools
+
+import pytest
+from prometheus_client import CollectorRegistry
+
+from holdfast import AcquireTimeout, Misuse, Unavailable, hooks
+from holdfast.core.crowds import overload
+from tests.support import slow_server
+from tests.support.slow_server import COST_S, PATIENCE_S
+
+LONG_QUEUE = 32
+
+
+def run(scenario, long_queue=LONG_QUEUE):
+    slow_server.run(scenario, long_queue)
+
+
+def now():
+    return asyncio.get_running_loop().time()
+
+
+def start(function, count):
+    return [asyncio.create_task(function(number)) for number in range(count)]
+
+
+async def cancel(tasks):
+    for task in tasks:
+        task.cancel()
+    await asyncio.wait(tasks)
+
+
+async def with_timeout(client, number):
+    async with client.lock("x", timeout_s=1):
+        pass
+
+
+async def with_cancellation(client, number):
+    async with asyncio.timeout(1):
+        lease = await client.lock("x").acquire()
+    await lease.release()
+
+
+async def with_own_payload(client, number):
+    async with client.lock("x", timeout_s=1, payload=b"%d" % number):
+        pass
+
+
+async def with_own_payload_and_cancellation(client, number):
+    async with asyncio.timeout(1), client.lock("x", payload=b"%d" % number):
+        pass
+
+
+async def with_semaphore(client, number):
+    async with client.semaphore("x", 3, timeout_s=1):
+        await asyncio.sleep(COST_S)
+
+
+async def with_both_sides(client, number):
+    rwlock = client.rwlock("x", timeout_s=1)
+    async with rwlock.read() if number % 5 else rwlock.write():
+        pass
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        with_timeout,
+        with_cancellation,
+        with_own_payload,
+        with_own_payload_and_cancellation,
+        with_semaphore,
+        with_both_sides,
+    ],
+)
+def test_a_lock_is_granted_on_while_five_times_too_many_arrive_and_the_others_give_up_on_time(use):
+    async def scenario(server, client):
+        grants = []
+
+        async def caller(number):
+            await asyncio.sleep(number / 250)
+            began = now()
+            with contextlib.suppress(AcquireTimeout, TimeoutError):
+                await use(clients[number % 2], number)
+                grants.append(now())
+            assert now() - began < 1.3
+
+        async with server.connect() as other:
+            clients = client, other
+            await asyncio.gather(*start(caller, 1000))
+        most_in_two_seconds = 2 / (2 * COST_S)
+        assert sum(2 < at <= 4 for at in grants) >= 0.6 * most_in_two_seconds
+
+    run(scenario)
+
+
+def test_below_a_long_queue_every_caller_of_a_burst_has_its_own_claim_in_order():
+    async def scenario(server, client):
+        async with server.connect() as other, other.lock("x"):
+            waits = start(lambda number: client.lock("x", payload=bytes([number])).acquire(), LONG_QUEUE)
+            await asyncio.sleep(1)
+            assert [waiter.payload[0] for waiter in await other.lock("x").waiters()] == [*range(LONG_QUEUE)]
+            await cancel(waits)
+
+    run(scenario)
+
+
+def test_callers_are_served_in_order_with_their_own_tokens_and_options_and_clients_take_turns():
+    async def scenario(server, client):
+        served = []
+
+        async def caller(number):
+            ttl_s = 100 * (1 + number % 3)
+            lock = clients[number % 2].lock("x", ttl_s=ttl_s, payload=b"%d" % (number % 7))
+            async with lock as lease:
+                (holder,) = await lock.holders()
+                assert (holder.token, holder.payload) == (lease.token, b"%d" % (number % 7))
+                assert ttl_s - 50 < lease.remaining_s < ttl_s
+                served.append((lease.token, number))
+
+        async with server.connect() as other:
+            clients = client, other
+            await asyncio.gather(*start(caller, 300))
+        assert all(first[0] < second[0] for first, second in itertools.pairwise(served))
+        for side in (0, 1):
+            assert [number for _, number in served if number % 2 == side] == [*range(side, 300, 2)]
+        assert 45 <= sum(number % 2 for _, number in served[:100]) <= 55
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("options", "state"), [({}, "HELD"), ({"renew": False}, "LOST"), ({"max_hold_s": 4}, "LOST")], ids=str
+)
+def test_a_place_that_was_taken_over_is_renewed_as_its_caller_has_asked(options, state):
+    async def scenario(server, client):
+        async def caller(number):
+            lease = await client.lock("x", ttl_s=3, **(options if number == 20 else {})).acquire()
+            if number == 20:
+                await asyncio.sleep(10)
+                assert lease.state == state
+            if lease.is_held:
+                await lease.release()
+
+        await asyncio.gather(*start(caller, 100))
+
+    run(scenario)
+
+
+def test_the_metric_shows_who_waits_inside_and_all_are_in_the_queue_two_seconds_after_the_crowd():
+    async def scenario(server, holder):
+        registry = CollectorRegistry()
+
+        def gauge(name):
+            return registry.get_sample_value(f"holdfast_leases_{name}", {"engine": "memory", "kind": "lock"})
+
+        async with server.connect(hooks.prometheus(registry)) as client, holder.lock("x"):
+            waits = start(lambda _: client.lock("x").acquire(), 200)
+            await asyncio.sleep(1)
+            assert len(await holder.lock("x").waiters()) == 5 + 2  # the first of the burst, and the places
+            assert (gauge("waiting"), gauge("waiting_inside")) == (200, 195)
+            await cancel(waits[:-10])
+            await asyncio.sleep(2)
+            assert len(await holder.lock("x").waiters()) == 10
+            assert (gauge("waiting"), gauge("waiting_inside")) == (10, 2)  # these two have the places
+            await cancel(waits)
+            assert await holder.lock("x").waiters() == []
+            await asyncio.sleep(2)
+            assert (gauge("waiting"), gauge("waiting_inside")) == (0, 0)
+            assert not client.session.lobbies
+            assert not client.session.claim_states
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("give_ups", "queued"), [(overload.GIVE_UPS - 1, 10), (overload.GIVE_UPS + 1, 4)])
+def test_callers_wait_inside_once_others_give_up_in_numbers(give_ups, queued):
+    async def scenario(server, client):
+        async with server.connect() as other, other.lock("x"):
+            impatient = start(lambda _: client.lock("x").acquire(), give_ups)
+            await asyncio.sleep(1)
+            await cancel(impatient)
+            waits = start(lambda _: client.lock("x").acquire(), 10)
+            await asyncio.sleep(0.5)
+            assert len(await other.lock("x").waiters()) == queued
+            await cancel(waits)
+
+    run(scenario, long_queue=1000)
+
+
+def test_a_queue_that_is_long_only_with_other_clients_waiters_gets_short_and_stays_so():
+    async def scenario(server, client):
+        async def caller(number):
+            while True:
+                async with clients[number % 4].lock("x"):
+                    pass
+
+        async with contextlib.AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(server.connect()) for _ in range(4)]
+            callers = start(caller, 2 * LONG_QUEUE)
+            await asyncio.sleep(4)
+            for _ in range(20):
+                assert len(await client.lock("x").waiters()) <= 4 * 2
+                await asyncio.sleep(0.25)
+            await cancel(callers)
+
+    run(scenario)
+
+
+def test_a_crowd_does_not_delay_another_lock_of_its_client():
+    async def scenario(server, client):
+        waits = start(lambda _: client.lock("x").acquire(), 1000)
+        await asyncio.sleep(0)
+        async with client.lock("y"):
+            assert server.served < 20
+        await cancel(waits)
+
+    run(scenario)
+
+
+def test_all_readers_of_a_crowd_hold_together():
+    async def scenario(server, client):
+        leases = await asyncio.gather(*start(lambda _: client.rwlock("x").read().acquire(timeout_s=0.1), 200))
+        assert len({lease.token for lease in leases if lease.is_held}) == 200
+
+    run(scenario)
+
+
+def test_writers_that_keep_giving_up_do_not_keep_an_earlier_reader_from_joining_the_others():
+    async def scenario(server, client):
+        async def writer(number):
+            await asyncio.sleep(number / 100)
+            while True:
+                with contextlib.suppress(AcquireTimeout):
+                    await client.rwlock("x").write().acquire(timeout_s=1)
+
+        async with server.connect() as other, other.rwlock("x").read():
+            writers = start(writer, 100)
+            await asyncio.sleep(3)
+            await client.rwlock("x").read().acquire(timeout_s=3)
+            await cancel(writers)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("timeout_s", [None, 0, 0.1, 2])
+def test_a_crowd_learns_of_an_outage_as_soon_as_one_caller_does(timeout_s):
+    async def scenario(server, client):
+        server.hangs = 10**6
+        waits = start(lambda _: client.lock("x").acquire(timeout_s), 200)
+        assert {type(error) for error in await asyncio.gather(*waits, return_exceptions=True)} == {Unavailable}
+        assert now() < (PATIENCE_S if timeout_s is None else timeout_s) + 2
+
+    run(scenario)
+
+
+def test_callers_that_wait_inside_outlast_an_outage_as_those_in_the_queue_do():
+    async def scenario(server, client):
+        async def caller(number):
+            async with client.lock("x"):
+                pass
+
+        callers = start(caller, 200)
+        await asyncio.sleep(1)
+        server.hangs = 10**6
+        await asyncio.sleep(2 * PATIENCE_S)
+        server.hangs = 0
+        await asyncio.gather(*callers)
+
+    run(scenario)
+
+
+def test_closing_the_client_ends_the_waits_inside_and_leaves_no_place():
+    async def scenario(server, holder):
+        async with holder.lock("x"):
+            async with server.connect() as client:
+                waits = start(lambda _: client.lock("x").acquire(), 100)
+                await asyncio.sleep(1)
+            assert {type(error) for error in await asyncio.gather(*waits, return_exceptions=True)} == {Misuse}
+            assert now() < 2
+            assert await holder.lock("x").waiters() == []
+
+    run(scenario)
+
+
+def test_guests_are_served_after_the_application_has_cancelled_their_usher():
+    async def scenario(server, client):
+        async def caller(number):
+            async with client.lock("x"):
+                pass
+
+        callers = start(caller, 100)
+        await asyncio.sleep(0.5)
+        await cancel([task for task in asyncio.all_tasks() if task.get_name() == "holdfast-usher"])
+        await asyncio.gather(*callers)
+        assert now() < 5  # no place had to expire
+
+    run(scenario)
+
+
+def test_a_crowd_shares_refusals_and_one_of_it_gets_the_free_lock():
+    async def scenario(server, client):
+        leases = await asyncio.gather(*start(lambda _: client.lock("x").try_acquire(), 1000))
+        assert collections.Counter(map(bool, leases)) == {True: 1, False: 999}
+        assert server.served < 20
+
+    run(scenario)
+
+
+def test_a_refusal_is_not_passed_to_a_caller_that_came_after_its_request():
+    async def scenario(server, client):
+        requests = itertools.count()
+
+        async def send(give_up_at):
+            number = next(requests)
+            await asyncio.sleep(0.1)
+            return number
+
+        async def caller(number):
+            await asyncio.sleep(number / 100)
+            last_before = next(requests)
+            assert await client.session.looks.ask("key", 2, send, float("inf")) > last_before
+
+        await asyncio.gather(*start(caller, 50))
+        assert next(requests) - 50 < 25
+
+    run(scenario)
+
+
+def test_a_rate_limit_serves_its_calls_and_refuses_the_rest_of_a_crowd_with_few_requests():
+    async def scenario(server, client):
+        limit = client.rate_limit("x", 5, per_s=1)
+        outcomes = await asyncio.gather(*start(lambda _: limit.wait(timeout_s=2.9), 500), return_exceptions=True)
+        assert collections.Counter(type(outcome).__name__ for outcome in outcomes) == {
+            "NoneType": 15,
+            "RateLimited": 485,
+        }
+        assert server.served < 120
+
+    run(scenario)
+
+
+def test_duplicates_of_a_finished_key_share_their_looks_at_its_record():
+    async def scenario(server, client):
+        runs = itertools.count(1)
+
+        async def work():
+            return next(runs)
+
+        await client.once("x", keep_s=60).call(work)
+        assert set(await asyncio.gather(*start(lambda _: client.once("x", keep_s=60).call(work), 500))) == {1}
+        assert server.served < 30
+
+    run(scenario)
