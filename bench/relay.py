@@ -17,6 +17,7 @@ class Relay:
 
     def __init__(self, port: int) -> None:
         self.trips = 0
+        self.bytes = 0  # in both directions
         self._target = port
         self._connections: list[socket.socket] = []
 
@@ -49,6 +50,7 @@ class Relay:
         with contextlib.suppress(OSError):
             while data := source.recv(1 << 16):
                 self.trips += source is client and spoke[0] is not client
+                self.bytes += len(data)
                 spoke[0] = source
                 sink.sendall(data)
         for end in (source, sink):

@@ -28,7 +28,7 @@ class Load:
     timeout_s: float | None = None
     cancels: bool = False
     """Whether a task is cancelled after ``timeout_s``, which the lock then does not know."""
-    warm_up_s: float = 1.0
+    warm_up_s: float = 2.5
     measured_s: float = 2.0
 
     def calm(self) -> Load:
@@ -54,7 +54,7 @@ class Load:
         if self.names > 1:
             words.append(f"{self.names} names")
         if self.timeout_s is not None:
-            words.append("cancelled" if self.cancels else "timeout")
+            words.append("cancelled" if self.cancels else f"timeout {self.timeout_s:g} s")
         return ", ".join(words)
 
 

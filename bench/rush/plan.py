@@ -14,23 +14,23 @@ from .outcome import Outcome
 from .subjects import OF_TASKS
 
 RUSH = Load(callers=1000, timeout_s=1.0)
-LARGEST = replace(RUSH, callers=10_000)
+LARGEST = replace(RUSH, callers=10_000, timeout_s=5.0, warm_up_s=7.0, measured_s=5.0)
 CROWDS = (
     RUSH,
     replace(RUSH, cancels=True),
-    replace(RUSH, timeout_s=None, measured_s=5.5),  # waiters first renew their claims after about 5 s
+    replace(RUSH, timeout_s=None, measured_s=4.0),  # waiters first renew their claims after about 5 s
     replace(RUSH, names=100),
     replace(RUSH, api="threads"),
-    Load(api="threads", callers=200, warm_up_s=0.5, measured_s=1.5),
+    Load(api="threads", callers=200, measured_s=1.5),
 )
 AFTERWARDS = f"{FEW} tasks, {crew.RECOVERY_S:g} s later"
 KINDS = ("semaphore", "read-write lock", "rate limit", "once", "try_acquire")
 MULTIPLES = (1, 2, 10)
 ARRIVAL_TIMEOUT_S = 0.5
-"""At twice the lock's rate, the wait in a queue reaches this timeout at the end of the warm-up."""
+"""At twice the lock's rate, the wait in a queue reaches this timeout during the warm-up."""
 ROUND_TRIP_S = 0.02
 HAND_OVERS = {
-    "8 processes": Load(api="threads", processes=8, callers=8, measured_s=1.5),
+    "8 processes": Load(api="threads", processes=8, callers=8, warm_up_s=1.0, measured_s=1.5),
     "4 processes of 8 threads": Load(api="threads", callers=32, measured_s=1.5),
 }
 
@@ -97,6 +97,7 @@ def locks(engine: RushEngine, is_quick: bool) -> list[Row]:
         for load in crowds:
             series.add(load)
         series.add_arrivals(RUSH, is_quick)
+        series.add(replace(RUSH, callers=LARGEST.callers, warm_up_s=4.0))
         series.add_with_recovery(LARGEST)
     return series.rows
 

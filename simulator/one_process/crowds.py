@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import replace
 from random import Random
-from typing import Any
+
+from holdfast.core.crowds.overload import LONG_QUEUES
 
 from ..constants import CROWDS, modules_with
 
 
-def lower_thresholds(seed: int, clients: Iterable[Any]) -> None:
+def lower_thresholds(seed: int) -> None:
     """Change the product's constants for good, which is until the run's process ends."""
     random = Random(f"thresholds {seed}")
     for key, values in CROWDS.items():
         value = random.choice(values)
         for module in modules_with(key):
             setattr(module, key.rpartition(".")[2], value)
-    for client in clients:
-        engine = client._engine
-        engine.capabilities = replace(engine.capabilities, long_queue=random.choice((0, 0, 1, 2)))
+    LONG_QUEUES["redis"] = random.choice((0, 0, 1, 2))

@@ -50,7 +50,7 @@ def run(plan: Plan, database: Database, url: str, finish: Callable[[Outcome], No
     connect: Any = aio.connect if plan.is_async else holdfast.connect
     stage = Stage(plan, scheduler, ledger, [connect(url, owner=f"hf{number}") for number in range(2)])
     if "crowd" in plan.words:
-        crowds.lower_thresholds(plan.seed, stage.clients)
+        crowds.lower_thresholds(plan.seed)
     scheduler.may_switch = True
     scheduler.trace()
     if plan.has_tasks:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Any, cast
@@ -78,7 +77,7 @@ class Rush(Application):
         return super().patience_s(plan) + callers * (2 * plan.work_s + 100 * plan.base_s + self.backend.notice_s)
 
     def begin(self, host: Host) -> None:
-        _set_long_queue(host.session.engine, host.random.choice(LONG_QUEUES))
+        host.session.long_queue = host.random.choice(LONG_QUEUES)
         host.memory["waiting"] = {}
         host.session.hooks = (*host.session.hooks, partial(_note_wait, host))
         cast(Any, host.session).enter = partial(_enter_noting_races, host)
@@ -108,14 +107,6 @@ class Rush(Application):
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
         verdicts = super().judge(plan, events)
         return [*verdicts, order_within.check(events)] if self.backend.capabilities.fair else verdicts
-
-
-def _set_long_queue(engine: Any, length: int) -> None:
-    capabilities = replace(engine.capabilities, long_queue=length)
-    kind = type(engine)
-    if isinstance(getattr(kind, "capabilities", None), property):  # only a subclass can hide a property
-        engine.__class__ = type(kind.__name__, (kind,), {"capabilities": capabilities})
-    engine.capabilities = capabilities
 
 
 def _waiting(host: Host) -> dict[int, Attempt]:

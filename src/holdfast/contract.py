@@ -101,8 +101,6 @@ class Capabilities:
     """How long a claim that nobody renews may outlast its ``remaining_s``."""
     anchors_partitions: bool = False
     """Whether the claim on a partition may last as long as its member's, unless it is released."""
-    long_queue: int = 64
-    """About how many waiters in one queue halve the rate of hand-overs. Further callers wait inside their process."""
 
 
 with_all_features = partial(Capabilities, fair=True, weighted=True, signals=True, cells=True, groups=True)

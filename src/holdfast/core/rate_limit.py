@@ -89,8 +89,10 @@ async def retry_after_s(session: Session, rules: RateLimitRules, give_up_at: flo
     queue = await questions.look(session, rules.turnstile, give_up_at)
     calls = rules.turnstile.capacity
     lag_s = session.engine.capabilities.expiry_lag_s
+    lobby = session.lobbies.get(rules.turnstile.address)
+    unqueued = max(0, len(lobby.inside) - len(lobby.places)) if lobby else 0
     # The waiters use up all permits for so many whole periods, and then the first `place` that become free.
-    periods, place = divmod(len(queue.waiting), calls)
+    periods, place = divmod(len(queue.waiting) + unqueued, calls)
     # The new caller gets the next permit. Count it from the last to become free, since unused ones are not listed.
     from_last = calls - 1 - place
     ends = sorted((claim.remaining_s + lag_s for claim in queue.admitted), reverse=True)

@@ -20,11 +20,14 @@ from ..model import NEVER_S, STATE_ADMITTED, STATE_GONE, STATE_WAITING, Claim, C
 from .claim_parts import shared_terms
 from .claim_rules import LOST, RELEASING
 from .claim_state import ClaimState, lost_message
-from .crowds.lobby import NUDGE, Lobby
+from .crowds.congestion import Congestion
+from .crowds.lobby import NUDGE, Lobby, ushers_at_once
+from .crowds.overload import LONG_QUEUE_ELSEWHERE, LONG_QUEUES
 from .crowds.shared_answers import SharedAnswers
 from .engine_client import LEAST_TRY_S, EngineClient
 from .held_leases import HeldLeases
 from .own_waits import OwnWaits
+from .renewal.pacer import Pacer
 
 log = get_logger("holdfast.session")
 
@@ -54,6 +57,9 @@ class Session(EngineClient):
         self.sole_callers: dict[str, object] = {}
         """By a lock's address, the caller that found no other waiting. It needs no lobby."""
         self.lobbies: dict[str, Lobby] = {}
+        self.long_queue = LONG_QUEUES.get(engine.capabilities.engine, LONG_QUEUE_ELSEWHERE)
+        usher_turns = Pacer(runtime, self.patience, ushers_at_once(self.long_queue))
+        self.congestion = Congestion(self.renewer.enters, usher_turns)
         self.tries = SharedAnswers[ClaimStatus](runtime, self.patience, lambda status: status.state is State.BUSY)
         self.looks = SharedAnswers[Snapshot](runtime, self.patience, lambda _: True)
         self.rejoiners: dict[tuple[str, bytes], list[Any]] = {}
@@ -433,6 +439,7 @@ class Session(EngineClient):
         """Release all leases, and wake the threads or tasks that wait for signals."""
         self.drop_finalizer()
         await self.renewer.close(closer)
+        self.congestion.turns.close()
         for lobby in [*self.lobbies.values()]:
             for claim_state in lobby.inside.copy():  # the usher may be in a request, or be cancelled before it begins
                 claim_state.mailbox.post(NUDGE)

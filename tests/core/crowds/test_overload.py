@@ -356,3 +356,64 @@ def test_duplicates_of_a_finished_key_share_their_looks_at_its_record():
         assert server.served < 30
 
     run(scenario)
+
+
+def test_a_semaphore_with_room_admits_a_whole_burst_in_time():
+    async def scenario(server, client):
+        semaphore = client.semaphore("x", 2000)
+        await asyncio.gather(*start(lambda _: semaphore.acquire(timeout_s=0.1), 1000))
+
+    run(scenario)
+
+
+def test_a_few_callers_that_keep_giving_up_soon_learn_of_an_outage():
+    async def scenario(server, client):
+        timeouts = []
+
+        async def caller(number):
+            while True:
+                try:
+                    await client.lock("x").acquire(timeout_s=0.2 + number / 100)
+                except AcquireTimeout:
+                    timeouts.append(now())
+                except Unavailable:
+                    pass
+
+        async with server.connect() as other, other.lock("x"):
+            callers = start(caller, 6)
+            await asyncio.sleep(3)
+            server.hangs = 10**6
+            await asyncio.sleep(6)
+            server.hangs = 0
+            await cancel(callers)
+        assert 2.5 < max(timeouts) < 3 + 2
+
+    run(scenario)
+
+
+def test_the_time_to_retry_counts_the_callers_that_wait_inside():
+    async def scenario(server, client):
+        limit = client.rate_limit("x", 10, per_s=1)
+        waits = start(lambda _: limit.wait(), 110)
+        await asyncio.sleep(0.8)
+        assert 10 <= await limit.retry_after_s() <= 11
+        await cancel(waits)
+
+    run(scenario)
+
+
+def test_a_crowd_that_is_spread_over_many_locks_is_served_after_its_first_seconds():
+    async def scenario(server, client):
+        grants = []
+
+        async def caller(number):
+            await asyncio.sleep(number / 200)
+            with contextlib.suppress(AcquireTimeout):
+                async with client.lock(str(number % 50), timeout_s=1):
+                    grants.append(now())
+
+        outcomes = await asyncio.gather(*start(caller, 2400), return_exceptions=True)
+        assert set(outcomes[1000:]) == {None}
+        assert sum(10 < at <= 12 for at in grants) >= 0.6 * 2 / (2 * COST_S)
+
+    run(scenario)

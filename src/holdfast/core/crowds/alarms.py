@@ -18,10 +18,14 @@ from ...model import NEVER_S, Signal
 LATEST_S = 3.0
 """A guest wakes by itself if its alarm is this late."""
 
-ROUND_S = 0.002
+ROUND_S = 0.004
 """One task is woken in each round of the event loop, and one more for each such time that the last round took."""
 
-CATCH_UP_S = 0.25
+ARRIVALS_SHARE = 2 / 3
+MOST_FOR_ARRIVALS = 32
+"""Further tasks are woken to keep up with the round's arrivals. The share is below 1, since those may come again."""
+
+CATCH_UP_S = 0.5
 """Alarms that are later than this are served in growing numbers, at the cost of the lock's rate."""
 
 THREADS_AT_ONCE = 4
@@ -79,10 +83,11 @@ class Alarms:
 
     def _wake_due(self, now: float, most: int) -> list[Sleeper]:
         heap = self._heap
+        most += 0 if self._runtime.blocks else min(int(len(self._new) * ARRIVALS_SHARE), MOST_FOR_ARRIVALS)
         while self._new:
             heapq.heappush(heap, self._new.popleft())
         late_s = max(0.0, now - heap[0][0]) if heap else 0.0
-        most *= 1 + int(late_s / CATCH_UP_S) ** 2
+        most += int(late_s / CATCH_UP_S)
         woken: list[Sleeper] = []
         while heap and len(woken) < most:
             at, _, sleeper = heap[0]

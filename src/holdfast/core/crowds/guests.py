@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from ...errors import Unavailable
+from ...errors import HoldfastError, Unavailable
 from ...model import NEVER_S
 from .. import own_waits
 from ..claim_rules import NEW
@@ -12,7 +12,7 @@ from ..claim_state import ClaimState
 from ..session import Session
 from . import usher
 from .alarms import LATEST_S
-from .lobby import Guest, Lobby, shape_of
+from .lobby import Guest, Lobby, room_for, shape_of
 
 OWN_CLAIMS = 2
 """Even under overload, so many callers queue by themselves if nobody waits inside. Places would save nothing."""
@@ -41,7 +41,7 @@ def lobby_of(session: Session, claim_state: ClaimState) -> Lobby | None:
     if must_be_seen or _may_be_queued(claim_state):
         return None
     return session.lobbies.get(turnstile.address) or session.lobbies.setdefault(
-        turnstile.address, Lobby(turnstile, session.engine.capabilities, session.runtime.mailbox())
+        turnstile.address, Lobby(turnstile, session.long_queue, session.runtime.mailbox())
     )
 
 
@@ -50,10 +50,14 @@ def _may_be_queued(claim_state: ClaimState) -> bool:
     return claim_state.phase is not NEW or footprint.first_sent is not None or footprint.outcome_unknown
 
 
-def arrive(session: Session, lobby: Lobby, claim_state: ClaimState) -> bool:
+def arrive(session: Session, lobby: Lobby, claim_state: ClaimState, deadline: float) -> bool:
     """Count a caller until it calls `leave`. Return whether it has to `wait_inside`."""
     now = lobby.last_arrival_at = session.runtime.now()
     lobby.callers.add(claim_state)
+    lobby.overload.note_timeout(deadline - now, room_for(claim_state))
+    if now < session.congestion.until:
+        lobby.overload.until = max(lobby.overload.until, session.congestion.until)
+        return True
     if lobby.inside:
         return True
     callers = len(lobby.callers)
@@ -72,7 +76,9 @@ def leave(session: Session, lobby: Lobby, claim_state: ClaimState, *, gave_up: b
     lobby.inside.discard(claim_state)
     lobby.callers.discard(claim_state)
     if gave_up:
-        lobby.overload.note_give_up(session.runtime.now())
+        now = session.runtime.now()
+        lobby.overload.note_give_up(now)
+        session.congestion.note_give_up(now, lobby.turnstile.address, has_failed=lobby.answers.failure is not None)
     if not lobby.has_usher:
         usher.forget_if_empty(session, lobby)
     elif was_asking or not lobby.callers:
@@ -90,13 +96,13 @@ async def wait_inside(session: Session, lobby: Lobby, claim_state: ClaimState, d
         lobby.announce(guest)
         if now < lobby.overload.until:
             claim_state.report("waiting")
-        look_at: float | None = min(deadline, now + session.patience_s)
-        while look_at is not None:
+        wake_at: float | None = min(deadline, now + session.patience_s)
+        while wake_at is not None:
             session.refuse_closed()
             if not usher.call(session, lobby, now):
                 return Outcome.SENT_ON
             guest.is_asleep = True
-            await runtime.wait_signal(claim_state.mailbox, _set_alarm(lobby, guest, min(look_at, warn_at)))
+            await runtime.wait_signal(claim_state.mailbox, _set_alarm(lobby, guest, min(wake_at, warn_at)))
             guest.is_asleep = False
             if guest.offer is not None:
                 # The place may have expired since the offer, as it does while the process is paused.
@@ -107,10 +113,11 @@ async def wait_inside(session: Session, lobby: Lobby, claim_state: ClaimState, d
             if now >= warn_at:
                 warn_at = NEVER_S
                 session.own_waits.warn(claim_state.turnstile, claim_state.claim.weight)
-            look_at = _next_look(session, lobby, guest, now)
+            wake_at = _next_wake(session, lobby, guest, now)
         claim_state.report("waiting")
-    except BaseException:
-        lobby.cancelled_after_s = runtime.now() - guest.arrived_at
+    except BaseException as error:
+        if not isinstance(error, HoldfastError):
+            lobby.cancelled_after_s = runtime.now() - guest.arrived_at
         raise
     finally:
         guest.has_left = True
@@ -129,7 +136,7 @@ def _set_alarm(lobby: Lobby, guest: Guest, at: float) -> float:
     return at + LATEST_S
 
 
-def _next_look(session: Session, lobby: Lobby, guest: Guest, now: float) -> float | None:
+def _next_wake(session: Session, lobby: Lobby, guest: Guest, now: float) -> float | None:
     """Return until when a guest sleeps, or None if it has timed out. Raises `Unavailable` in an outage."""
     answers = lobby.answers
     silent_since = answers.silent_since
@@ -142,9 +149,20 @@ def _next_look(session: Session, lobby: Lobby, guest: Guest, now: float) -> floa
             return min(patience_ends_at, now + session.patience_s)
         raise _outage(session, lobby, now - silent_since)
 
+    if _is_only_congested(session, now):
+        return None
     if answers.is_taken and now < max(asks_since, silent_since + _silence_allowed_s(session, lobby, now)):
         return None
-    # A timeout for a free lock would make a caller skip work that nobody does, so the guest waits for an answer.
+    return _next_wake_in_grace(session, lobby, guest, now)
+
+
+def _next_wake_in_grace(session: Session, lobby: Lobby, guest: Guest, now: float) -> float | None:
+    """Do as `_next_wake` does, for a guest whose time is up although the lock is not known to be taken.
+
+    A timeout for a free lock would make the caller skip work that nobody does, so the guest waits a little longer.
+    """
+    answers = lobby.answers
+    silent_since = answers.silent_since
     is_answering = answers.last_at > -NEVER_S and now < silent_since + GRACE_S
     if is_answering and now < lobby.overload.giving_up_until:
         return None
@@ -157,9 +175,23 @@ def _next_look(session: Session, lobby: Lobby, guest: Guest, now: float) -> floa
     raise _outage(session, lobby, now - min(silent_since, guest.arrived_at))
 
 
+def _is_only_congested(session: Session, now: float) -> bool:
+    """Return whether the engine answers, but has no time for all of this client's locks."""
+    return now < session.congestion.until and now < session.patience.continuity.heard_at + session.patience_s
+
+
+def refuse_to_skip(session: Session, claim_state: ClaimState) -> None:
+    """Raise `Unavailable` for a job that has timed out in a congested client, unless its lock is known to be taken."""
+    lobby = session.lobbies.get(claim_state.turnstile.address)
+    is_taken = claim_state.footprint.waited or (lobby is not None and lobby.answers.is_taken)
+    if not is_taken and session.runtime.now() < session.congestion.until:
+        raise Unavailable(f"this client has too many requests under way to ask for {claim_state.turnstile.address}")
+
+
 def _silence_allowed_s(session: Session, lobby: Lobby, now: float) -> float:
     """Return for how long the answer that a lock is taken counts without another. A crowd makes all answers slow."""
-    return session.patience_s if now < lobby.overload.until else GRACE_S
+    is_crowded = now < lobby.overload.until and len(lobby.callers) >= usher.ALARMS_FROM
+    return session.patience_s if is_crowded else GRACE_S
 
 
 def _outage(session: Session, lobby: Lobby, silent_s: float) -> Unavailable:
@@ -173,8 +205,11 @@ def _outage(session: Session, lobby: Lobby, silent_s: float) -> Unavailable:
 
 
 def _take_over(session: Session, claim_state: ClaimState, place: ClaimState) -> bool:
+    was_unsure = place.unsure
     effects = claim_state.take_over(place)
     session.renewer.carry_out(claim_state, effects)
+    if effects and was_unsure:
+        session.renewer.handle_failure(claim_state, place.agenda.renewal_error, place.agenda.renew_at, sent=None)
     if effects and claim_state.footprint.wanted:
         session.renewer.carry_out(claim_state, claim_state.others_wait())
     return bool(effects)
@@ -194,6 +229,8 @@ async def is_only_crowded(session: Session, claim_state: ClaimState) -> bool:
     """Return whether a caller's own request has run out of time in a crowd, although the engine answers the others."""
     lobby = session.lobbies.get(claim_state.turnstile.address)
     now = session.runtime.now
+    if _is_only_congested(session, now()):
+        return True
     grace_until = now() + GRACE_S
     while lobby is not None and lobby.has_usher:
         if lobby.answers.is_taken and now() < lobby.answers.last_at + _silence_allowed_s(session, lobby, now()):
@@ -208,13 +245,14 @@ async def withdraw(session: Session, claim_state: ClaimState, error: BaseExcepti
     """Withdraw the claim of a caller that has failed or given up. Under overload, only the last caller waits for it."""
     runtime = session.runtime
     lobby = session.lobbies.get(claim_state.turnstile.address)
-    if lobby is None or (runtime.now() >= lobby.overload.until and not lobby.places):
+    if lobby is None or (runtime.now() >= max(lobby.overload.until, session.congestion.until) and not lobby.places):
         await session.undo_after(claim_state, error)
         return
     session.renewer.drop(claim_state)
     if claim_state.owes_leave:
         lobby.leaving.add(claim_state)
-    if not lobby.callers and not isinstance(error, Unavailable | GeneratorExit):
+    is_last = not lobby.callers and not session.congestion.turns.is_full
+    if is_last and not isinstance(error, Unavailable | GeneratorExit):
         # The program may now stop its event loop, or expect a free lock.
         await runtime.shield(_outwait_leaves(session, lobby), GRACE_S)
 

@@ -6,9 +6,8 @@ from collections import deque
 
 from ... import model
 from ..._runtime.interface import Mailbox
-from ...contract import Capabilities
 from ...errors import Unavailable
-from ...model import NEVER_S, ClaimStatus, Signal, Turnstile
+from ...model import NEVER_S, STATE_WAITING, ClaimStatus, Signal, Turnstile
 from ..claim_state import ClaimState
 from ..renewal import pacer
 from .alarms import Alarms
@@ -16,6 +15,8 @@ from .overload import Answers, Overload
 
 LEAST_AT_ONCE = 4
 """So many requests for one lock may be under way on any engine."""
+
+QUICK_S = 0.2
 
 NUDGE = Signal(model.NUDGE)
 
@@ -33,9 +34,14 @@ def room_for(claim_state: ClaimState) -> int:
     return claim_state.turnstile.capacity // max(1, claim_state.claim.weight)
 
 
-def requests_at_once(engine: Capabilities) -> int:
+def requests_at_once(long_queue: int) -> int:
     """Return how many requests for one lock a client has under way, so that no burst makes a long queue unnoticed."""
-    return min(max(engine.long_queue // 8, LEAST_AT_ONCE), pacer.AT_ONCE)
+    return min(max(long_queue // 8, LEAST_AT_ONCE), pacer.AT_ONCE)
+
+
+def ushers_at_once(long_queue: int) -> int:
+    """Return how many ushers of a congested client have an enter under way."""
+    return max(requests_at_once(long_queue) // 4, 2)
 
 
 class Guest:
@@ -69,10 +75,12 @@ class Lobby:
     # interrupted has the mutex. Callers only make single changes to these containers, and the usher alone keeps order.
     # A race can at worst give a lock two lobbies for a while, each with its own usher.
 
-    def __init__(self, turnstile: Turnstile, engine: Capabilities, mailbox: Mailbox) -> None:
+    def __init__(self, turnstile: Turnstile, long_queue: int, mailbox: Mailbox) -> None:
         self.turnstile = turnstile
-        self.at_once = requests_at_once(engine)
-        self.overload = Overload(engine.long_queue)
+        self._least_at_once = requests_at_once(long_queue)
+        self.at_once = self._least_at_once
+        """How many enters may be under way. This grows while the lock has room and the engine answers quickly."""
+        self.overload = Overload(long_queue)
         self.answers = Answers()
         self.callers: set[ClaimState] = set()
         """All that wait, inside or in the engine's queue."""
@@ -112,9 +120,13 @@ class Lobby:
             self.wake_usher()
 
     def note_answer(self, now: float, claim_state: ClaimState, status: ClaimStatus) -> None:
-        """Take in the answer to a caller's own enter, which makes room for the next."""
-        self.answers.note_answer(now, claim_state, status)
-        if self.inside:
+        """Take in the answer to a request for a caller's own claim or for a place."""
+        asked_at = self.answers.awaited.pop(claim_state, now)
+        is_taken = status.state is STATE_WAITING or room_for(claim_state) <= 1
+        self.answers.note_answer(now, is_taken=is_taken)
+        may_grow = not is_taken and now - asked_at < QUICK_S
+        self.at_once = min(self.at_once + 1, pacer.AT_ONCE) if may_grow else self._least_at_once
+        if self.inside and claim_state in self.callers:  # a guest may now be sent on
             self.wake_usher()
 
     def note_failure(self, now: float, claim_state: ClaimState, error: Unavailable) -> None:

@@ -6,8 +6,25 @@ from collections import deque
 from collections.abc import Sequence
 
 from ...errors import Unavailable
-from ...model import NEVER_S, STATE_WAITING, ClaimStatus, ClaimView
+from ...model import NEVER_S, ClaimView
 from ..claim_state import ClaimState
+
+LONG_QUEUES = {
+    "memory": 8192,
+    "redis": 8192,
+    "postgres": 2048,
+    "sqlite": 512,
+    "zookeeper": 384,
+    "etcd": 192,
+    "quorum": 128,
+}
+"""By `Capabilities.engine`: about how many claims in one queue halve the rate of its hand-overs."""
+
+LONG_QUEUE_ELSEWHERE = 64
+"""The same for document stores, which rewrite the whole queue for each change."""
+
+SERVED_PER_S = 200
+"""A queue is also long if it takes more than its callers' timeout at this rate. All their claims would be in vain."""
 
 GIVE_UPS = 16
 GIVE_UPS_WITHIN_S = 1.0
@@ -22,10 +39,15 @@ class Overload:
 
     def __init__(self, long_queue: int) -> None:
         self._long_queue = long_queue
+        self._served_in_time = NEVER_S
         self._give_ups: deque[float] = deque(maxlen=GIVE_UPS)
         self.until = -NEVER_S
         self.giving_up_until = -NEVER_S
         """Until when callers count as giving up in numbers."""
+
+    def note_timeout(self, timeout_s: float, room: int) -> None:
+        """Take in the timeout of the newest caller, of whose kind ``room`` can hold together."""
+        self._served_in_time = max(LONG_QUEUE_ELSEWHERE, room * (1 + timeout_s * SERVED_PER_S))
 
     def note_give_up(self, now: float) -> None:
         give_ups = self._give_ups
@@ -35,7 +57,7 @@ class Overload:
 
     def note_length(self, now: float, length: int) -> None:
         """Take in how long the queue would be if each caller had a claim."""
-        if length > self._long_queue:
+        if length > min(self._long_queue, self._served_in_time):
             self.until = now + LASTS_S
 
     def note_queue(self, now: float, waiting: Sequence[ClaimView], own_callers: int) -> None:
@@ -49,11 +71,12 @@ class Overload:
 
 
 class Answers:
-    """What has become of a client's requests for one lock. A guest sends none, and is told a timeout from an outage."""
+    """What has become of a client's requests for one lock. By this, a guest knows whether the engine is down."""
 
     def __init__(self) -> None:
         self.awaited: dict[ClaimState, float] = {}
         """The claims whose request is under way, and since when."""
+        self.look_asked_at = NEVER_S
         self.last_at = -NEVER_S
         self.is_taken = False
         """Whether the last answer has shown that a further claim would have to wait."""
@@ -61,12 +84,7 @@ class Answers:
         """The error of the last request, if that has failed."""
         self._failing_since = NEVER_S
 
-    def note_answer(self, now: float, claim_state: ClaimState, status: ClaimStatus) -> None:
-        is_exclusive = claim_state.claim.weight >= claim_state.turnstile.capacity
-        self.note_taken(now, is_taken=status.state is STATE_WAITING or is_exclusive)
-        self.awaited.pop(claim_state, None)
-
-    def note_taken(self, now: float, *, is_taken: bool = True) -> None:
+    def note_answer(self, now: float, *, is_taken: bool) -> None:
         self.is_taken = is_taken
         self.last_at = now
         self.failure = None
@@ -80,4 +98,4 @@ class Answers:
     def silent_since(self) -> float:
         """Since when an answer is missing. This is `NEVER_S` if no request is under way, and none has failed."""
         asked_at = min(self.awaited.copy().values(), default=NEVER_S)  # a copy, since other threads change it
-        return max(self.last_at, min(asked_at, self._failing_since))
+        return max(self.last_at, min(asked_at, self.look_asked_at, self._failing_since))

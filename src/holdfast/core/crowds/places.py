@@ -69,7 +69,7 @@ class Place:
     def note_answer(self, now: float, status: ClaimStatus) -> None:
         self.is_admitted = status.state is STATE_ADMITTED
         self.needs_check = False
-        self._lobby.answers.note_answer(now, self.claim_state, status)
+        self._lobby.note_answer(now, self.claim_state, status)
 
 
 async def enter(session: Session, places: Sequence[Place]) -> None:

@@ -22,7 +22,7 @@ def try_enter(session: Session, claim_state: ClaimState, give_up_at: float = NEV
         return session.enter(claim_state, nowait=True, give_up_at=give_up_at)
     turnstile = claim_state.turnstile
     key = turnstile.address, turnstile.capacity, claim_state.claim.weight
-    at_once = min(room_for(claim_state) + 1, requests_at_once(session.engine.capabilities))
+    at_once = min(room_for(claim_state) + 1, requests_at_once(session.long_queue))
     return session.tries.ask(key, at_once, partial(session.enter, claim_state, True), give_up_at)
 
 

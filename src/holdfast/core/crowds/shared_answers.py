@@ -58,7 +58,7 @@ class SharedAnswers(Generic[T]):
                 return await send(give_up_at)
             return await self._ask_in_turn(key, at_once, send, give_up_at)
         finally:
-            self._first_callers.pop(key, None)
+            self._first_callers.pop(key, None)  # any caller does this, in case an interrupt has left the entry behind
 
     async def _ask_in_turn(
         self, key: Hashable, at_once: int, send: Callable[[float], Awaitable[T]], give_up_at: float

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from typing import Any
 
 from ..._util.messages import get_logger
 from ...contract import found_taken
@@ -17,6 +18,7 @@ from . import places
 from .alarms import Alarms
 from .guest_list import GuestList
 from .lobby import Guest, Lobby, Shape, room_for
+from .overload import LASTS_S
 from .places import Place
 
 log = get_logger("holdfast.session")
@@ -31,6 +33,9 @@ SURVEY_SHARE = 1 / 20
 
 ALARMS_FROM = 32
 """Fewer guests have timers of their own."""
+
+MANY_ALIKE = 8
+"""If so many guests have one shape, more of that shape are likely to come."""
 
 MOST_UNREAD = 32
 """The usher sleeps through at most so many arrivals and departures."""
@@ -90,7 +95,7 @@ class Usher:
         self._guests = GuestList()
         self._places: list[Place] = []  # in the order of the engine's queue
         self._offers: list[Place] = []
-        self._place_waits_s = 0.0  # how long places have lately had to wait
+        self._place_waits_s = 0.0  # how long the last place has had to wait
         self._overloaded_at = -NEVER_S  # the time of the last round under overload
         self._is_overloaded = False
         self._counted = 0  # how many guests the metrics show
@@ -110,9 +115,10 @@ class Usher:
                 if not self._is_needed():
                     return
                 if self._now() >= self._survey_at:
-                    await self._survey()
+                    self._survey()
                 elif not await self._send_next_request():
-                    await self._session.runtime.wait_signal(lobby.mailbox, self._survey_at)
+                    calm_at = lobby.overload.until if self._is_overloaded else NEVER_S
+                    await self._session.runtime.wait_signal(lobby.mailbox, min(self._survey_at, calm_at))
         finally:
             self._resign()
 
@@ -149,20 +155,21 @@ class Usher:
         lobby.places = [place.claim_state for place in (*self._offers, *self._places)]
         self._count(len(self._guests))
         if lobby.alarms is None and len(self._guests) >= ALARMS_FROM:
-            self._start_alarms()
+            lobby.alarms = Alarms(self._session.runtime)
+            self._run_beside(lobby.alarms.run(), "holdfast-alarms")
 
-    def _start_alarms(self) -> None:
-        alarms = self._lobby.alarms = Alarms(self._session.runtime)
-        work = alarms.run()
+    def _run_beside(self, work: Coroutine[Any, Any, None], name: str) -> None:
         try:
-            self._session.runtime.spawn(work, "holdfast-alarms")
-        except RuntimeError:  # no thread is free, so the guests keep their own time
+            self._session.runtime.spawn(work, name)
+        except RuntimeError:  # no thread is free, and the guests are served without this work
             work.close()
 
     def _judge_overload(self) -> None:
         now = self._now()
         overload = self._lobby.overload
         overload.note_length(now, len(self._lobby.callers))
+        if self._guests:
+            overload.until = max(overload.until, self._session.congestion.until)
         was_overloaded = self._is_overloaded
         self._is_overloaded = now < overload.until
         if self._is_overloaded:
@@ -182,7 +189,7 @@ class Usher:
                 self._guests.add(guest)
 
     def _settle_offers(self) -> None:
-        """Forget the places that were taken over, and take back those whose guest has left without them."""
+        """Take back the places whose guest has left. One that the guest took over has ended, and is then forgotten."""
         for place in [*self._offers]:
             guest = place.offered_to
             assert guest is not None
@@ -208,7 +215,7 @@ class Usher:
         if place.is_too_old_for(guest):
             self._withdraw(place)
             return
-        self._place_waits_s = max(self._now() - place.made_at, 0.9 * self._place_waits_s)
+        self._place_waits_s = self._now() - place.made_at
         self._guests.discard(guest)
         self._places.remove(place)
         self._offers.append(place)
@@ -261,7 +268,8 @@ class Usher:
         In a rush, the oldest guest is always about to give up. If each has its own payload, no other can use its place.
         """
         now = self._now()
-        if now >= self._lobby.overload.giving_up_until:
+        has_heirs = self._guests.count(guest.shape) >= min(MANY_ALIKE, len(self._guests))
+        if has_heirs or now >= self._lobby.overload.giving_up_until:
             return False
         wanted_until = self._guests.wanted_until(guest.shape, now, self._lobby.cancelled_after_s)
         return wanted_until < now + 2 * self._place_waits_s
@@ -272,6 +280,11 @@ class Usher:
         if any(place.needs_enter for place in self._places):  # these guests would get ahead of it
             return
         while lobby.may_ask(self._session.renewer.enters) and (guest := next(self._without_place(), None)):
+            now = self._now()
+            if now - guest.arrived_at > guest.deadline - now:  # its own claim would hardly be admitted in time
+                lobby.overload.until = now + LASTS_S
+                lobby.wake_usher()
+                return
             # Enters that are under way together can overtake each other, and these guests may have come long apart.
             has_waited = guest.arrived_at <= self._overloaded_at
             if has_waited and len(lobby.answers.awaited) >= room_for(guest.claim_state):
@@ -303,6 +316,10 @@ class Usher:
         unsure = [place for place in self._places if (place.needs_check or has_failed) and place not in entering]
         if unsure:
             await self._send(places.check, unsure[:1])
+        elif entering and self._is_congested:
+            if len(entering) < len(self._places) or self._offers:  # the wait for a turn would delay an offer
+                return False
+            await self._enter_in_turn()
         elif entering:
             # A batch has no order, so it has only places that can stand in for each other. A retry goes alone.
             first = entering[0]
@@ -310,17 +327,34 @@ class Usher:
             await self._send(places.enter, [*batch] or [first])
         return bool(unsure or entering)
 
+    @property
+    def _is_congested(self) -> bool:
+        return self._now() < self._session.congestion.until
+
+    async def _enter_in_turn(self) -> None:
+        turns = self._session.congestion.turns
+        if not await turns.take(self, NEVER_S):  # the engine answers nobody, and more requests would not help it
+            await self._session.runtime.sleep(RETRY_S)
+            return
+        try:
+            self._round()  # the guests may have given up meanwhile
+            if self._places and self._places[0].needs_enter:
+                await self._send(places.enter, self._places[:1])
+        finally:
+            turns.give_back(self, answered=self._lobby.answers.failure is None)
+
     async def _send(self, send: Callable[[Session, Sequence[Place]], Awaitable[None]], batch: list[Place]) -> None:
         answers = self._lobby.answers
         first = batch[0]
-        asked_at = answers.awaited[first.claim_state] = self._now()
+        asked_at = self._now()
+        answers.awaited.update((place.claim_state, asked_at) for place in batch)
         try:
             await send(self._session, batch)
         except Unavailable as error:
             for place in batch:  # some may have been placed, and their answers are lost with the error
                 place.needs_check = True
             if found_taken(error):
-                answers.note_taken(self._now())
+                answers.note_answer(self._now(), is_taken=True)
             else:
                 answers.note_failure(asked_at, error)
             await self._session.runtime.sleep(RETRY_S)
@@ -330,19 +364,30 @@ class Usher:
             while guest := self._guests.oldest(first.shape):
                 self._send_on(guest)
         finally:
-            answers.awaited.pop(first.claim_state, None)
+            for place in batch:
+                answers.awaited.pop(place.claim_state, None)
 
     # -- Twice a second
 
-    async def _survey(self) -> None:
-        lobby = self._lobby
+    def _survey(self) -> None:
         self._sweep()
         self._let_reader_pass()
-        has_newcomers = lobby.last_arrival_at >= self._looked_at  # a queue that stands still costs no request
-        is_due = self._is_overloaded or self._now() >= self._looked_at + self._look_took_s / SURVEY_SHARE
-        if has_newcomers and is_due and len(lobby.callers) >= SURVEYED_FROM and lobby.answers.failure is None:
-            await self._look()
+        if self._needs_look():
+            self._run_beside(self._look(), "holdfast-survey")  # a slow look must not delay an offer
         self._survey_at = self._now() + SURVEY_EVERY_S
+
+    def _needs_look(self) -> bool:
+        lobby = self._lobby
+        answers = lobby.answers
+        now = self._now()
+        has_newcomers = lobby.last_arrival_at >= self._looked_at  # a queue that stands still costs no request
+        is_asking = answers.look_asked_at < NEVER_S or answers.failure is not None
+        if not has_newcomers or is_asking or self._is_congested or self._session.renewer.enters.is_full:
+            return False
+        if self._places and not answers.awaited and now >= answers.last_at + SURVEY_EVERY_S:
+            return True  # nothing else would show the newcomers that the engine is down
+        needs_length = len(lobby.callers) >= SURVEYED_FROM and now >= lobby.overload.giving_up_until
+        return needs_length and (self._is_overloaded or now >= self._looked_at + self._look_took_s / SURVEY_SHARE)
 
     def _sweep(self) -> None:
         """Forget the claims that have left, and the callers whose clean-up was interrupted."""
@@ -368,17 +413,19 @@ class Usher:
 
     async def _look(self) -> None:
         lobby = self._lobby
-        self._looked_at = self._now()
+        asked_at = self._looked_at = lobby.answers.look_asked_at = self._now()
         try:
             queue = await self._session.call(self._session.engine.look(lobby.turnstile))
         except Unavailable as error:
-            lobby.answers.note_failure(self._looked_at, error)
+            lobby.answers.note_failure(asked_at, error)
         except HoldfastError as error:
             log.debug("cannot look at the queue of %s: %s", lobby.turnstile.address, error)
         else:
-            self._look_took_s = self._now() - self._looked_at
+            self._look_took_s = self._now() - asked_at
             lobby.overload.note_queue(self._now(), queue.waiting, len(lobby.callers))
             waiting = {claim.id for claim in queue.waiting}
-            for place in self._places:
+            for place in [*self._places]:
                 if place.claim_state.claim.id in waiting:
-                    place.unadmitted_at = self._looked_at
+                    place.unadmitted_at = max(place.unadmitted_at, asked_at)
+        finally:
+            lobby.answers.look_asked_at = NEVER_S

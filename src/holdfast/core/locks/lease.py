@@ -18,7 +18,7 @@ from ..session import Session
 from .claimants import report_wait
 from .foreign_calls import ForeignLeaseCalls
 from .options import LockSpec, check_timeout, deadline
-from .waiting import Strategy, outwait_pause, timeout_of
+from .waiting import Queue, Strategy, outwait_pause, timeout_of
 
 L = TypeVar("L", bound="LeaseBase")
 
@@ -48,6 +48,8 @@ async def acquire(
         try:
             await strategy.take(session, claim_state, give_up_at)
         except AcquireTimeout:
+            if is_job and timeout_s and isinstance(strategy, Queue):
+                guests.refuse_to_skip(session, claim_state)
             if not (is_job and await outwait_pause(session, claim_state)):
                 raise
         while not session.stands(claim_state):

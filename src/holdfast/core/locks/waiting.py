@@ -59,12 +59,15 @@ class Queue:
         caller = claim_state.claim.id
         is_alone = address not in session.lobbies and session.sole_callers.setdefault(address, caller) is caller
         try:
+            if session.lobbies and session.congestion.is_jammed(session.runtime.now()):
+                is_alone = False
             lobby = None if is_alone else guests.lobby_of(session, claim_state)
             if lobby is None:
                 await self._queue(session, claim_state, deadline)
             else:
                 await self._wait_among_others(session, claim_state, deadline, lobby)
         finally:
+            # Any caller removes the entry, so that one which an interrupt has left behind does not stay.
             session.sole_callers.pop(address, None)
 
     async def _wait_among_others(
@@ -74,7 +77,7 @@ class Queue:
         gave_up = True
         try:
             outcome = guests.Outcome.SENT_ON
-            if guests.arrive(session, lobby, claim_state):
+            if guests.arrive(session, lobby, claim_state, deadline):
                 outcome = await guests.wait_inside(session, lobby, claim_state, deadline)
             if outcome is guests.Outcome.TIMED_OUT:
                 raise timeout_of(session, claim_state)
@@ -97,7 +100,7 @@ class Queue:
                 cause = error.__cause__
                 is_busy = isinstance(cause, LostRaces) and (cause.found_taken or claim_state.footprint.waited)
                 if lobby is not None and is_busy:
-                    lobby.answers.note_taken(session.runtime.now())
+                    lobby.answers.note_answer(session.runtime.now(), is_taken=True)
                 elif lobby is not None:
                     lobby.note_failure(session.runtime.now(), claim_state, error)
                 is_late = session.runtime.now() >= deadline

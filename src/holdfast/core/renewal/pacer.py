@@ -64,6 +64,10 @@ class Pacer:
         self._is_closed = False
 
     @property
+    def under_way(self) -> int:
+        return len(self._turns)
+
+    @property
     def is_full(self) -> bool:
         """Whether a further request would have to wait for its turn."""
         return len(self._turns) >= self._at_once
