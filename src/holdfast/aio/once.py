@@ -67,7 +67,8 @@ class _OnceBase:
     async def _run(self, spec: LockSpec, function: functools.partial[Any]) -> Any:
         run = recipes.new_run(self._client.session, spec, function, self._rules)
         try:
-            await self._run_unless_done(run, spec, function)
+            with run:
+                await self._run_unless_done(run, spec, function)
         except (LeaseLost, OutcomeUnknown) as error:
             if run.is_recorded and isinstance(error, LeaseLost):
                 return run.result  # only the release has noticed the loss, and no duplicate will run
@@ -82,6 +83,8 @@ class _OnceBase:
         while not await run.is_done():
             # A call that would wait for itself is refused. It would otherwise be skipped like a duplicate.
             leases.strategy_for(session, spec, spec.timeout_s, in_block=True)
+            if spec.on_busy == "wait" and await run.waits_inside():
+                continue
             async with _Call(_RunLock(self._client, spec, run)) as lease:
                 if lease is not None and await run.begin(leases.claim_state_of(session, lease)):
                     before = recipes.running.set(OnceRun(lease, run.period))

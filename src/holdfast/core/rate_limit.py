@@ -25,6 +25,9 @@ PREFIX = "semaphore:rate:"
 MOST_READ = 200
 """The most calls that a refusal reads. A flood of refusals must not overload the engine."""
 
+ESTIMATE_LASTS_S = 0.5
+"""Under overload, refusals share one estimate of the time to retry for this long."""
+
 
 @dataclass(frozen=True, slots=True)
 class RateLimitRules:
@@ -76,9 +79,17 @@ async def wait(session: Session, rules: RateLimitRules, timeout_s: float | None)
 
 async def _refusal(session: Session, rules: RateLimitRules) -> RateLimited:
     after_s = rules.per_s + session.engine.capabilities.expiry_lag_s
-    if rules.turnstile.capacity <= MOST_READ:
+    now = session.runtime.now()
+    lobby = session.lobbies.get(rules.turnstile.address)
+    if lobby is not None and now < min(lobby.overload.until, lobby.estimated_at + ESTIMATE_LASTS_S):
+        after_s = lobby.estimated_wait_s or after_s
+    elif rules.turnstile.capacity <= MOST_READ:
+        if lobby is not None:
+            lobby.estimated_at = now
         with contextlib.suppress(HoldfastError):
-            after_s = await retry_after_s(session, rules, session.runtime.now() + 1.0)
+            after_s = await retry_after_s(session, rules, now + 1.0)
+        if lobby is not None:
+            lobby.estimated_wait_s = after_s
     error = RateLimited(f"the {rules} allows no more calls now: try again in {after_s:.1f} s")
     error.retry_after_s = after_s
     return error

@@ -21,6 +21,7 @@ from .claim_parts import shared_terms
 from .claim_rules import LOST, RELEASING
 from .claim_state import ClaimState, lost_message
 from .crowds.congestion import Congestion
+from .crowds.duplicates import Duplicates
 from .crowds.lobby import NUDGE, Lobby, ushers_at_once
 from .crowds.overload import LONG_QUEUE_ELSEWHERE, LONG_QUEUES
 from .crowds.shared_answers import SharedAnswers
@@ -60,6 +61,7 @@ class Session(EngineClient):
         self.long_queue = LONG_QUEUES.get(engine.capabilities.engine, LONG_QUEUE_ELSEWHERE)
         usher_turns = Pacer(runtime, self.patience, ushers_at_once(self.long_queue))
         self.congestion = Congestion(self.renewer.enters, usher_turns)
+        self.duplicates = Duplicates(runtime)
         self.tries = SharedAnswers[ClaimStatus](runtime, self.patience, lambda status: status.state is State.BUSY)
         self.looks = SharedAnswers[Snapshot](runtime, self.patience, lambda _: True)
         self.rejoiners: dict[tuple[str, bytes], list[Any]] = {}

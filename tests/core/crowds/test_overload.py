@@ -417,3 +417,31 @@ def test_a_crowd_that_is_spread_over_many_locks_is_served_after_its_first_second
         assert sum(10 < at <= 12 for at in grants) >= 0.6 * 2 / (2 * COST_S)
 
     run(scenario)
+
+
+@pytest.mark.parametrize("failures", [0, 20])
+def test_most_duplicates_of_a_running_key_get_its_result_without_the_lock(failures):
+    async def scenario(server, client):
+        runs = itertools.count()
+
+        async def work():
+            await asyncio.sleep(0.5)
+            if (number := next(runs)) < failures:
+                raise ValueError
+            return number
+
+        calls = start(lambda _: client.once("x", keep_s=60).call(work), 500)
+        assert (await asyncio.gather(*calls, return_exceptions=True)).count(failures) == 500 - failures
+        assert server.served < 80 + 6 * failures
+
+    run(scenario)
+
+
+def test_duplicates_that_wait_inside_time_out_on_time():
+    async def scenario(server, client):
+        first, *others = start(lambda _: client.once("x", keep_s=60, timeout_s=1).call(asyncio.sleep, 5), 200)
+        assert {type(error) for error in await asyncio.gather(*others, return_exceptions=True)} == {AcquireTimeout}
+        assert 1 < now() < 1.5
+        await first
+
+    run(scenario)

@@ -16,7 +16,7 @@ from .overload import Answers, Overload
 LEAST_AT_ONCE = 4
 """So many requests for one lock may be under way on any engine."""
 
-QUICK_S = 0.2
+QUICK_S = 0.1
 
 NUDGE = Signal(model.NUDGE)
 
@@ -95,6 +95,9 @@ class Lobby:
         self.last_arrival_at = -NEVER_S
         self.cancelled_after_s = NEVER_S
         """How long the last guest had waited that left before its timeout."""
+        self.estimated_wait_s = 0.0
+        """What a rate limit has last told a caller that it refused."""
+        self.estimated_at = -NEVER_S
         self.alarms: Alarms | None = None
         self.mailbox = mailbox
         """The usher sleeps on this."""

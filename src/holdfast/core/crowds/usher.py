@@ -17,7 +17,7 @@ from ..session import Session
 from . import places
 from .alarms import Alarms
 from .guest_list import GuestList
-from .lobby import Guest, Lobby, Shape, room_for
+from .lobby import LEAST_AT_ONCE, Guest, Lobby, Shape, room_for
 from .overload import LASTS_S
 from .places import Place
 
@@ -249,9 +249,11 @@ class Usher:
     def _add_places(self) -> None:
         """Keep one place more than can be admitted together, so that the lock never waits for an enter."""
         lobby = self._lobby
+        # The places of all clients together must not make a long queue.
+        most = max(lobby.at_once // 4, LEAST_AT_ONCE) if lobby.answers.is_taken else lobby.at_once
         hopeless: Guest | None = None
         for guest in self._without_place():
-            if len(self._places) > min(room_for(guest.claim_state), lobby.at_once):
+            if len(self._places) > min(room_for(guest.claim_state), most):
                 takers = min(self._guests.count(place.shape) for place in self._places)
                 lobby.spare_guests = min(takers - len(self._places), MOST_UNREAD)
                 return

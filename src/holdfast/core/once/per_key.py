@@ -9,6 +9,7 @@ from ..._util.interruptions import raise_interruption
 from ...errors import (
     HoldfastError,
     KeyReused,
+    Misuse,
     NoResult,
     OutcomeUnknown,
     Unavailable,
@@ -16,7 +17,7 @@ from ...errors import (
 from ...model import ClaimView, State, check_name
 from ..claim_state import ClaimState
 from ..locks import detaching
-from ..locks.options import MAX_PAYLOAD
+from ..locks.options import MAX_PAYLOAD, deadline, timeout_until
 from ..session import Session
 from ..transactions import Transaction, transaction_of
 from . import results
@@ -70,6 +71,19 @@ class KeyRun(Run):
         if timeout_s is None and self._transaction is not None:
             timeout_s = DEADLOCK_S
         super().__init__(session, name, timeout_s)
+
+    async def waits_inside(self) -> bool:
+        runtime = self._session.runtime
+        until = deadline(runtime, self.lock_timeout_s)
+        has_waited = await self._session.duplicates.wait(self._name, self, until)
+        if has_waited:
+            self._session.refuse_closed()
+            self.lock_timeout_s = timeout_until(runtime, until)
+        return has_waited
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        concerns_all = error is None or isinstance(error, Unavailable | Misuse | NoResult | KeyReused)
+        self._session.duplicates.end(self._name, self, concerns_all=concerns_all)
 
     def _read(self, payload: bytes, owner: str) -> None:
         """Set `result` from a record. Raises `KeyReused` or `NoResult`."""

@@ -68,6 +68,16 @@ class Run:
         self.lock_timeout_s = timeout_s
         self.result: Any = None
 
+    async def waits_inside(self) -> bool:
+        """Wait while enough duplicates of this process are at the lock, and return whether to start over."""
+        return False
+
+    def __enter__(self) -> None:
+        """Begin the call."""
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        """End the call."""
+
     async def waits_on(self) -> bool:
         """Pause after the lock was taken, and return whether to try again."""
         return False
