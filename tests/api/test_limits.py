@@ -13,6 +13,7 @@ import pytest
 from holdfast import contract, engines, model
 from holdfast._commands.console import app
 from holdfast._commands.jobs import items, records
+from holdfast._transport import urls
 from holdfast._util import text_input
 from holdfast.core.locks import options
 from holdfast.core.partitions import membership
@@ -135,7 +136,7 @@ LIMITS = {
     "`payload`": [options.MAX_PAYLOAD],
     "permits": [model.UNBOUNDED - 1],
     "partitions that members": [membership.MAX_PARTITIONS],
-    "file with the": [engines.MAX_URL_BYTES],
+    "file with the": [urls.MAX_URL_BYTES],
     "weight of such": [membership.MAX_WEIGHT],
     "memory": [most(engines.engine_for("memory://").capabilities)],
     "redis": [most(redis.CAPABILITIES)],

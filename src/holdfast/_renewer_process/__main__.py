@@ -17,6 +17,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from .._util import clock
+from .._util.secret_url import FileUrl
 from ..contract import BlockingLink, Engine
 from ..core.claim_state import REFUTED, confirms, trusted_s
 from ..core.renewal.queue import LEAST_CALL_S, RenewalCall, RenewalQueue
@@ -152,7 +153,8 @@ def main() -> None:
     table = SharedTable(TABLE_FD)
     table.close()
     try:
-        engine = engine_for(settings["url"], settings["namespace"])
+        url = FileUrl(settings["url"], settings["url_file"]) if "url_file" in settings else settings["url"]
+        engine = engine_for(url, settings["namespace"])
         if engine.identity != settings["identity"]:
             raise RuntimeError(
                 f"the client's URL points to the server {settings['identity']} in the main program, but to "

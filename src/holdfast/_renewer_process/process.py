@@ -16,6 +16,7 @@ from collections import deque
 
 from .._util import clock, descriptors
 from .._util.messages import get_logger
+from .._util.secret_url import FileUrl
 from ..core.claim_state import ClaimState
 from .shared_table import ROWS, TABLE_FD, SharedTable, TableHeader, TableLease
 
@@ -36,6 +37,8 @@ class RenewerProcess:
 
     def __init__(self, url: str, namespace: str, identity: str, hang_s: float) -> None:
         self._settings = {"url": url, "namespace": namespace, "identity": identity, "hang_s": hang_s}
+        if isinstance(url, FileUrl):
+            self._settings["url_file"] = url.path
         self._lock = threading.RLock()  # reentrant, because a signal handler may release a lease at any moment
         self._table: SharedTable | None = None
         self._child: _Child | None = None

@@ -27,6 +27,12 @@ DRIVERS = {
 }
 """SQLAlchemy's drivers. They say how the application connects, and holdfast uses its own."""
 
+COMMON_OPTIONS = ("recovery_s", "tokens_above")
+"""The options that are taken out of a URL before its engine gets it."""
+
+MAX_URL_BYTES = 1 << 16
+"""The server's URL can be read from a file, with ``file:PATH``. This is the maximum size of that file, in bytes."""
+
 ONLY_SERVICE = "*"
 """In a Sentinel URL, this stands for the one service that the Sentinels watch."""
 

@@ -59,6 +59,35 @@ class SecretUrl(str):
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.reveal(),)
 
+    @staticmethod
+    def from_file(url: str, path: str) -> FileUrl:
+        """Return a `FileUrl`. Pickles look for this name."""
+        return FileUrl(url, path)
+
+
+class FileUrl(SecretUrl):
+    """A URL that was read from the file at ``path``, which may have newer credentials by now."""
+
+    path: str
+
+    def __new__(cls, url: str, path: str) -> Self:
+        made = super().__new__(cls, url)
+        made.path = path
+        return made
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _FileUrlLoader(), (self.reveal(), self.path)
+
+
+class _FileUrlLoader:
+    """What a pickle calls to make a `FileUrl`. A worker on a release without that class gets the bare URL."""
+
+    __call__ = staticmethod(SecretUrl.from_file)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        first_argument = "{0}".format
+        return getattr, (SecretUrl, "from_file", first_argument)
+
 
 class _UrlPart(str):
     """A slice of a secret URL. Its ``repr()`` is ``***``, since some debugging tools shorten strings by slicing."""

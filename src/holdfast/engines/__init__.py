@@ -10,10 +10,10 @@ import os
 import re
 from typing import Any, NamedTuple, cast
 
-from .._transport.urls import resolve_aliases, split_options
+from .._transport.urls import COMMON_OPTIONS, resolve_aliases, split_options
 from .._util import forks
 from .._util.messages import get_logger
-from .._util.secret_url import SecretUrl, hide_variables
+from .._util.secret_url import FileUrl, SecretUrl, hide_variables
 from ..contract import Engine, Scope, continuity_of
 from ..errors import Misuse, Unsupported, needing, shown
 from ..model import check_name
@@ -82,16 +82,14 @@ def target_or_default(target: Any) -> Any:
     return read_url(target) if isinstance(target, str) else target
 
 
-MAX_URL_BYTES = 1 << 16
-"""The server's URL can be read from a file, with ``file:PATH``. This is the maximum size of that file, in bytes."""
-
-
 def read_url(text: str) -> SecretUrl:
     """Return the URL in a text, or in the file or environment variable that the text names (``file:PATH``,
     ``env:NAME``).
 
     Raises `Misuse` if there is no URL.
     """
+    if isinstance(text, FileUrl) and not text.startswith(("env:", "file:")):
+        return text
     text = SecretUrl(text.strip())
     if not text:
         raise Misuse("'' is not a URL: it is empty, perhaps because a variable is not set")
@@ -99,7 +97,10 @@ def read_url(text: str) -> SecretUrl:
     if source == "env":
         return _url_in_variable(name)
     if source == "file":
-        return _url_in_file(name)
+        with forks.importing():
+            from .._transport.credentials import url_in_file
+
+        return url_in_file(name)
     return text
 
 
@@ -111,24 +112,6 @@ def _url_in_variable(name: str) -> SecretUrl:
             "another variable with env:NAME"
         )
     return url
-
-
-def _url_in_file(name: str) -> SecretUrl:
-    with forks.importing():
-        from .._util.text_input import decode_text
-
-    try:
-        with open(name, "rb") as file:
-            data = file.read(MAX_URL_BYTES + 1)
-        words = decode_text(data).split()
-    except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not text"
-        raise Misuse(f"the file {name}, which should contain the engine's URL, cannot be read: {reason}") from None
-    if len(words) != 1 or len(data) > MAX_URL_BYTES:
-        raise Misuse(
-            f"the file {name} should have one line with a URL of at most {MAX_URL_BYTES:,} bytes, and nothing else"
-        )
-    return SecretUrl(words[0])
 
 
 def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
@@ -175,8 +158,9 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
         check_name(namespace, "namespace")
     if not isinstance(target, str):
         return _engine_on(target, namespace)
-    url, options = split_options(target, ("recovery_s", "tokens_above"))
-    engine = _engine_at(resolve_aliases(url), namespace)
+    url, options = split_options(target, COMMON_OPTIONS)
+    url = resolve_aliases(url)
+    engine = _engine_at(FileUrl(url, target.path) if isinstance(target, FileUrl) else url, namespace)
     if "recovery_s" in options:
         recovery_s = float(_number(options, "recovery_s", _SECONDS))
         if (continuity := continuity_of(engine)) is None:
