@@ -1,7 +1,8 @@
 """The runtime for trio.
 
 The asynchronous links need asyncio. So this uses a blocking link, and sends each request from a worker thread. Waiting
-for a lock needs no thread. During a request, cancellation is delayed until it has finished.
+for a lock needs no thread. During a request, cancellation is delayed until it has finished, unless a lost lease is its
+cause.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from ..contract import BlockingLink, Deliver, Request
 from ..model import Signal, Turnstile
 from .interface import Mailbox, SystemRuntime
 from .threads import refuse_subinterpreter
-from .trio_blocks import canceller_type
+from .trio_blocks import BlockCanceller, ScopeCanceller, canceller_type
 
 T = TypeVar("T")
 
@@ -61,6 +62,30 @@ class TrioMailbox:
         return self._signals.popleft() if self._signals else None
 
 
+class _RequestCanceller:
+    """Cancels a block whose lease is lost, also while its tasks wait for requests under these ``shields``."""
+
+    def __init__(
+        self, block: BlockCanceller | ScopeCanceller, shields: dict[trio.lowlevel.Task, trio.CancelScope]
+    ) -> None:
+        self._block = block
+        self._shields = shields
+        self._task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
+
+    def fire(self) -> None:
+        self._block.fire()
+        tasks = [] if self._task is None else [self._task]
+        while tasks:
+            task = tasks.pop()
+            if task in self._shields:
+                self._shields[task].shield = False
+            tasks += [child for nursery in task.child_nurseries for child in nursery.child_tasks]
+
+    def disarm(self, error: BaseException | None) -> bool:
+        self._task = None
+        return self._block.disarm(error)
+
+
 class TrioRuntime(SystemRuntime):
     """The `Runtime` of one call of ``trio.run``."""
 
@@ -75,7 +100,8 @@ class TrioRuntime(SystemRuntime):
         self._background: set[trio.CancelScope] = set()
         self._closed = trio.Event()
         self._has_stopped = False
-        self.block_canceller = canceller_type()
+        self._canceller_type = canceller_type()
+        self._shields: dict[trio.lowlevel.Task, trio.CancelScope] = {}  # of the tasks that wait for a request
         self.on_cancelled: Callable[[object], object] = id
         """What to call before the connections are closed, which ends the leases on some engines."""
         self.spawn(self._keep_open(), "holdfast-link")
@@ -83,14 +109,22 @@ class TrioRuntime(SystemRuntime):
     blocks = False
     lock = staticmethod(trio.Lock)
 
+    def block_canceller(self) -> _RequestCanceller:
+        return _RequestCanceller(self._canceller_type(), self._shields)
+
     async def sleep(self, delay_s: float) -> None:
         await trio.sleep(max(0.0, delay_s))
 
     async def _in_thread(self, function: Callable[..., T], *args: Any, is_batch: bool = False) -> T:
-        with trio.CancelScope(shield=True):
-            # The call may be a release, which must happen even if the task was cancelled.
-            threads = self._batch_threads if is_batch else self._threads
-            return await trio.to_thread.run_sync(function, *args, limiter=threads)
+        task = trio.lowlevel.current_task()
+        threads = self._batch_threads if is_batch else self._threads
+        # The call may be a release, which must happen even if the task was cancelled.
+        with trio.CancelScope(shield=True) as shield:
+            try:
+                self._shields[task] = shield
+                return await trio.to_thread.run_sync(function, *args, limiter=threads, abandon_on_cancel=True)
+            finally:
+                self._shields.pop(task, None)
         raise AssertionError(
             "unreachable: this cancel scope is never cancelled, so it cannot have swallowed an exception"
         )

@@ -207,7 +207,7 @@ class Share(StaysInProcess):
     @property
     def owned(self) -> Mapping[int, PartitionLease]:
         """A mapping from the number of each partition that this process currently owns to
-        its lease on that partition.
+        its lease on that partition. A partition is no longer listed once its lease has ended.
         """
         return self._share.owned
 

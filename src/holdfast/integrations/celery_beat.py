@@ -139,6 +139,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
             leadership.on_hand_over(self._on_hand_over)
         # Otherwise the next leader would count a new entry's first interval from zero again.
         self._write()
+        leadership.ensure_held()  # these requests may have outlasted the lease
         log.info(
             "Celery beat has won the leader election %s, and now sends the scheduled tasks (fencing token %d)",
             self._election.name,

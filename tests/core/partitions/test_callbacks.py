@@ -367,6 +367,65 @@ def test_a_member_that_leaves_does_not_sleep_past_its_revoke_timeout(
     clients.run(scenario)
 
 
+@pytest.mark.parametrize("then", ["it stays away", "it comes back", "the member leaves"])
+def test_on_revoked_follows_an_on_assigned_that_outlasts_the_timeout(clients: Clients, then: str) -> None:
+    async def scenario(clients: Clients) -> None:
+        gate = Gate(clients.api, 1)
+        calls: list[tuple[str, bool]] = []  # each callback of partition 1, and whether another was running
+
+        def note(name: str, partition: int) -> None:
+            if partition == 1:
+                calls.append((name, 1 in gate.inside))
+
+        def on_assigned(partition: int, lease: Any) -> Any:
+            note("assigned", partition)
+            return gate.callback(partition)
+
+        partitions = clients.new().partitions("p", 2)
+        first = await go(partitions.join(b"", on_assigned, lambda p: note("revoked", p), revoke_timeout_s=0.1))
+        await until(lambda: gate.inside == [1])
+        second = await go(clients.new().partitions("p", 2).join())
+        await until(lambda: 1 in second.owned)
+        expected = [("assigned", False), ("revoked", False)]
+        if then == "it comes back":
+            await go(second.leave())
+            await until(lambda: 1 in first.owned)
+            expected.append(("assigned", False))
+        elif then == "the member leaves":
+            await go(first.leave())
+        gate.blocked.clear()
+        await until(lambda: len(calls) >= len(expected))
+        assert calls == expected
+
+    clients.run(scenario)
+
+
+def test_a_partition_that_is_lost_before_its_on_assigned_began_gets_no_callback(
+    clients: Clients, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(callbacks, "MAX_RUNNING", 1)
+    monkeypatch.setattr(callbacks, "SLOW_S", 600.0)
+
+    async def scenario(clients: Clients) -> None:
+        gate = Gate(clients.api, 0)
+        leases: list[Any] = []
+        revoked: list[int] = []
+
+        def on_assigned(partition: int, lease: Any) -> Any:
+            leases.append(lease)
+            return gate.callback(partition)
+
+        share = await go(clients.new().partitions("p", 2).join(b"", on_assigned, revoked.append))
+        await until(lambda: len(share.owned) == 2)
+        take_away(clients.engine, share.owned[1])
+        gate.blocked.clear()
+        await until(lambda: len(leases) >= 2)
+        assert [lease.state for lease in leases] == ["HELD", "HELD"]
+        assert revoked == []
+
+    clients.run(scenario)
+
+
 # -- the protocol alone
 
 
@@ -403,7 +462,8 @@ class Alone:
         """Its background part, for so long; it ends owning the partition."""
         self.runtime.at(seconds, self._end)
         drive(self.share.start())
-        self.runtime._background.pop().close()
+        for _ in ("the member's loop", "that of its callbacks"):
+            self.runtime._background.pop().close()
         self.runtime.spawn = lambda protocol, *_: drive(protocol)  # type: ignore[method-assign]
         drive(self.share._run())
         assert not self.runtime.engine.queues

@@ -78,6 +78,7 @@ def run(
         with lease:  # the end of this block raises LeaseLost if the lease was lost
             if once is not None and not drive(once.begin(claim_state_of(lease))):
                 return skip()
+            lease.ensure_held()  # a request since the acquisition may have outlasted the lease
             signals.queue_for_child()
             child = _start(command, _environment(name, held.token, once), Limits(lease, grace_s))
             signals.forward_to(child)

@@ -2,15 +2,17 @@
 
 A partition goes to its next owner only after the application has finished with it: when ``on_revoked`` returns, or when
 it asks for the next event.
+
+Nothing here sends a request or waits for one. So the application hears of a lost lease even while the member's loop
+hangs in a request, as it does when the member is cut off.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections import deque
-from collections.abc import Callable
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable
 from contextvars import copy_context
-from dataclasses import dataclass
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
 from ... import model
@@ -18,15 +20,18 @@ from ..._runtime.interface import Runtime
 from ..._util.messages import get_logger
 from ...errors import Misuse
 from ...model import NEVER_S, Signal
-from ..claim_state import ClaimState
 from ..locks.lease import LeaseBase
+from .held import HeldPartition
 
 log = get_logger("holdfast.partitions")
 
 L = TypeVar("L", bound=LeaseBase)
 
 MAX_RUNNING = 64
-"""How many callbacks of one member run at the same time, each in a thread or task of its own."""
+"""How many callbacks of one member run at the same time, each in a thread or task of its own.
+
+The ``on_revoked`` of a lost lease starts beyond this limit, since the next owner does not wait for it.
+"""
 
 SLOW_S = 1.0
 """After this long, a callback no longer counts towards `MAX_RUNNING`, or those that hang would block all others."""
@@ -44,26 +49,12 @@ class PartitionEvent(NamedTuple, Generic[L]):
     lease: L
 
 
-@dataclass(slots=True, eq=False)
-class HeldPartition(Generic[L]):
-    """An owned partition. It is "assigning" while the application is told to start, and "leaving" once told to stop."""
-
-    partition: int
-    claim_state: ClaimState
-    lease: L
-    phase: Literal["assigning", "owned", "leaving"] = "owned"
-    # When it goes to its next owner, even if the application is still working on it.
-    release_by: float = NEVER_S
-    is_in_stream: bool = False
-
-    @property
-    def is_revoked(self) -> bool:
-        """Whether it has to be given up. The application hears of that only once it is no longer "assigning"."""
-        return self.release_by < NEVER_S
-
-
 class PartitionCallbacks(Generic[L]):
-    """The callbacks or the events of one member. The member's loop calls `notify`, and later `take_finished`."""
+    """The callbacks or the events of one member.
+
+    Only the member's loop and `run` take the mutex. All other threads, and signal handlers, append to a queue and wake
+    these two.
+    """
 
     def __init__(
         self,
@@ -77,91 +68,190 @@ class PartitionCallbacks(Generic[L]):
         self._name = name
         self._on_assigned = on_assigned
         self._on_revoked = on_revoked
-        self._wake = wake
+        self._wake_member = wake
         self._context = copy_context()  # that of the code which joins
-        self._waiting: deque[HeldPartition[L]] = deque()
+        self._mutex = runtime.mutex()
+        self._mailbox = runtime.mailbox()
+        # The ownerships that are not "done", by partition. Only the first has callbacks, or else its late `on_revoked`
+        # would stop the work of the next.
+        self._open: dict[int, list[HeldPartition[L]]] = {}
+        self._changed: deque[HeldPartition[L]] = deque()
+        self._finished: deque[HeldPartition[L]] = deque()  # the application has handled their callback or REVOKED
+        self._waiting: OrderedDict[HeldPartition[L], None] = OrderedDict()  # their next callback is due
         # When each callback that counts towards `MAX_RUNNING` began.
         self._running: dict[HeldPartition[L], float] = {}
-        self._finished: deque[HeldPartition[L]] = deque()
+        self._check_at = NEVER_S  # when a waiting callback can start, even if no other has returned
         self._stream: deque[tuple[HeldPartition[L], PartitionEvent[L]]] | None = None
         self._stream_mailbox = runtime.mailbox()
-        self._current: HeldPartition[L] | None = None  # that of the event which the application is handling
+        self._current: HeldPartition[L] | None = None  # that of the REVOKED which the application is handling
         self._reader: object = None  # the thread or task that has last read an event
         self._reader_left = False
+        self._is_leaving = False
         self._closed = False
 
-    def notify(self, held: HeldPartition[L]) -> None:
-        """Tell the application to start or stop, according to ``held.phase``."""
-        if self._stream is not None:
-            kind: Literal["ASSIGNED", "REVOKED"] = "REVOKED" if held.phase == "leaving" else "ASSIGNED"
-            held.is_in_stream = True
-            self._stream.append((held, PartitionEvent(kind, held.partition, held.lease)))
-            self._stream_mailbox.post(Signal(model.NUDGE))
-            return
-        callback = self._on_assigned if held.phase == "assigning" else self._on_revoked
-        if callback is None:
-            self._finished.append(held)
-        else:
-            self._waiting.append(held)
-            self._start_callbacks()
+    async def run(self) -> None:
+        """Keep the application informed, until the member has left and no callback is owed."""
+        while not self._closed or (self._open and self._on_revoked is not None):
+            await self._runtime.wait_signal(self._mailbox, self._check_at)
+            self.advance()
 
-    def take_finished(self) -> list[HeldPartition[L]]:
-        """Return the partitions whose gain or loss the application has finished handling, each once."""
-        # The application is leaving from inside its loop over `events()`, so it cannot read any more of them.
-        if self._reader_left and self._stream is not None:
-            while self._stream:
-                self._finished.append(self._stream.popleft()[0])
-            if self._current is not None:
-                self._finished.append(self._current)
-                self._current = None
-        finished: list[HeldPartition[L]] = []
-        while self._finished:
-            finished.append(self._finished.popleft())
-        slow_since = self._runtime.now() - SLOW_S
-        self._running = {held: at for held, at in self._running.items() if held not in finished and at > slow_since}
-        self._start_callbacks()
-        return finished
+    def add(self, held: HeldPartition[L]) -> None:
+        """Tell the application of a new partition."""
+        with self._mutex:
+            ownerships = self._open.setdefault(held.partition, [])
+            ownerships.append(held)
+        self.advance([held])
+        if len(ownerships) > 1:
+            log.warning(
+                "partition %d of %s is back, but on_assigned has to wait until the partition's earlier callback "
+                "has returned; let callbacks start or stop the work, and not do it",
+                held.partition,
+                self._name,
+            )
 
-    @property
-    def check_at(self) -> float:
-        """When `take_finished` is due: a waiting callback can start once the oldest running one counts as slow."""
-        if not (self._waiting and self._running):
-            return NEVER_S
-        oldest_began_at = next(iter(self._running.values()))
-        return oldest_began_at + SLOW_S
-
-    def forget(self, held: HeldPartition[L]) -> None:
-        """Stop waiting for the callback of a partition that is handed over by force."""
-        self._running.pop(held, None)
-        if held in self._waiting:
-            self._waiting.remove(held)
+    def note_end(self, held: HeldPartition[L]) -> None:
+        """Have the application told that a lease has ended. Any thread may call this."""
+        self._changed.append(held)
+        self._wake()
 
     def leave(self) -> None:
+        """Have the application told to give up all partitions. Any thread may call this."""
         # Leaving waits for the loop over `events()`, which would deadlock if that loop is the caller.
-        self._reader_left = self._reader is self._runtime.strand()
+        self._reader_left |= self._reader is self._runtime.strand()
+        self._is_leaving = True
+        self._note_all()
 
     def close(self) -> None:
         """End the stream of events, once the member has left."""
         self._closed = True
         self._stream_mailbox.post(Signal(model.NUDGE))
+        self._mailbox.post(Signal(model.NUDGE))
+
+    def _note_all(self) -> None:
+        for ownerships in list(self._open.values()):
+            self._changed.extend(ownerships)
+        self._wake()
+
+    def _wake(self) -> None:
+        self._wake_member()
+        self._mailbox.post(Signal(model.NUDGE))
+
+    def advance(self, changed: Iterable[HeldPartition[L]] = ()) -> None:
+        """Take in what has ``changed`` or was queued, and tell the application whatever is due."""
+        with self._mutex:
+            self._changed.extend(changed)
+            while self._finished:
+                self._finish(self._finished.popleft())
+            while self._changed:
+                held = self._changed.popleft()
+                if self._on_assigned is None and self._on_revoked is None:
+                    self._advance_events(held)
+                else:
+                    self._advance_callbacks(held)
+            self._start_callbacks()
+
+    def _must_stop(self, held: HeldPartition[L]) -> bool:
+        return self._is_leaving or held.is_revoked or bool(held.claim_state.ended)
+
+    def _finish(self, held: HeldPartition[L]) -> None:
+        self._running.pop(held, None)
+        if held.phase == "assigning":
+            held.phase = "owned"
+            self._changed.append(held)
+        elif held.phase == "leaving":
+            self._end(held)
+
+    def _end(self, held: HeldPartition[L]) -> None:
+        held.phase = "done"
+        self._waiting.pop(held, None)
+        self._running.pop(held, None)
+        ownerships = self._open[held.partition]
+        ownerships.remove(held)
+        self._changed.extend(ownerships)
+        if not ownerships:
+            del self._open[held.partition]
+
+    def _advance_events(self, held: HeldPartition[L]) -> None:
+        """Put a partition's due events into the stream, if anybody reads one."""
+        if held.phase == "done":
+            return
+        # An application that leaves from inside its loop over `events()` cannot read any more of them.
+        if self._stream is None or self._reader_left:
+            if self._must_stop(held):
+                self._end(held)
+            return
+        if held.phase == "new":
+            held.phase = "owned"
+            self._put(held, "ASSIGNED")
+        if held.phase == "owned" and self._must_stop(held):
+            held.phase = "leaving"
+            self._put(held, "REVOKED")
+        if held.is_forced:
+            self._end(held)
+
+    def _put(self, held: HeldPartition[L], kind: Literal["ASSIGNED", "REVOKED"]) -> None:
+        assert self._stream is not None
+        self._stream.append((held, PartitionEvent(kind, held.partition, held.lease)))
+        self._stream_mailbox.post(Signal(model.NUDGE))
+
+    def _advance_callbacks(self, held: HeldPartition[L]) -> None:
+        """Queue a partition's next callback, if that is due."""
+        if held.phase == "done":
+            return
+        if held.phase == "new" and self._on_assigned is None:
+            held.phase = "owned"
+        is_first = self._open[held.partition][0] is held
+        if self._needs_nothing_more(held):
+            self._end(held)
+        elif is_first and (held.phase == "new" or (held.phase == "owned" and self._must_stop(held))):
+            self._waiting[held] = None
+            if held.claim_state.ended == "lost":
+                self._waiting.move_to_end(held, last=False)
+
+    def _needs_nothing_more(self, held: HeldPartition[L]) -> bool:
+        """Return whether no further callback has to be started or awaited."""
+        if held.phase == "new":  # nobody is told to start on what may be another member's by now
+            return held.is_forced or bool(held.claim_state.ended)
+        if held.phase == "leaving":  # an `on_revoked` that has timed out must not keep the partition idle for ever
+            return held.is_forced and not held.is_told_late
+        if self._on_revoked is not None:
+            return False
+        return held.is_forced if held.phase == "assigning" else self._must_stop(held)
 
     def _start_callbacks(self) -> None:
-        while self._waiting and len(self._running) < MAX_RUNNING:
-            held = self._waiting.popleft()
-            self._running[held] = self._runtime.now()
-            call = self._call(held)
-            try:
-                self._runtime.spawn(call, "holdfast-partition", self._context)
-            except RuntimeError as error:  # No thread is free. Its entry in `_running` makes `check_at` due.
-                call.close()
-                self._waiting.appendleft(held)
-                if len(self._running) == 1:
-                    log.error("cannot run a callback of the partition set %s, will try again: %s", self._name, error)
-                return
+        now = self._runtime.now()
+        if now >= self._check_at:
+            self._check_at = NEVER_S
+            self._running = {held: at for held, at in self._running.items() if now < at + SLOW_S}
+        while self._waiting:
+            held = next(iter(self._waiting))
+            has_room = len(self._running) < MAX_RUNNING or held.claim_state.ended == "lost"
+            if not has_room or not self._try_start(held):
+                break
+        if self._waiting and self._check_at == NEVER_S:
+            self._check_at = min(self._running.values(), default=now) + SLOW_S
+            self._mailbox.post(Signal(model.NUDGE))
 
-    async def _call(self, held: HeldPartition[L]) -> None:
+    def _try_start(self, held: HeldPartition[L]) -> bool:
+        """Start a partition's next callback. Return False if no thread is free."""
+        is_new = held.phase == "new"
+        call = self._call(held, "on_assigned" if is_new else "on_revoked")
         try:
-            if held.phase == "assigning":
+            self._runtime.spawn(call, "holdfast-partition", self._context)
+        except RuntimeError as error:
+            call.close()
+            if not self._running and self._check_at == NEVER_S:
+                log.error("cannot run a callback of the partition set %s, will try again: %s", self._name, error)
+            return False
+        held.phase = "assigning" if is_new else "leaving"
+        held.is_told_late = held.is_forced
+        del self._waiting[held]
+        self._running[held] = self._runtime.now()
+        return True
+
+    async def _call(self, held: HeldPartition[L], callback: Literal["on_assigned", "on_revoked"]) -> None:
+        try:
+            if callback == "on_assigned":
                 assert self._on_assigned is not None
                 result = self._on_assigned(held.partition, held.lease)
             else:
@@ -170,7 +260,6 @@ class PartitionCallbacks(Generic[L]):
             if inspect.isawaitable(result):
                 await result
         except Exception:
-            callback = "on_assigned" if held.phase == "assigning" else "on_revoked"
             log.exception(
                 "the callback %s for the partition set %s raised an error for partition %d",
                 callback,
@@ -181,14 +270,13 @@ class PartitionCallbacks(Generic[L]):
             self._finished.append(held)
             self._wake()
 
-    def start_stream(self) -> bool:
-        """Start the stream, and return whether it is new. Raises `Misuse` if there are callbacks."""
+    def start_stream(self) -> None:
+        """Start the stream with the partitions that are owned already. Raises `Misuse` if there are callbacks."""
         if self._on_assigned is not None or self._on_revoked is not None:
             raise Misuse("join(on_assigned=…, on_revoked=…) and events() cannot be used together; choose one of them")
-        began = self._stream is None
-        if began:
+        if self._stream is None:
             self._stream = deque()
-        return began
+            self._note_all()
 
     async def read(self, until: float) -> PartitionEvent[L] | None:
         """Mark the last event as handled, and return the next; None if the stream is closed or ``until`` passes."""
@@ -198,8 +286,12 @@ class PartitionCallbacks(Generic[L]):
             self._finished.append(self._current)
             self._current = None
             self._wake()
+        if self._reader_left:
+            return None
         while not self._stream:
             if self._closed or (await self._runtime.wait_signal(self._stream_mailbox, until) is None):
                 return None
-        self._current, event = self._stream.popleft()
+        held, event = self._stream.popleft()
+        if event.kind == "REVOKED":
+            self._current = held
         return event

@@ -21,7 +21,8 @@ from ..locks.lease import LeaseBase
 from ..session import Session
 from . import intervals
 from .assigner import Assigner, AssignmentBusy
-from .callbacks import HeldPartition, PartitionCallbacks, PartitionEvent
+from .callbacks import PartitionCallbacks, PartitionEvent
+from .held import HeldPartition, OwnedLeases
 from .loads import LoadReporter
 from .membership import MemberInfo, Membership, partition_turnstile
 from .preferences import PreferenceWriter
@@ -40,8 +41,8 @@ REVOKE_TIMEOUT_S = 30.0
 class ShareBase(Generic[L]):
     """The partitions that one member owns.
 
-    Only the loop in `_run` changes them. The callbacks run in other threads or tasks. Unless the lease was lost, the
-    next owner waits until ``on_revoked`` returns or times out.
+    Only the loop in `_run` acquires and releases them. `PartitionCallbacks` tells the application, also while that loop
+    is in a request. Unless the lease was lost, the next owner waits until ``on_revoked`` returns or times out.
     """
 
     def __init__(
@@ -73,8 +74,6 @@ class ShareBase(Generic[L]):
         self._entering: dict[str, tuple[int, ClaimState]] = {}
         self._held: dict[int, HeldPartition[L]] = {}
         self._callbacks = PartitionCallbacks(session.runtime, turnstile.name, on_assigned, on_revoked, self._wake)
-        # A loop over `events()` has just begun, and needs an event for each partition that is owned already.
-        self._stream_began = False
         # For `wait_change`. The flag keeps more than one signal from piling up in the mailbox.
         self._changes = session.runtime.mailbox()
         self._changed = False
@@ -85,7 +84,7 @@ class ShareBase(Generic[L]):
     @property
     def owned(self) -> Mapping[int, L]:
         """The leases of the owned partitions, by number."""
-        return {held.partition: held.lease for held in list(self._held.values())}
+        return OwnedLeases(list(self._held.values()), self.session.runtime.now())
 
     @property
     def member_id(self) -> str:
@@ -93,13 +92,15 @@ class ShareBase(Generic[L]):
         return "" if self._stopping else self._membership.id
 
     async def start(self) -> None:
-        """Join the group, and start the background loop."""
+        """Join the group, and start the background loops."""
         await self._membership.join()
         try:
             await self._membership.check_name_is_free()
+            self.session.runtime.spawn(self._callbacks.run(), "holdfast-revoker")
             self.session.runtime.spawn(self._run(), "holdfast-partitions")
         except BaseException:
             self._stopping = True
+            self._callbacks.close()
             await self._membership.undo()
             raise
 
@@ -148,9 +149,8 @@ class ShareBase(Generic[L]):
             return
         mailbox = self.session.runtime.mailbox()
         self._leaving.append(mailbox)
-        self._callbacks.leave()
         self._stopping = True
-        self._wake()
+        self._callbacks.leave()
         while not self._stopped and not self.session.renewer.closing:
             await self.session.runtime.wait_signal(mailbox, self.session.runtime.now() + 1.0)
 
@@ -193,9 +193,6 @@ class ShareBase(Generic[L]):
 
         Return when to do so again, unless a signal comes first.
         """
-        if self._stream_began:
-            await self._begin_stream()
-        # Ended leases come first, so that the application hears of them even if the requests below fail.
         self._revoke_ended()
         await self._hand_over()
         await self._update_assignment()
@@ -209,15 +206,6 @@ class ShareBase(Generic[L]):
         self._membership.renew_with(held.claim_state for held in self._held.values())
         return self.session.runtime.now() if len(missing) > ENTER_BATCH else self._next_due_at()
 
-    async def _begin_stream(self) -> None:
-        """Put an event into the new stream for each partition that is owned already."""
-        await self._hand_over()  # a partition that arrived just before the stream began is still "assigning"
-        self._stream_began = False
-        for held in self._held.values():
-            if held.phase == "owned" and not held.is_in_stream:
-                held.phase = "assigning"
-                self._callbacks.notify(held)
-
     def _revoke_ended(self) -> None:
         """Revoke the partitions whose lease was lost, or was released by the application."""
         ended = [held for held in self._held.values() if held.claim_state.ended]
@@ -225,7 +213,8 @@ class ShareBase(Generic[L]):
         # before `_revoke` marks them all.
         released = [held.partition for held in ended if held.claim_state.ended == "released" and not held.is_revoked]
         self._revoke([held.partition for held in ended])
-        self._preferences.note_released(released)
+        if not self._stopping:
+            self._preferences.note_released(released)
 
     async def _update_assignment(self) -> None:
         """Do what is due: join again, store this member's wishes, read the assignment, and make the next one."""
@@ -255,12 +244,12 @@ class ShareBase(Generic[L]):
         release_by = min((held.release_by for held in self._held.values()), default=NEVER_S)
         write_due_at = min(self._preferences.due_at, self._loads.due_at)
         write_at = max(write_due_at, self._write_again_at)
-        return min(self._assigner.look_at, self._assigner.act_at(), release_by, write_at, self._callbacks.check_at)
+        return min(self._assigner.look_at, self._assigner.act_at(), release_by, write_at)
 
     async def _try_writes(self, *writes: Callable[[], Awaitable[None]]) -> None:
         """Write to the assignment, or put that off if its lock is taken.
 
-        If the loop waited for the lock, the application would not hear of lost partitions meanwhile.
+        If the loop waited for the lock, no partition would be handed over meanwhile.
         """
         runtime = self.session.runtime
         if runtime.now() < self._write_again_at:
@@ -330,53 +319,40 @@ class ShareBase(Generic[L]):
         if claim_state.ended:
             return
         lease = self._make_lease(self, partition, claim_state)
-        held = HeldPartition(partition, claim_state, lease, phase="assigning")
+        held = HeldPartition(partition, claim_state, lease, self._on_ended)
         self._held[partition] = held
         claim_state.users.clear()  # this background loop is no work of the application
         self._assigner.transfers.arrived(partition)
-        self._callbacks.notify(held)
+        claim_state.watchers.append(held)  # first, so that `add` finds an end which the watcher has missed
+        self._callbacks.add(held)
+        self._report_change()
+
+    def _on_ended(self, held: HeldPartition[L]) -> None:
+        """Pass on the end of a lease. Any thread may call this."""
+        self._callbacks.note_end(held)
         self._report_change()
 
     def _revoke(self, partitions: Sequence[int]) -> None:
         """Tell the application to give up ``partitions``, and start their timeouts."""
-        for partition in partitions:
-            held = self._held[partition]
-            if not held.is_revoked:
-                held.release_by = self.session.runtime.now() + self._revoke_timeout_s
-            if held.phase == "owned":
-                held.phase = "leaving"
-                self._callbacks.notify(held)
+        revoked = [self._held[partition] for partition in partitions if not self._held[partition].is_revoked]
+        for held in revoked:
+            held.release_by = self.session.runtime.now() + self._revoke_timeout_s
+        self._callbacks.advance(revoked)
 
     async def _hand_over(self) -> None:
         """Release the revoked partitions whose application has finished or run out of time."""
-        going = self._take_finished()
+        self._callbacks.advance()
         now = self.session.runtime.now()
-        for held in self._held.values():
-            if now >= held.release_by and held not in going:
-                self._log_forced(held.partition)
-                self._callbacks.forget(held)
-                going.append(held)
+        revoked = [held for held in self._held.values() if held.is_revoked]
+        going = [held for held in revoked if held.phase == "done" or now >= held.release_by]
         for held in going:
             del self._held[held.partition]
+            if held.phase != "done":
+                self._log_forced(held.partition)
+                held.is_forced = True
         if going:
+            self._callbacks.advance(going)
             await self.session.release_many([held.claim_state for held in going], reports_first=True)
-            self._report_change()
-
-    def _take_finished(self) -> list[HeldPartition[L]]:
-        """Advance the partitions whose callback or event is finished. Return those that can be released."""
-        given_up: list[HeldPartition[L]] = []
-        for held in self._callbacks.take_finished():
-            if self._held.get(held.partition) is not held:
-                # It was handed over by force while its callback ran. No `on_revoked` follows such an `on_assigned`.
-                continue
-            if held.phase == "assigning":
-                held.phase = "owned"
-                # `_revoke` does not start `on_revoked` while `on_assigned` runs. So it is due now.
-                if held.is_revoked:
-                    self._revoke([held.partition])
-            elif held.phase == "leaving":
-                given_up.append(held)
-        return given_up
 
     def _log_forced(self, partition: int) -> None:
         message = (
@@ -433,9 +409,7 @@ class ShareBase(Generic[L]):
 
     def start_stream(self) -> None:
         """Start the stream of events. Raises `Misuse` if there are callbacks."""
-        if self._callbacks.start_stream():
-            self._stream_began = True
-            self._wake()
+        self._callbacks.start_stream()
 
     async def read(self, timeout_s: float | None) -> PartitionEvent[L] | None:
         """Return the next event, or None after ``timeout_s``.

@@ -1,0 +1,69 @@
+"""The partitions that a member holds, and what its application sees of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Generic, Literal, TypeVar
+
+from ...model import NEVER_S, Signal
+from ..claim_state import ClaimState
+from ..locks.lease import LeaseBase
+
+L = TypeVar("L", bound=LeaseBase)
+
+
+@dataclass(slots=True, eq=False)
+class HeldPartition(Generic[L]):
+    """One ownership of a partition. It is among the watchers of its claim, and calls ``on_ended`` at the claim's end.
+
+    It is "assigning" while the application is told to start, "leaving" once the application is told to stop, and
+    "done" when nothing waits for the application any more.
+    """
+
+    partition: int
+    claim_state: ClaimState
+    lease: L
+    on_ended: Callable[[HeldPartition[L]], None]
+
+    # The member's loop writes these. At `release_by` the partition moves, even if the application still works on it.
+    release_by: float = NEVER_S
+    is_forced: bool = False
+
+    # `PartitionCallbacks` writes these.
+    phase: Literal["new", "assigning", "owned", "leaving", "done"] = "new"
+    is_told_late: bool = False  # its last callback began after it was handed over by force
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether the member's loop has decided to give it up."""
+        return self.release_by < NEVER_S
+
+    def post(self, signal: Signal) -> None:
+        if not self.claim_state.ended:
+            return
+        try:
+            self.claim_state.watchers.remove(self)
+        except ValueError:  # another thread has reported the same end
+            return
+        self.on_ended(self)
+
+
+class OwnedLeases(dict[int, L]):
+    """The leases that have not ended, by partition.
+
+    A lease that has ended is not listed. But ``owned[partition]`` finds it until the application has handled its end,
+    since ``on_revoked`` gets only the number, and may look up the lease by it.
+    """
+
+    def __init__(self, partitions: Iterable[HeldPartition[L]], now: float) -> None:
+        super().__init__()
+        self._ended: dict[int, L] = {}
+        for held in partitions:
+            if not held.claim_state.ended and not held.claim_state.is_over(now):
+                self[held.partition] = held.lease
+            elif held.phase != "done":
+                self._ended[held.partition] = held.lease
+
+    def __missing__(self, partition: int) -> L:
+        return self._ended[partition]
