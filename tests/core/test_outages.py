@@ -106,3 +106,20 @@ def test_how_long_an_acquire_tries(api, options, has_answered, timeout_s, lasts_
         assert hf.clock.now() - began == pytest.approx(lasts_s, abs=0.3)
 
     api.run(scenario, **options)
+
+
+@pytest.mark.parametrize("begins_after_s", [0.1, 2.0, 4.4, 4.9, 5.4])
+@pytest.mark.parametrize("wait", [lambda hf: hf.lock("x").acquire(), lambda hf: hf.election("x").campaign()])
+@pytest.mark.parametrize(("outage_s", "survives"), [(TTL_S + 5, True), (1.4 * TTL_S + 5.1, False)])
+def test_a_waiter_outlasts_an_outage_of_its_ttl_and_patience(begins_after_s, wait, outage_s, survives):
+    async def scenario(hf):
+        await wait(hf.other())
+        waiter = asyncio.ensure_future(wait(hf))
+        await hf.clock.advance(begins_after_s)
+        with hf.engine.unavailable():
+            await hf.clock.advance(outage_s)
+        assert waiter.done() is not survives
+        await hf.clock.advance(2)
+        assert waiter.result().is_held if survives else isinstance(waiter.exception(), Unavailable)
+
+    Api("aio").run(scenario)

@@ -15,11 +15,12 @@ from ... import model
 from ..._util.pauses import FULL, GrowingPause
 from ...contract import LostRaces
 from ...errors import AcquireTimeout, Misuse, Unavailable, shown
-from ...model import NEVER_S, STATE_ADMITTED, STATE_GONE, STATE_WAITING, Turnstile
+from ...model import NEVER_S, STATE_ADMITTED, STATE_GONE, STATE_WAITING, ClaimStatus, Turnstile
 from ..claim_state import ClaimState
 from ..crowds import guests
 from ..crowds.lobby import Lobby
 from ..crowds.questions import try_enter
+from ..renewal import releases
 from ..session import Session
 
 CROWD = 16
@@ -27,6 +28,9 @@ CROWD = 16
 
 With fewer, it enters first and subscribes afterwards. It then has to check all its claims, in case it missed a signal.
 """
+
+UNNOTICED_SHARE = 0.4
+"""An outage may have begun up to this share of a TTL after a waiter's last renewal. By then the next one was sent."""
 
 
 class Strategy(Protocol):
@@ -145,7 +149,25 @@ class Queue:
             lease_left_s = claim_state.validity.deadline - session.runtime.now()
             if signal.kind == model.ADMITTED and trusts_signal and lease_left_s > claim_state.claim.ttl_s / 3:
                 return
-            status = await session.renew_one(claim_state, deadline)
+            status = await _renew_through_outage(session, claim_state, deadline)
+
+
+async def _renew_through_outage(session: Session, claim_state: ClaimState, deadline: float) -> ClaimStatus:
+    """Renew a waiter's claim. Raises `Unavailable` only at ``deadline``, or after an outage of its TTL and patience."""
+    ttl_s = claim_state.claim.ttl_s
+    renewed_at = claim_state.validity.deadline - claim_state.deadline_from(0.0)
+    outage_began_by = min(renewed_at + ttl_s * UNNOTICED_SHARE, session.runtime.now())
+    outlasts_until = min(outage_began_by + ttl_s + session.patience_s, deadline)
+    give_up_at = deadline
+    while True:
+        try:
+            return await session.renew_one(claim_state, give_up_at)
+        except Unavailable as error:
+            if isinstance(error.__cause__, LostRaces) or session.runtime.now() >= outlasts_until:
+                raise
+        give_up_at = outlasts_until
+        left_s = max(0.0, give_up_at - session.runtime.now())
+        await session.runtime.sleep(min(releases.pause_s(session.runtime, claim_state), left_s))
 
 
 class _Retrying:
