@@ -50,9 +50,10 @@ class Exposed:
 class Held:
     """The simulator's record of a lease that a client currently holds."""
 
-    __slots__ = ("claim_state", "id", "key", "lease", "lost_at", "token")
+    __slots__ = ("claim_state", "id", "key", "lease", "lost_at", "since", "token")
 
-    def __init__(self, id: str, key: str, claim_state: ClaimState, lease: LeaseBase) -> None:
+    def __init__(self, id: str, key: str, claim_state: ClaimState, lease: LeaseBase, since: float) -> None:
+        self.since = since
         self.id = id
         self.key = key
         self.claim_state = claim_state
@@ -221,7 +222,7 @@ class Host:
             fields["max_hold_s"] = claim_state.terms.max_hold_s
         self.note("own", key=key, id=id, weight=claim_state.claim.weight, **fields | more)
         self.environment.answered(self.index, "hold", 0.0)
-        held = self.held[id] = Held(id, key, claim_state, lease)
+        held = self.held[id] = Held(id, key, claim_state, lease, self.environment.scheduler.now)
         claim_state.on_lost.append(lambda: self._learned_of_loss(held))
         return held
 
@@ -238,6 +239,22 @@ class Host:
         """
         if self.held.pop(held.id, None) is not None:
             self._check_token(held)
+            self.write_told(held, "on_lost", at=held.lost_at)
+        why, at = self._end_of(held)
+        self._record(at, "lost", key=held.key, id=held.id, why=why)
+
+    def write_told(self, held: Held, by: str, *, at: float | None = None, ready_at: float = 0.0) -> None:
+        """Record that the program has stopped now or ``at`` that time, if its lease was lost by then.
+
+        Before ``ready_at``, the program itself kept the client from telling it.
+        """
+        why, ended_at = self._end_of(held)
+        if why != "released" and held.claim_state.ended in ("", "lost"):
+            at = self.environment.scheduler.now if at is None else at
+            self._record(at, "told", key=held.key, since=max(ended_at, held.since, ready_at), by=by)
+
+    def _end_of(self, held: Held) -> tuple[str, float]:
+        """Return why and when a lease has ended. One that still stands is released now."""
         why, at = "released", self.environment.scheduler.now
         if held.lost_at is not None:
             why, at = "told", held.lost_at
@@ -246,7 +263,7 @@ class Host:
         deadline = self.clock.true(ends_at) - 2e-9 if ends_at < NEVER_S else at
         if deadline < at:
             why, at = "deadline", deadline
-        self._record(at, "lost", key=held.key, id=held.id, why=why)
+        return why, at
 
     def _check_token(self, held: Held) -> None:
         """Report a violation if the fencing token of the lease ``held`` has changed since it was

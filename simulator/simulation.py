@@ -10,7 +10,7 @@ import traceback
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 
-from holdfast.lab.checkers import Verdict, orphans
+from holdfast.lab.checkers import Verdict, orphans, told
 from holdfast.lab.history import VERSION, Event, by_time, to_line
 from holdfast.lab.storm import intended_effects
 from holdfast.model import NEVER_S
@@ -32,6 +32,9 @@ from .workloads.base import Workload
 
 KEEP_ALL = ("lab.checkers.verdict.SHOWN", 1 << 30)
 """Makes verdicts keep every violation, since each has to be excused by itself."""
+
+TELL_S = 1e-4
+"""How late a program may learn that its lease has ended. Only waits take virtual time, and there must be none."""
 
 AT_REST = 2
 """How many times the least delay a message takes at most while the final state is recorded."""
@@ -104,7 +107,7 @@ class Simulation:
         plan, environment, scheduler = self.plan, self.environment, self.environment.scheduler
         environment.note(
             "start", version=VERSION, workload=plan.protocol, engine=self.backend.name, seed=plan.seed,
-            ttl_s=plan.ttl_s, **self.workload.facts(plan),
+            ttl_s=plan.ttl_s, tell_s=TELL_S, **self.workload.facts(plan),
         )  # fmt: skip
         for host in self.hosts:
             host.start()
@@ -150,7 +153,7 @@ class Simulation:
         judged = self.workload.judge(plan, by_time([*events, *intended_effects.evictions(events)]))
         verdicts += [*judged, orphans.check(events), self.zombies, self.environment.tokens, self.agreement.verdict]
         verdicts += [self.deadlines.verdict, *self.backend.verdicts()]
-        verdicts.append(evicted.check(events))
+        verdicts += [evicted.check(events), told.check(events)]
         excused = self.environment.excused + excuses.apply(verdicts, events, self.environment.breaches)
         return Outcome(plan, events, verdicts, ended, self.nemesis.done, excused)
 

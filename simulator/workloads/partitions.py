@@ -24,6 +24,7 @@ from holdfast.model import Turnstile
 from ..host import Exposed, Held, Host, Interrupted
 from ..plan import Plan
 from . import graces
+from .application import check_promises, expect
 from .base import Workload
 from .locks import read_modify_write
 
@@ -55,6 +56,8 @@ class Member:
         self._host = host
         self._held: dict[int, Held] = {}
         self._busy: set[int] = set()
+        self._started: set[int] = set()  # the partitions that it was told to start on, and not yet to stop
+        self._assigned_until: dict[int, float] = {}  # when it last finished handling the gain of each partition
         # Once true, the member starts no work on newly assigned partitions. Running work would delay handing them over.
         self.rests = False
         self._streams = random() < 0.5
@@ -79,21 +82,36 @@ class Member:
         host, key, id = self._host, claim_state.turnstile.address, self._host.new_id()
         host.note("ask", key=key, id=id)
         lease = LeaseBase(host.session, claim_state)
-        self._held[partition] = host.own(id, key, claim_state, lease)
+        self._held[partition] = held = host.own(id, key, claim_state, lease)
+        claim_state.on_lost.append(lambda: self._lost(partition, held))
         return lease
+
+    def _lost(self, partition: int, held: Held) -> None:
+        """Check what the share shows of a lost lease. Record its end if the member has not heard of its beginning."""
+        expect(self._host, self.share.owned.get(partition) is not held.lease, "a lost partition is not listed as owned")
+        if partition not in self._started and self._held.get(partition) is held:
+            self._host.write_lost(self._held.pop(partition))
 
     async def _assigned(self, partition: int, _: LeaseBase) -> None:
         """Handle the assignment of a partition to this member. In half of the cases, simulate
         some work on it right away.
         """
+        expect(self._host, partition not in self._started, "a partition is revoked before it is assigned again")
+        self._started.add(partition)
         if not self.rests and self._host.random.random() < 0.5:
             await self._save(partition)
+        self._assigned_until[partition] = self._host.environment.scheduler.now
 
     def _revoked(self, partition: int) -> None:
         """Record in the run's event log that this member gives up a partition. This is called just
         before its lease is released.
         """
+        expect(self._host, partition in self._started, "only an assigned partition is revoked")
+        self._started.discard(partition)
         if (held := self._held.pop(partition, None)) is not None:
+            # A callback waits for that of its own partition, and an event for the reader of all.
+            handled = [at for other, at in self._assigned_until.items() if self._streams or other == partition]
+            self._host.write_told(held, "REVOKED" if self._streams else "on_revoked", ready_at=max(handled, default=0))
             self._host.write_lost(held)
 
     async def _read(self) -> None:
@@ -185,7 +203,7 @@ class Partitions(Workload):
         return True
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        return [*super().judge(plan, events), owners.check(events), graces.check(plan, events)]
+        return [*super().judge(plan, events), owners.check(events), graces.check(plan, events), check_promises(events)]
 
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
         """Check that, once the simulated run is over, all partitions are divided evenly among the

@@ -14,6 +14,7 @@ from holdfast.core.claim_state import ClaimState, trusted_s
 from holdfast.core.groups import watch
 from holdfast.core.locks import waiting
 from holdfast.core.partitions.assignment import Assignment
+from holdfast.core.partitions.callbacks import PartitionCallbacks
 from holdfast.core.partitions.share import ShareBase
 from holdfast.core.partitions.worker import Worker
 from holdfast.core.renewal import renewer
@@ -141,6 +142,24 @@ def goes_while_it_is_used(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ShareBase, "_revoke", gone)
 
 
+def revokes_between_requests(patch: pytest.MonkeyPatch) -> None:
+    """Only the member's loop tells the application of a lost partition, when it has finished its retries."""
+
+    async def run(self: PartitionCallbacks[Any]) -> None:
+        return
+
+    patch.setattr(PartitionCallbacks, "run", run)
+
+
+def expires_between_requests(patch: pytest.MonkeyPatch) -> None:
+    """The renewer's loop waits for each of its requests, and ends no lease meanwhile."""
+
+    async def run_here(self: renewer.Renewer, protocol: Any, name: str) -> None:
+        await protocol
+
+    patch.setattr(renewer.Renewer, "_run_beside", run_here)
+
+
 def nobody_is_missed(patch: pytest.MonkeyPatch) -> None:
     """An assignment is made anew for who comes, and not for who went."""
 
@@ -207,6 +226,8 @@ def test_a_bug_planted_in_an_engine_is_found(protocol: str, engine: type[MemoryE
         ("lock", any_signal_admits, "admission", 3220),
         ("group", waits_for_signals_only, "watched", 1),
         ("partitions", goes_while_it_is_used, "owners", 1),
+        ("partitions", revokes_between_requests, "told", 1),
+        ("lock", expires_between_requests, "told", 1),
         ("partitions", nobody_is_missed, "settled", 1),
     ],
     ids=lambda one: getattr(one, "__name__", str(one)),

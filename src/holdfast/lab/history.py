@@ -37,6 +37,8 @@ These events let `checkers.agreement` compare what processes believe with what t
 * ``joined``, ``parted``: the process has joined the group ``key``, or is about to leave it.
 * ``ended``: an acquire call that began at ``since`` returned a lease that had ended. ``until`` is the lease's deadline,
   and ``claim`` is as for ``own``.
+* ``told``: the program has learned ``by`` a callback, such as "on_revoked", that its lease on ``key`` ended at
+  ``since``. A program that stops without having been told writes it too.
 * ``stalled``: the process may not have run from ``at`` to ``until``.
 
 The remaining events describe the test itself:
@@ -91,6 +93,7 @@ KINDS: dict[str, dict[str, tuple[type, ...]]] = {
     "joined": {"who": (str,), "key": NAME},
     "parted": {"who": (str,), "key": NAME},
     "ended": {"who": (str,), "key": NAME, "since": NUMBER, "until": NUMBER},
+    "told": {"who": (str,), "key": NAME, "since": NUMBER, "by": (str,)},
     "stalled": {"who": (str,), "until": NUMBER},
     "killed": {"who": (str,)},
     "paused": {"who": (str,)},
@@ -114,6 +117,7 @@ OPTIONAL: dict[str, tuple[type, ...]] = {
     "since": NUMBER,
     "agree_s": NUMBER,
     "wake_s": NUMBER,
+    "tell_s": NUMBER,
 }
 """The types of the optional fields. A field that is ``None`` counts as absent."""
 

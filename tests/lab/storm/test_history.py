@@ -303,3 +303,23 @@ def test_a_storm_ends_if_its_server_comes_back_on_another_port(monkeypatch: pyte
     crew = SimpleNamespace(target=SimpleNamespace(servers=[server]), write=lambda *args, **fields: None, members=[])
     with pytest.raises(HoldfastError, match="did not come back on its port 1"):
         Nemesis(StormPlan(("counter",), ("restart",), 1.0, 1, 1), crew, None, [])._restart()
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_member_records_how_long_after_the_deadline_it_was_told(
+    hf: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_late: bool
+) -> None:
+    monkeypatch.setattr("holdfast.lab.storm.recorder.now", hf.clock.now)
+    recorder = Recorder(history.Writer(tmp_path, "a"))
+    recorder.session = hf.session
+    lease = hf.lock("x", ttl_s=10).acquire()
+    note_stop = recorder.awaits(lease, "on_lost")
+    if not is_late:
+        lease.on_lost(note_stop)
+    with hf.engine.unavailable():
+        hf.clock.advance(12)
+    note_stop()
+    recorder.write.close()
+    verdict = CHECKERS["agreement"](history.read(tmp_path).events)
+    assert verdict.checked == 1
+    assert verdict.counts == ({"told late": 1} if is_late else {})

@@ -13,7 +13,8 @@ Time counts only while both sides are seen to run: from one look to the next wit
 most `STEP_S` of it. Each bound also grows by the time of `REQUESTS` requests, as slow as the slowest of those looks.
 So a busy machine makes the check slower, and does not make it fail.
 
-At any time, also during faults, `acquire()` must not return a lease that has ended: see `ended_leases`.
+At any time, also during faults, `acquire()` must not return a lease that has ended: see `ended_leases`. And a
+program must be told when its lease ends: see `told`.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from ..history import Event
 from .ended_leases import EndedLeases
 from .holders import Name, capacities, capacity, text
 from .progress import DISTURBS
+from .told import Tellings
 from .verdict import Verdict
 
 AGREE_S = 30.0
@@ -213,12 +215,15 @@ def _weight(claim: dict[str, Any]) -> int:
 
 
 def check(events: Iterable[Event]) -> Verdict:
-    """Check that no difference between a process and the engine lasts, and that no ended lease was returned."""
+    """Check that no difference between a process and the engine lasts, and that no lease's end was hidden."""
     verdict = Verdict("agreement")
     comparison = _Comparison(verdict)
     ended = EndedLeases()
+    tellings = Tellings()
     for event in events:
         comparison.follow(event)
         ended.follow(event)
+        tellings.follow(event)
     ended.judge(verdict)
+    tellings.judge(verdict)
     return verdict

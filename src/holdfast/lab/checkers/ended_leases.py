@@ -10,10 +10,9 @@ look. So an ``ended`` event is excused in two cases:
 
 from __future__ import annotations
 
-import math
-
 from ..history import Event
 from .holders import text
+from .standstills import Standstills
 from .verdict import Verdict
 
 GOES_ON_S = 0.5
@@ -25,21 +24,14 @@ class EndedLeases:
 
     def __init__(self) -> None:
         self._ended: list[Event] = []
-        self._still: dict[str, list[tuple[float, float]]] = {}
-        self._paused_at: dict[str, float] = {}
+        self._standstills = Standstills()
         self._removals: list[Event] = []
 
     def follow(self, event: Event) -> None:
         what = event["what"]
-        who = event.get("who", "")
+        self._standstills.follow(event)
         if what == "ended":
             self._ended.append(event)
-        elif what == "stalled":
-            self._still.setdefault(who, []).append((event["at"], event["until"]))
-        elif what == "paused":
-            self._paused_at[who] = event["at"]
-        elif what == "resumed" and who in self._paused_at:
-            self._still.setdefault(who, []).append((self._paused_at.pop(who), event["at"]))
         elif what == "fault" and event["kind"] in ("evict", "flush"):
             self._removals.append(event)
 
@@ -54,8 +46,7 @@ class EndedLeases:
                 verdict.add("ended lease", said, ended)
 
     def _stood_still(self, ended: Event) -> bool:
-        who = ended["who"]
-        spans = [*self._still.get(who, ()), (self._paused_at.get(who, math.inf), math.inf)]
+        spans = self._standstills.of(ended["who"])
         return any(start <= ended["until"] <= ended["at"] <= end + GOES_ON_S for start, end in spans)
 
     def _was_removed(self, ended: Event) -> bool:

@@ -24,6 +24,8 @@ These are all the excuses that only storms have, by checker, with the reason in 
 - ``agreement``: on a quorum, a waiter need not be listed, or admitted in order (it has no queue).
 - ``agreement``: an ended lease, if the process stood still from its deadline until 0.5 s or less before the return, or
   the storm took the lease away (it may have ended after the last check).
+- ``agreement``: a program may be told of its lease's end 0.5 s late, plus the time in which it stood still (threads
+  have to wake and start).
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any
 
 from ..._util.clock import now
@@ -82,6 +82,27 @@ class Recorder:
             self.write(
                 "ended", key=key, claim=claim, since=since, until=claim_state.validity.deadline, why=claim_state.why
             )
+
+    def awaits(self, lease: LeaseBase, by: str) -> Callable[[], None]:
+        """Return what the program calls when it is told ``by`` a callback to stop, or stops by itself.
+
+        The first call records a ``told``, if the lease is lost by then.
+        """
+        assert self.session is not None
+        claim_state = claim_state_of(self.session, lease)
+        began = now()
+        lost_at: list[float] = []
+        calls = itertools.count()
+
+        def record() -> None:
+            if not next(calls) and lease.state == "LOST":
+                at = now()
+                ended_at = min(at, claim_state.validity.deadline, *lost_at)
+                self.write("told", at=at, key=claim_state.turnstile.address, since=max(began, ended_at), by=by)
+
+        # An evicted lease ends before its deadline.
+        claim_state.on_lost.append(lambda: lost_at.append(now()))
+        return record
 
     @contextlib.contextmanager
     def member_of(self, key: str) -> Generator[None]:

@@ -104,9 +104,12 @@ class Workload:
             yield None
             return
         self.recorder.returned(lease, since)
+        note_stop = self.recorder.awaits(lease, "on_lost")
+        lease.on_lost(note_stop)
         try:
             yield lease
         finally:
+            note_stop()
             self.recorder.releasing(lease)
             with contextlib.suppress(HoldfastError):
                 lease.release()

@@ -5,10 +5,10 @@ Each partition has a checkpoint that holds a counter. The partition's current ow
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
-from ....sync import Client
+from ....sync import Client, Lease
 from .base import Workload
 
 NAME = "shared"
@@ -36,11 +36,12 @@ class Shares(Workload):
 
     def prepare(self, client: Client) -> None:
         self.partitions = client.partitions(NAME, COUNT, ttl_s=self.member.ttl_s)
+        self._stop_notes: dict[int, Callable[[], None]] = {}
 
     def turn(self) -> None:
         """Join the partitions, and keep incrementing the counters of this member's, until the storm ends."""
-        revoked = self._on_revoked
-        with self.partitions.join(on_revoked=revoked, name=self.member.who) as share, self.recorder.member_of(MEMBERS):
+        share = self.partitions.join(on_assigned=self._on_assigned, on_revoked=self._on_revoked, name=self.member.who)
+        with share, self.recorder.member_of(MEMBERS):
             while not self.member.finishing.is_set():
                 self.member.pause(SAVES_EVERY_S)
                 owned = list(share.owned.items())
@@ -51,8 +52,21 @@ class Shares(Workload):
                         lease.save(b"%d" % value)
                         done["value"] = value
 
+    def end(self) -> None:
+        for number in list(self._stop_notes):  # these never got their `on_revoked`
+            self._note_stop(number)
+
+    def _on_assigned(self, number: int, lease: Lease) -> None:
+        self._note_stop(number)  # in case the last ownership never got its `on_revoked`
+        self._stop_notes[number] = self.recorder.awaits(lease, "on_revoked")
+
+    def _note_stop(self, number: int) -> None:
+        if (note_stop := self._stop_notes.pop(number, None)) is not None:
+            note_stop()
+
     def _on_revoked(self, number: int) -> None:
         """Record that this member is about to release the partition ``number``."""
+        self._note_stop(number)
         # Log first, and give up the partition afterwards. In the opposite order, the log could show this process as the
         # owner while another one has already taken over.
         self.recorder.releasing_key(f"partition:{NAME}/{number}")
