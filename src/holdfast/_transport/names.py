@@ -166,7 +166,7 @@ def pass_over(host: str, address: str) -> None:
         prefer(host, known[(known.index(address) + 1) % len(known)])
 
 
-def _text_of(address: tuple[object, ...]) -> str:
+def _text_of(address: Sequence[object]) -> str:
     scope = address[3] if len(address) > 3 else 0
     return f"{address[0]}%{scope}" if scope else str(address[0])
 

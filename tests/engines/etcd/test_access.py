@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import logging
 import socket
 import struct
@@ -19,11 +21,13 @@ from holdfast._transport.grpc.hpack import literal
 from holdfast.doctor import examine
 from holdfast.engines import engine_for
 from holdfast.hooks import Event
+from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Change
 from tests.support.client_control import renew_now
+from tests.support.name_server import NameServer
 from tests.support.observer import Observer
 from tests.support.zookeeper_live import Waiter
 
@@ -182,6 +186,45 @@ def test_locks_waiters_and_cells_work_over_tls(
     waiter.lease.release()
     assert other.cell("ledger").read().value == b"x" * 500_000
     connect_to(f"{server.url}?verify=no").lock("x").acquire().release()
+
+
+@pytest.mark.parametrize("api_name", ["sync", "aio"], ids=["threads", "tasks"])  # each has its own code for TLS
+def test_tls_checks_the_name_and_not_its_address(
+    secure: tuple[EtcdServer, Path], connect_to: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, certificate = secure
+    NameServer(monkeypatch).records["other.test"] = ["127.0.0.1"]
+    connect_to(f"etcds://localhost:{server.port}?ca={certificate}").ping()
+    with pytest.raises(Unavailable, match=r"not valid for 'other\.test'"):
+        connect_to(f"etcds://other.test:{server.port}?ca={certificate}", patience_s=1.0).ping()
+
+
+@pytest.mark.parametrize("members", [1, 3])
+@pytest.mark.parametrize("api_name", ["sync", "aio"], ids=["threads", "tasks"])  # each has its own code for TLS
+def test_a_tls_handshake_may_take_longer_than_an_attempt(
+    secure: tuple[EtcdServer, Path], connect_to: Connect, members: int
+) -> None:
+    class SlowToAccept(TcpProxy):
+        async def _serve(self, reader: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
+            try:
+                await asyncio.sleep(1.1)
+            except asyncio.CancelledError:
+                client.transport.abort()
+            else:
+                await super()._serve(reader, client)
+
+    def answers() -> bool:
+        with contextlib.suppress(Unavailable):
+            client.ping()
+            return True
+        return False
+
+    server, certificate = secure
+    with contextlib.ExitStack() as stack:
+        proxies = [stack.enter_context(contextlib.closing(SlowToAccept(server.port))) for _ in range(members)]
+        hosts = ",".join(f"127.0.0.1:{proxy.port}" for proxy in proxies)
+        client = connect_to(f"etcds://{hosts}?ca={certificate}", patience_s=1.0)
+        assert any(answers() for _ in range(15))
 
 
 def test_the_doctor_reads_a_cluster_over_tls_and_what_a_user_may_not_do_is_found(

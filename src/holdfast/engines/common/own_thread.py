@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import queue
+import sys
 from collections.abc import Callable
 from typing import TypeVar
 
@@ -11,11 +13,17 @@ from ..._util.thread_queue import ThreadQueue
 T = TypeVar("T")
 
 
-def in_own_thread(function: Callable[[], T]) -> T:
+class Overdue(TimeoutError):
+    """Raised if a function has not returned in time. It is still running."""
+
+
+def in_own_thread(function: Callable[[], T], timeout_s: float | None = None) -> T:
     """Call ``function`` in a new thread, where no signal handler can interrupt it, and return or raise its outcome.
 
-    If the caller is interrupted, the function still runs to completion.
+    If the caller is interrupted, or gets `Overdue` after ``timeout_s``, the function still runs to completion.
     """
+    if sys.is_finalizing():  # Python 3.11 would wait for ever for the thread to begin
+        return function()
     # In the main thread, a handler could wait for ever for a mutex that `function` holds.
     done: ThreadQueue[tuple[T | None, BaseException | None]] = ThreadQueue()
 
@@ -29,7 +37,10 @@ def in_own_thread(function: Callable[[], T]) -> T:
         BackgroundThread(target=call, name="holdfast-opening", daemon=True).start()
     except RuntimeError:  # no thread can be started while the interpreter shuts down
         return function()
-    result, error = done.get()
+    try:
+        result, error = done.get(timeout_s)
+    except queue.Empty:
+        raise Overdue("timed out") from None
     if error is not None:
         raise error
     return result  # type: ignore[return-value]

@@ -19,7 +19,7 @@ from ..._util.contexts import BackgroundThread
 from ..._util.interruptions import raise_interruption
 from ..._util.messages import get_logger
 from ..._util.thread_queue import ThreadQueue
-from ...contract import LISTEN_S, Deliver, Request
+from ...contract import LISTEN_S, Deliver, LostRaces, Request
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...model import NEVER_S, Turnstile
 from ..common.own_thread import in_own_thread
@@ -202,6 +202,8 @@ class AsyncDocumentLink:
         self._threads = ThreadPool(AT_ONCE, "holdfast-document")
         # Batches of lease renewals get their own thread pool, so that they never wait behind other calls.
         self._batch_threads = ThreadPool(BATCHES, "holdfast-batches")
+        self._answered_at = -NEVER_S
+        self._outage = ""  # why the last call failed, if the backend did not answer it
 
     @property
     def inbox(self) -> str:
@@ -212,8 +214,25 @@ class AsyncDocumentLink:
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         if not self._is_async:
-            return await self._in_thread(self._link.call, request, timeout_s)
+            return await self._in_thread(self._call_in_turn, request, timeout_s, clock.now())
         return await run_async(self._link.operations.call(request, timeout_s), self._exchange)
+
+    def _call_in_turn(self, request: Request[T], timeout_s: float, queued_at: float) -> T:
+        """Make a call that has waited for a thread. The wait counts in an outage, but not behind calls that succeed."""
+        if outage := self._outage:
+            timeout_s -= clock.now() - max(queued_at, self._answered_at)
+            if timeout_s <= 0:
+                raise Unavailable(outage)
+        outage = ""
+        try:
+            return self._link.call(request, timeout_s)
+        except (Unavailable, OutcomeUnknown) as error:
+            outage = "" if isinstance(error, LostRaces) else str(error)
+            raise
+        finally:
+            self._outage = outage
+            if not outage:
+                self._answered_at = clock.now()
 
     async def _exchange(self, step: Step) -> Any:
         if isinstance(step, Sleep):

@@ -18,7 +18,8 @@ from ..._util.interruptions import raise_interruption
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable, Unsupported
 from ..common.connector import Connector
-from .connection import EtcdConnection, SharedEtcdConnection, connect
+from .async_opener import MemberOpener
+from .connection import EtcdConnection, SharedEtcdConnection
 from .members import ClusterMembers, MemberAttempts
 from .requests import EtcdRequest
 
@@ -108,6 +109,8 @@ class EtcdCalls:
 
     def close(self) -> None:
         self.pool.close()
+        for opener in self.members.openers:
+            opener.dismiss()
 
     def abandon(self) -> None:
         """Drop the connections that a forked child process inherited. The parent process can still use them."""
@@ -124,6 +127,7 @@ class AsyncEtcdCalls:
         self._connection: SharedEtcdConnection | None = None
         # With one for all, a task would wait for the attempt on a dead member, and blame the next member for it.
         self._connectors = [Connector[SharedEtcdConnection]("etcd") for _ in members.names]
+        self._openers = [MemberOpener(members, member) for member in range(len(members.names))]
         self._handshake = asyncio.Lock()
 
     async def exchange(self, requests: Sequence[EtcdRequest], until: float) -> list[Any]:
@@ -161,7 +165,7 @@ class AsyncEtcdCalls:
         return connection
 
     async def _open(self, member: int, timeout_s: float) -> SharedEtcdConnection:
-        connection = await connect(self.members, member, timeout_s)
+        connection = await self._openers[member].open(timeout_s)
         if member != self.members.current:
             connection.close()
             raise Unavailable(f"no connection to etcd at {self.members.names[member]} in time")
@@ -191,10 +195,14 @@ class AsyncEtcdCalls:
         if self._connection is not None:
             self._connection.close()
             await self._connection.lost
+        for opener in self._openers:
+            await opener.close()
 
     def abandon(self) -> None:
         if self._connection is not None:
             self._connection.abandon()
+        for opener in self._openers:
+            opener.abandon()
 
 
 _now = monotonic

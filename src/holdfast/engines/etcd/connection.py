@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import math
 import socket
 import ssl
 from collections.abc import Callable, Sequence
 from typing import Any, cast
 
+from ..._transport import async_dialing, dialing, handshakes, names
 from ..._transport.grpc.call import Http2Call
 from ..._transport.grpc.http2 import Http2Connection, NotHttp2
 from ..._transport.whole_reads import WholeReads
@@ -66,13 +68,17 @@ class EtcdConnection:
         self.closed = False
         self.is_reusable = True
         self._timeout_s = -1.0  # the socket's current timeout; -1 if none was set yet
-        host = members.target.hosts[self.member]
+        host, port = members.target.hosts[self.member]
         tls = members.target.tls
         sock: socket.socket | None = None
         try:
-            sock = socket.create_connection(host, timeout_s)
+            if tls is None:
+                sock = dialing.connect(host, port, timeout_s)
+            else:
+                shake = functools.partial(tls.context().wrap_socket, server_hostname=host)
+                sock = handshakes.connect(members.openers[self.member], (host, port), shake, timeout_s)
             set_options(sock)
-            self.sock = sock if tls is None else tls.context().wrap_socket(sock, server_hostname=host[0])
+            self.sock = sock
         except OSError as error:
             if sock is not None:
                 sock.close()
@@ -124,6 +130,7 @@ class EtcdConnection:
             self.is_reusable = True
         except (OSError, NotHttp2) as error:
             failure = error
+            dialing.pass_over(self.members.target.hosts[self.member][0], sock)
             self.close()
             # A time limit's TimeoutError must reach the caller, and is no fault of the member.
             raise_interruption(error)
@@ -274,6 +281,8 @@ class SharedEtcdConnection(WholeReads):
 
     def fail(self, error: Exception) -> None:
         self._failure = self._failure or error
+        if not self.transport.is_closing():
+            dialing.pass_over(self.members.target.hosts[self.member][0], self.transport.get_extra_info("socket"))
         self.transport.abort()
 
     def close(self) -> None:
@@ -289,21 +298,34 @@ _abandoned: list[SharedEtcdConnection] = []
 """Inherited connections, kept so that their destructors, which would disturb the parent's event loop, never run."""
 
 
-async def connect(members: ClusterMembers, member: int, timeout_s: float) -> SharedEtcdConnection:
-    host = members.target.hosts[member]
+async def connect(
+    members: ClusterMembers, member: int, timeout_s: float, handshake_s: float = 0.0
+) -> SharedEtcdConnection:
+    """Connect within ``timeout_s``, or within ``handshake_s`` if that is longer and the server has accepted."""
+    host, port = members.target.hosts[member]
     tls = members.target.tls
+    context = tls.context() if tls else None
+    loop = asyncio.get_running_loop()
+    until = loop.time() + max(timeout_s, handshake_s)
+    address = ""
     try:
-        async with asyncio.timeout(timeout_s):
-            _, connection = await asyncio.get_running_loop().create_connection(
+        sock = await async_dialing.connect(host, port, timeout_s)
+        address = dialing.peer_of(sock)
+        async with asyncio.timeout_at(until):
+            _, connection = await loop.create_connection(
                 lambda: SharedEtcdConnection(members, member),
-                *host,
-                ssl=tls.context() if tls else None,
-                server_hostname=host[0] if tls else None,
+                sock=sock,
+                ssl=context,
+                server_hostname=host if tls else None,
             )
         if connection.closed:  # its socket is gone too
             connection.close()
             raise ConnectionError("the server closed the connection")
         set_options(cast(socket.socket, connection.transport.get_extra_info("socket")))
     except OSError as error:
+        names.pass_over(host, address)
         raise members.connect_error(member, error) from error
+    except asyncio.CancelledError:  # its caller has run out of time
+        names.pass_over(host, address)
+        raise
     return connection

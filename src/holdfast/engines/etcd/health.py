@@ -13,6 +13,7 @@ import re
 from functools import partial
 from typing import Any
 
+from ..._transport import http_dialing
 from ..._transport.operations import run, unwrap
 from ..._util.clock import monotonic, wall
 from ..._util.secret_url import hide_variables
@@ -109,13 +110,8 @@ _STATUS = EtcdRequest(b"/etcdserverpb.Maintenance/Status", (b"",), first_message
 def _metrics(target: EtcdTarget, member: int, timeout_s: float) -> tuple[dict[str, str], ClockOffset | None]:
     """Return the metrics of an etcd server, and an estimate of how far its clock differs from this machine's."""
     host, port = target.hosts[member]
-    connection: http.client.HTTPConnection
-    if target.tls is None:
-        connection = http.client.HTTPConnection(host, port, timeout=timeout_s)
-    else:
-        context = target.tls.new_context("http/1.1")
-        connection = http.client.HTTPSConnection(host, port, timeout=timeout_s, context=context)
-    with contextlib.closing(connection):
+    tls = target.tls.new_context("http/1.1") if target.tls else None
+    with contextlib.closing(http_dialing.connect(host, port, timeout_s, tls)) as connection:
         sent = wall()
         started = monotonic()
         connection.request("GET", "/metrics")

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import math
+import socket
 import ssl
 from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any, Protocol
 
+from ..._transport.names import LookUpTimeoutError
+from ..._transport.opener import Opener
 from ..._transport.tls import reason
 from ..._util.clock import SHORTEST_TIMEOUT_S
 from ..._util.messages import get_logger
 from ...continuity import Continuity
-from ...errors import HoldfastError, OutcomeUnknown, Unavailable, Unsupported
+from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from ..common.cluster_url import address_of
 from .cluster import JoinedCluster
 from .errors import NO_REPLY, LoginExpired, MemberRefused, MemberUnsure, NotJoined, PermissionDenied, too_old
@@ -43,6 +46,7 @@ class ClusterMembers:
     def __init__(self, target: EtcdTarget, continuity: Continuity | None = None) -> None:
         self.target = target
         self.names = [address_of(host) for host in target.hosts]
+        self.openers = [Opener[socket.socket](f"etcd at {name}") for name in self.names]  # for threads, with TLS
         self.cluster = JoinedCluster(len(self.names), continuity or Continuity())
         # A new client asks a majority in turn. It begins so far back that it ends at the first address, and stays.
         self.current = -(len(self.names) // 2) % len(self.names)
@@ -120,8 +124,14 @@ class ClusterMembers:
         return reply
 
     def _log_in(self) -> Handshake:
-        if self.needs_login:
-            self.login = checked((yield [authenticate(self.target.user, self.target.password)])[0])
+        if not self.needs_login:
+            return
+        credentials = self.target.credentials
+        used = credentials.current
+        (reply,) = yield [authenticate(*used)]
+        if isinstance(reply, Misuse) and credentials.refresh(used):
+            (reply,) = yield [authenticate(*credentials.current)]
+        self.login = checked(reply)
 
     def connect_error(self, member: int, error: Exception) -> HoldfastError:
         """Return the exception to raise for a failed attempt to connect."""
@@ -133,7 +143,8 @@ class ClusterMembers:
             return Unavailable(f"the certificate of etcd at {name} is not trusted: {why}")
         if isinstance(error, ssl.SSLError):
             return Unavailable(f"the TLS connection to etcd at {name} failed: {error.reason or error}")
-        why = "no answer in time" if isinstance(error, TimeoutError) else str(error) or type(error).__name__
+        is_silent = isinstance(error, TimeoutError) and not isinstance(error, LookUpTimeoutError)
+        why = "no answer in time" if is_silent else str(error) or type(error).__name__
         return Unavailable(f"no connection to etcd at {name}: {why}")
 
 

@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from ..._transport.credentials import Credentials
 from ..._transport.tls import client_context
 from ...errors import Misuse
 from ..common.cluster_url import TLS_OPTIONS, ClusterUrl, address_of
@@ -63,12 +64,16 @@ class TlsSettings:
 @dataclass(frozen=True, slots=True)
 class EtcdTarget:
     hosts: tuple[tuple[str, int], ...]
-    user: str
-    password: str
+    credentials: Credentials[tuple[str, str]]
+    """The user and the password."""
     tls: TlsSettings | None
 
     def __repr__(self) -> str:
         return f"<etcd at {self.where}>"
+
+    @property
+    def user(self) -> str:
+        return self.credentials.current[0]
 
     @property
     def where(self) -> str:
@@ -94,4 +99,9 @@ def target_at(url: str) -> EtcdTarget:
     if "cert" not in given.options and given.options.keys() & {"key", "key_password"}:
         raise Misuse("the URL options key= and key_password= need the certificate that they belong to: add cert=")
     tls = TlsSettings(given.options) if given.has_tls else None
-    return EtcdTarget(tuple(dict.fromkeys(given.hosts)), given.user, given.password, tls)
+    return EtcdTarget(tuple(dict.fromkeys(given.hosts)), Credentials(url, _login_in), tls)
+
+
+def _login_in(url: str) -> tuple[str, str]:
+    given = ClusterUrl(url, TLS_OPTIONS, PORT, has_path=False)
+    return given.user, given.password

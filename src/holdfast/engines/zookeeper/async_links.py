@@ -13,6 +13,7 @@ from ..._util.clock import monotonic
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...model import Turnstile
+from ..common.thread_pool import ThreadPool
 from .links import ZooKeeperLinkBase
 from .target import ZooKeeperTarget
 
@@ -70,7 +71,10 @@ class AsyncZooKeeperLink(ZooKeeperLinkBase):
         self.watcher.unwatch(turnstile)
 
     async def close(self) -> None:
-        await asyncio.to_thread(self._end_sessions)
+        thread = ThreadPool(1, "holdfast-zookeeper-close")  # the application may have filled the loop's own executor
+        ended = asyncio.get_running_loop().run_in_executor(thread, self._end_sessions)
+        thread.shutdown(wait=False)
+        await ended
 
 
 def _set_result(future: asyncio.Future[list[Any] | None], replies: list[Any] | None) -> None:

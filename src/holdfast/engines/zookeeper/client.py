@@ -6,16 +6,17 @@ holdfast does with replies and events never blocks, so the connection's thread c
 
 from __future__ import annotations
 
-import encodings.idna  # noqa: F401  # else the first look-up of a host imports it: see `Engine.blocking_link`  # pyright: ignore[reportUnusedImport]
 import logging
 import select
 import socket
 import ssl
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import Any, ClassVar
 
+from ..._transport import dialing
+from ..._transport.opener import LONGEST_S
 from ..._transport.tls import client_context, reason
 from ..._util.contexts import BackgroundThread
 from ..._util.messages import get_logger
@@ -66,6 +67,9 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
     queue_impl: ClassVar[Any] = _ImmediateQueue
     thread: threading.Thread | None = None
     last_error = ""  # why the last attempt to connect to ZooKeeper failed
+    other_addresses: Sequence[str] = ()  # of the host that is tried next; they race with the one that kazoo has chosen
+    address = ""  # the winner of the last race
+    _handshake_s = CONNECT_S
 
     def start(self) -> None:
         """Start no threads."""
@@ -85,14 +89,25 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
 
     def create_connection(self, address: Any, hostname: str = "", use_ssl: bool = False, **options: Any) -> Any:
         try:
-            sock = socket.create_connection(address, CONNECT_S)
+            chosen, port = address
+            sock, self.address = dialing.connect_to_any([chosen, *self.other_addresses], port, CONNECT_S)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if use_ssl:
-                return _with_tls(sock, hostname, options)
+                return self._shake_hands(sock, hostname, options)
         except OSError as error:
             self.last_error = HUNG_UP if isinstance(error, (BrokenPipeError, ConnectionResetError)) else reason(error)
             raise
         return BufferedSocket(sock) if _HAS_POLL else sock
+
+    def _shake_hands(self, sock: socket.socket, hostname: str, options: dict[str, Any]) -> ssl.SSLSocket:
+        sock.settimeout(self._handshake_s)
+        try:
+            secured = _with_tls(sock, hostname, options)
+        except TimeoutError:
+            self._handshake_s = min(2 * self._handshake_s, LONGEST_S)  # it may only be slow
+            raise
+        self._handshake_s = CONNECT_S
+        return secured
 
     def select(self, reads: Any, writes: Any, excepts: Any, timeout: float | None = None) -> Any:
         for sock in reads:

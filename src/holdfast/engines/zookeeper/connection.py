@@ -19,6 +19,8 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import Any
 
+from ..._transport import dialing, names
+from ..._util.chance import chance
 from ..._util.clock import monotonic
 from ..._util.interruptions import raise_interruption
 from ...continuity import Continuity
@@ -34,6 +36,9 @@ HUNG_UP = (
     "the server closes new connections: it is starting, has no quorum, or has reached its limit of "
     "connections from this machine (maxClientCnxns)"
 )
+
+LOOK_UP_S = 1.0
+"""How long a round of attempts waits for the hosts' addresses. A later answer serves the next round."""
 
 SHUNNED_S = 5.0
 """For how long a server that belongs to no ensemble of the URL's size is left out."""
@@ -129,6 +134,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
     """
 
     client: Any
+    handler: Any
     continuity: Continuity
     first_timeout_s = 1.0
     address: tuple[str, int] | None = None  # of the server that accepted the last connection
@@ -147,6 +153,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         base.__init__(*args, **options)
         self.shunned_until: dict[tuple[str, int] | None, float] = {}
         self.resolved: list[tuple[str, str, int]] = []  # each host's name, with one of its IP addresses and its port
+        self._round: list[tuple[str, str, int]] = []  # those of them that are being tried, in order
         self._writing = threading.RLock()
         self._open = False  # whether threads may write to the socket
         self._unsent = b""  # what the socket has not accepted of the last write
@@ -248,23 +255,46 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
             self._open, self._unsent, self._write_begun = False, b"", None
 
     def _expand_client_hosts(self) -> Any:
-        base: Any = super()
-        addresses = base._expand_client_hosts()
+        addresses = self._look_up_hosts()
+        if self.client.randomize_hosts:
+            chance.shuffle(addresses)
         self.resolved = list(addresses)
         self._servers = len(addresses)
         # The server that was left last may hang, and would use up time that a lease needs.
-        addresses.sort(key=lambda each: each[1:] == self.address)  # pyright: ignore[reportUnknownLambdaType]
-        return [each for each in addresses if self.shunned_until.get(each[1:], 0.0) <= monotonic()]
+        addresses.sort(key=lambda each: each[1:] == self.address)
+        self._round = [each for each in addresses if not self._is_shunned(*each[1:])]
+        return self._round
+
+    def _is_shunned(self, ip: str, port: int) -> bool:
+        return monotonic() < self.shunned_until.get((ip, port), 0.0)
+
+    def _look_up_hosts(self) -> list[tuple[str, str, int]]:
+        """Look all hosts up at once, and leave out those without an address."""
+        until = monotonic() + LOOK_UP_S
+        hosts: list[tuple[str, int]] = [(host.strip(), port) for host, port in self.client.hosts]
+        look_ups = {host: names.begin(host) for host, _ in hosts if not names.is_numeric(host)}
+        found: list[tuple[str, str, int]] = []
+        for host, port in hosts:
+            try:
+                addresses = look_ups[host].wait(until - monotonic()) if host in look_ups else [host]
+                found += [(host, address, port) for address in addresses]
+            except OSError as error:
+                self.handler.last_error = str(error)
+        return found
 
     def _connect(self, host: Any, hostip: Any, port: Any) -> Any:
         base: Any = super()
+        of_host = [ip for name, ip, its_port in self._round if (name, its_port) == (host, port)]
+        # Those before `hostip` have had their turn in this round.
+        later = of_host[of_host.index(hostip) + 1 :]
+        self.handler.other_addresses = [ip for ip in later if not self._is_shunned(ip, port)]
         try:
             timeouts = base._connect(host, hostip, port)
         except _connection.ConnectionDropped:
             if self._refusals and not self.continuity.is_reached:
                 self._probe(hostip, port)
             raise
-        self.address = hostip, port
+        self.address = self.handler.address, port
         with self._writing:
             # A TLS socket is not thread-safe, so only kazoo's I/O thread may write to it.
             self._open = type(self._socket) is BufferedSocket
@@ -272,7 +302,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
 
     def _probe(self, hostip: str, port: int) -> None:
         """Find out whether what hangs up is a ZooKeeper without a leader, which is worth waiting for."""
-        with contextlib.suppress(OSError), socket.create_connection((hostip, port), self.first_timeout_s) as sock:
+        with contextlib.suppress(OSError), dialing.connect(hostip, port, self.first_timeout_s) as sock:
             sock.sendall(b"srvr")  # the one command that every server allows
             if b"ZooKeeper instance" in sock.recv(256):
                 self.continuity.is_reached = True

@@ -10,11 +10,11 @@ from __future__ import annotations
 import http.client
 import json
 import re
-import socket
 from contextlib import closing
 from functools import partial
 from typing import Any
 
+from ..._transport import dialing, http_dialing
 from ...contract import Request
 from ...errors import Misuse, Unavailable
 from ..common.facts import EngineFacts, NodeFacts, ServerAccess, ask_each, measure, one_line
@@ -147,7 +147,7 @@ def _ask_word(host: str, word: str, timeout_s: float) -> str | None:
     Return the reply, or None if the command is not allowed.
     """
     try:
-        with socket.create_connection(_address(host), timeout_s) as connection:
+        with dialing.connect(*_address(host), timeout_s) as connection:
             connection.settimeout(timeout_s)
             connection.sendall(word.encode())
             reply = bytearray()
@@ -185,7 +185,7 @@ def _ask_admin_server(host: str, facts: dict[str, str], unread: dict[str, str], 
 
 
 def _ask_admin(host: str, command: str, timeout_s: float) -> dict[str, Any]:
-    with closing(http.client.HTTPConnection(_address(host)[0], ADMIN_PORT, timeout=min(timeout_s, 1.0))) as connection:
+    with closing(http_dialing.connect(_address(host)[0], ADMIN_PORT, min(timeout_s, 1.0))) as connection:
         connection.request("GET", f"/commands/{command}")
         reply: dict[str, Any] = json.loads(connection.getresponse().read(MAX_BYTES))
         return reply

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import threading
 from collections.abc import Callable, Collection, Mapping
+from contextvars import copy_context
 from typing import Any
 from urllib.parse import urlsplit
 
 import boto3  # pyright: ignore[reportMissingTypeStubs]
 from botocore import exceptions as boto  # pyright: ignore[reportMissingTypeStubs]
 from botocore.config import Config  # pyright: ignore[reportMissingTypeStubs]
+from botocore.credentials import RefreshableCredentials  # pyright: ignore[reportMissingTypeStubs]
 from botocore.parsers import ResponseParserError  # pyright: ignore[reportMissingTypeStubs]
 from urllib3.exceptions import HTTPError
 
@@ -20,11 +23,15 @@ from ...._util.clock import monotonic
 from ...._util.wrappers import unwrapped
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ...common.facts import ServerAccess
+from ...common.own_thread import Overdue, in_own_thread
 from ..store import Throttled
+from . import aws_dialing
 from .http_date import pause_of, seconds_of
 
 TIMEOUTS_S = (2, 4, 8, 16, 32)
 """boto3 has a timeout for each client and not for each call, so each of these gets a client."""
+
+LEAST_CONNECT_S = 0.25
 
 CONNECTIONS = 16
 """Idle connections that each client keeps."""
@@ -102,6 +109,8 @@ class AwsClients:
         self._clients: dict[int, Any] = {}
         self._paused_until = 0.0
         self._has_worked = False
+        self._credentials: Any = None
+        self._signing_session: Any = None  # the one that `_credentials` are from
         self._mutex = threading.RLock()  # boto3's sessions, unlike its clients, are not thread-safe
         has_tls = not where.startswith("http://")
         host = urlsplit(where).hostname or where
@@ -115,6 +124,24 @@ class AwsClients:
         """
         if (left_s := self._paused_until - monotonic()) > 0:
             raise Throttled(f"{self._where} has asked for a pause, of which {left_s:.1f} s are left", left_s)
+        context = copy_context()
+        context.run(aws_dialing.connect_s.set, max(timeout_s, LEAST_CONNECT_S))
+
+        def send() -> Any:
+            return context.run(self._send, method, timeout_s, expected, arguments)
+
+        credentials: Any = self._credentials
+        if not (isinstance(self._credentials, RefreshableCredentials) and credentials.refresh_needed()):
+            return send()
+        # boto3 fetches new credentials within the call, and heeds none of our timeouts there. While that goes on, it
+        # signs other calls with the old ones. The first login is not limited, since it may ask a person for a code.
+        try:
+            return in_own_thread(send, max(timeout_s, TIMEOUTS_S[0]))
+        except Overdue:
+            kind = Unavailable if method in READS else OutcomeUnknown
+            raise kind(f"{self._where} did not answer in time, or boto3 is still fetching new credentials") from None
+
+    def _send(self, method: str, timeout_s: float, expected: Collection[str], arguments: Mapping[str, Any]) -> Any:
         writes = method not in READS
         attempts = 0
         while True:
@@ -126,6 +153,8 @@ class AwsClients:
                 if "Body" in reply:
                     reply["Body"] = reply["Body"].read().decode()
             except ERRORS as error:
+                if isinstance(error, (boto.ReadTimeoutError, boto.ConnectionClosedError)):
+                    self._close_idle()
                 if isinstance(error, boto.ConnectionClosedError) and attempts < ATTEMPTS:
                     continue
                 code = code_of(error)
@@ -140,7 +169,21 @@ class AwsClients:
             if not self._is_own(reply):
                 raise self._outage(reply, writes)
             self._has_worked = True
+            self._note_credentials()
             return reply
+
+    def _note_credentials(self) -> None:
+        """Ask each session once, after a success. One that has no credentials searches anew whenever it is asked."""
+        session: Any = self._session
+        if session is not self._signing_session:
+            self._signing_session = session
+            with contextlib.suppress(*ERRORS):  # a wrapper may offer nothing but `client`
+                self._credentials = session and session.get_credentials()
+
+    def _close_idle(self) -> None:
+        """Close the idle connections. If a firewall has dropped them all, each would otherwise cost an attempt."""
+        for client in list(self._clients.values()):
+            client.close()
 
     def get(self, timeout_s: float) -> Any:
         """Return a boto3 client whose calls time out after about ``timeout_s`` seconds at most."""
@@ -173,6 +216,7 @@ class AwsClients:
             config=config,
         )
         client.meta.events.register("before-sign.s3.PutObject", _send_at_once)
+        aws_dialing.install(client)
         return client
 
     def forget(self) -> None:

@@ -7,9 +7,11 @@ import contextlib
 import ssl
 import time
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from ...._transport.credentials import Credentials
 from ...._transport.tls import client_context
 from ...._transport.urls import BackendUrl
 from ...._util.clock import monotonic, timeout_until
@@ -25,6 +27,7 @@ from .server_store import ServerStore
 log = get_logger("holdfast.consul")
 
 TLS_OPTIONS = ("ca", "cert", "key", "verify")
+OPTIONS = (*TLS_OPTIONS, "clock", "dc", "ns")
 
 REPLY_S = 5.0
 """The seconds for the reply to a blocking query, besides its wait, which Consul may extend by a sixteenth."""
@@ -49,7 +52,7 @@ class ConsulStore(ServerStore):
     waits = True
 
     def __init__(self, url: str) -> None:
-        parts = BackendUrl(url, (*TLS_OPTIONS, "clock", "dc", "ns"))
+        parts = BackendUrl(url, OPTIONS)
         has_tls = parts.scheme == "consuls"
         host, port = parts.host_and_port(8500)
         if not has_tls and (of_tls := [name for name in parts.options if name in TLS_OPTIONS]):
@@ -65,7 +68,8 @@ class ConsulStore(ServerStore):
             name: parts.options[name].lower() for name in ("dc", "ns") if name in parts.options
         }
         self._is_datacenter_checked = "dc" in self._place
-        access = _ConsulAccess(self._where, parts)
+        self._credentials = Credentials(url, _token_in)
+        access = _ConsulAccess(self._where, parts, self._credentials)
         self._http = HttpClient("Consul", access)
         self._is_closed = False
         self._identity = f"consul:{self._where}/{self._folder}?{urlencode(self._place)}".removesuffix("?")
@@ -170,7 +174,12 @@ class ConsulStore(ServerStore):
         if waits and self._is_closed:
             raise Unavailable(f"the connections to Consul at {self._where} were closed")
         self._is_closed = False
-        return self._http.exchange(method, path, body, timeout_s, waits=waits)
+        until = monotonic() + timeout_s
+        used = self._credentials.current
+        reply = self._http.exchange(method, path, body, timeout_s, waits=waits)
+        if _is_denied(reply) and self._credentials.refresh(used):
+            reply = self._http.exchange(method, path, body, timeout_until(until, monotonic()), waits=waits)
+        return reply
 
     def _error(self, reply: HttpReply, *, is_write: bool) -> HoldfastError:
         """Return the error for a reply. Consul's refusals have no header of their own, so only their words tell."""
@@ -179,7 +188,7 @@ class ConsulStore(ServerStore):
         text = f"{self._http}: {reply.excerpt}"
         if "html" in reply.headers.get("Content-Type", "") and status != 429:
             return self._http.outage(reply, is_write=is_write)
-        if status in (403, 409) and any(words in data for words in DENIED):
+        if _is_denied(reply):
             return Misuse(
                 f"{text}; holdfast needs a token in the URL: use a Consul ACL token that has a policy with "
                 f'key_prefix "{self._folder}" {{ policy = "write" }}'
@@ -203,17 +212,34 @@ class ConsulStore(ServerStore):
         self._http.abandon()
 
 
+def _is_denied(reply: HttpReply) -> bool:
+    """Return whether Consul itself has refused the token, and so has executed nothing."""
+    is_from_proxy = "html" in reply.headers.get("Content-Type", "")
+    return reply.status in (403, 409) and not is_from_proxy and any(words in reply.data for words in DENIED)
+
+
+@dataclass(frozen=True)
+class _Token:
+    secret: str = field(repr=False)
+
+
+def _token_in(url: str) -> _Token:
+    parts = BackendUrl(url, OPTIONS)
+    return _Token(parts.password or parts.user)
+
+
 class _ConsulAccess(HttpAccess):
     """The address of a Consul agent, and how to log in there."""
 
-    def __init__(self, server: str, url: BackendUrl) -> None:
+    def __init__(self, server: str, url: BackendUrl, credentials: Credentials[_Token]) -> None:
         self.server = server
         self.verifies = url.choice("verify", "yes", "no") == "yes"
-        self._token = url.password or url.user
+        self._credentials = credentials
         self._options = url.options
 
     def headers(self) -> Mapping[str, str]:
-        return {"X-Consul-Token": self._token} if self._token else {}
+        token = self._credentials.current
+        return {"X-Consul-Token": token.secret} if token.secret else {}
 
     def tls(self) -> ssl.SSLContext:
         return client_context(

@@ -15,7 +15,9 @@ from collections.abc import Generator, Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 
+from ...._transport import dialing, handshakes, http_dialing
 from ...._transport.connection_pool import ConnectionPool
+from ...._transport.opener import Opener
 from ...._transport.tls import reason
 from ...._util.clock import SHORTEST_TIMEOUT_S, monotonic
 from ...._util.interruptions import raise_interruption
@@ -102,6 +104,7 @@ class HttpClient:
     def __init__(self, service: str, access: HttpAccess) -> None:
         self.access = access
         self._service = service
+        self._opener = Opener[socket.socket](str(self))
         self._pool = self._new_pool()
         self._waiting: set[HttpConnection] = set()
         self._paused_until = 0.0
@@ -114,7 +117,7 @@ class HttpClient:
 
     def _connect(self, timeout_s: float) -> HttpConnection:
         try:
-            return HttpConnection(self._service, self.access, timeout_s)
+            return HttpConnection(self._service, self.access, self._opener, timeout_s)
         except HoldfastError:
             raise
         except (OSError, http.client.HTTPException) as error:  # a proxy may answer CONNECT with anything
@@ -142,6 +145,7 @@ class HttpClient:
                     self._waiting.add(connection)
                 return self.finish(connection, connection.start(method, path, body, accept, until - monotonic()))
             except OSError:
+                connection.pass_over()
                 connection.close()  # the pool then closes the idle ones too
                 raise
             finally:
@@ -184,6 +188,7 @@ class HttpClient:
         self.access.close()
         for connection in list(self._waiting):
             connection.interrupt()
+        self._opener.dismiss()
         self._pool.close()
         self._pool = self._new_pool()
 
@@ -193,6 +198,7 @@ class HttpClient:
         for connection in {*self._pool, *self._waiting}:
             connection.abandon()
         self._waiting.clear()
+        self._opener = Opener[socket.socket](str(self))
         self._pool = self._new_pool()
 
 
@@ -214,29 +220,31 @@ def _split(address: str, what: str, schemes: tuple[str, ...]) -> tuple[SplitResu
 class HttpConnection:
     """A connection that one thread uses at a time."""
 
-    def __init__(self, service: str, access: HttpAccess, timeout_s: float) -> None:
+    def __init__(self, service: str, access: HttpAccess, opener: Opener[socket.socket], timeout_s: float) -> None:
         self.closed = False
         self.is_reusable = True
         self.idle_since = monotonic()
         self._access = access
         url, host, port = _split(access.server, service, ("https", "http"))
         self._prefix = url.path.rstrip("/")
+        proxy: SplitResult | None = None
+        self._peer = host, port
         if access.proxy:
             proxy, proxy_host, proxy_port = _split(access.proxy, f"the proxy for {service}", ("http",))
-            self._http = http.client.HTTPConnection(proxy_host, proxy_port, timeout=timeout_s)
-            login = basic(unquote(proxy.username), unquote(proxy.password or "")) if proxy.username else ""
-            self._http.set_tunnel(host, port, {"Proxy-Authorization": login} if login else None)
-        else:
-            self._http = http.client.HTTPConnection(host, port, timeout=timeout_s)
-        self._http.auto_open = 0  # an automatic reconnect by http.client would not use TLS
+            self._peer = proxy_host, proxy_port
         tls = access.tls() if url.scheme == "https" else None
-        try:
-            self._http.connect()
-            if tls is not None:
-                self._http.sock = tls.wrap_socket(self._socket, server_hostname=access.host_in_certificate or host)
-        except BaseException:
-            self._http.close()
-            raise
+
+        def shake(sock: socket.socket) -> socket.socket:
+            if proxy is not None:
+                login = basic(unquote(proxy.username), unquote(proxy.password or "")) if proxy.username else ""
+                http_dialing.open_tunnel(sock, host, port, login)
+            return sock if tls is None else tls.wrap_socket(sock, server_hostname=access.host_in_certificate or host)
+
+        if tls is None and proxy is None:
+            sock = dialing.connect(host, port, timeout_s)
+        else:
+            sock = handshakes.connect(opener, self._peer, shake, timeout_s)
+        self._http = http_dialing.on_socket(sock, host, port)
 
     @property
     def _socket(self) -> socket.socket:
@@ -298,6 +306,11 @@ class HttpConnection:
         except (OSError, ValueError) as error:
             raise_interruption(error)
             return False
+
+    def pass_over(self) -> None:
+        """Have the next connection try another of the server's addresses first."""
+        if self._http.sock is not None:
+            dialing.pass_over(self._peer[0], self._http.sock)
 
     def interrupt(self) -> None:
         """Interrupt another thread that reads from this connection."""

@@ -8,9 +8,10 @@ from __future__ import annotations
 import contextlib
 import re
 import threading
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Sequence
+from contextvars import copy_context
 from datetime import UTC
-from typing import Any
+from typing import Any, TypeVar
 
 import pymongo
 from pymongo.errors import (
@@ -25,25 +26,45 @@ from pymongo.read_concern import ReadConcern
 from pymongo.uri_parser import parse_uri
 from pymongo.write_concern import WriteConcern
 
+from ...._transport.credentials import Credentials
 from ...._transport.urls import BackendUrl
+from ...._util.clock import monotonic, timeout_until
+from ...._util.contexts import BackgroundThread
 from ...._util.messages import get_logger
+from ...._util.secret_url import SecretUrl
 from ...._util.wrappers import unwrapped
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ...common.facts import ServerAccess
+from ...common.own_thread import Overdue, in_own_thread
 from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
 from ..store import Document, DocumentWatch, Throttled
+from ..tracers import call_without_new_trace
 from .mongodb_gate import CallGate
 from .mongodb_watch import MongoWatch
 from .server_store import ServerStore, version_of
+
+T = TypeVar("T")
 
 log = get_logger("holdfast.mongodb")
 
 SILENCE_MS = 20_000
 """The timeout of sockets. Even an idle change stream replies more often."""
 
-MONITORING = {"heartbeatFrequencyMS": 2000, "connectTimeoutMS": 2000}
-"""Unless the URL has them. PyMongo ends the calls to a hung server after their sum, which by default is 30 s."""
+DEFAULTS = {"heartbeatFrequencyMS": 2000, "connectTimeoutMS": 2000, "maxIdleTimeMS": 50_000}
+"""Unless the URL has them. PyMongo ends the calls to a hung server after the sum of the first two, by default 30 s.
+
+It keeps its pool after a timeout, so idle connections have to go before a firewall or a load balancer drops them.
+"""
+
+GRACE_S = 0.25
+"""How long after a call's timeout PyMongo may take to report its own error, which says more."""
+
+CONNECT_S = 10.0
+"""How long the opening of a connection in the background may take."""
+
+CLOSE_S = 2.0
+"""How long closing waits for PyMongo, which first tells the server."""
 
 REFUSED = (13, 18, 8000)
 """The MongoDB error codes for a missing permission or a failed login."""
@@ -63,15 +84,18 @@ class MongoStore(ServerStore):
     """
 
     name = "mongodb"
+    is_reentrant = True  # each call has a thread of its own
     most_bytes = 8 << 20  # stay well below MongoDB's limit of 16 MiB per document
 
     def __init__(self, client: Any, database: str = "holdfast", collection: str = "holdfast") -> None:
         self._url = ""
+        self._credentials: Credentials[str] | None = None
         self._client: Any = None
         self._given_database: Any = None
         inner = unwrapped(client, "get_database")
         if isinstance(client, str):
             self._url, self._where, database, collection = _parse(client, database, collection)
+            self._credentials = Credentials(client, lambda url: SecretUrl(_parse(url, database, collection)[0]))
             self.access = _access(self._url, self._where)
         elif not isinstance(inner, pymongo.MongoClient):
             raise Misuse(
@@ -98,9 +122,10 @@ class MongoStore(ServerStore):
         # Reads go on while a server cannot write, so they say nothing about writes.
         self._reads = CallGate()
         self._writes = CallGate()
+        self._connecting = threading.Lock()
 
     def read(self, key: str, timeout_s: float) -> Document | None:
-        with self._call(timeout_s) as documents:
+        def find(documents: Any) -> Document | None:
             known_ids = self._election_ids
             found = documents.find_one({"_id": key})
             election_ids = _election_ids(documents.database.client)
@@ -111,7 +136,9 @@ class MongoStore(ServerStore):
                 # That would look like a loss of data. A linearizable read waits for such a write.
                 found = documents.with_options(read_concern=ReadConcern("linearizable")).find_one({"_id": key})
             self._election_ids = election_ids
-        return None if found is None else Document(found["text"], found["version"])
+            return None if found is None else Document(found["text"], found["version"])
+
+        return self._call(find, timeout_s)
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         new = version_of(text)
@@ -119,33 +146,32 @@ class MongoStore(ServerStore):
         if (kept_s := keep_s(key, text)) is not None:
             fields["expires"] = {"$add": ["$$NOW", round(1000 * kept_s)]}
         same = {"_id": key, "version": {"$exists": False} if version is None else version}
-        with self._call(timeout_s, writes=True) as documents:
+
+        def update(documents: Any) -> str | None:
             if key == LAYOUT_KEY:
                 self._clean_up(documents)
             try:
                 done = documents.update_one(same, [{"$set": fields}], upsert=version is None)
             except DuplicateKeyError:
                 return None
-        return new if done.matched_count or done.upserted_id is not None else None
+            return new if done.matched_count or done.upserted_id is not None else None
+
+        return self._call(update, timeout_s, writes=True)
 
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
-        with self._call(timeout_s, writes=True) as documents:
-            return bool(documents.delete_one({"_id": key, "version": version}).deleted_count)
+        same = {"_id": key, "version": version}
+        return self._call(lambda documents: bool(documents.delete_one(same).deleted_count), timeout_s, writes=True)
 
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
-        with self._call(timeout_s) as documents:
+        def find(documents: Any) -> Sequence[str]:
             range = {"$gt": after, "$gte": prefix, "$lt": f"{prefix}~"}
             return [found["_id"] for found in documents.find({"_id": range}, {"_id": 1}).sort("_id", 1).limit(1000)]
 
+        return self._call(find, timeout_s)
+
     def rough_time(self, timeout_s: float) -> float | None:
         """Return the primary's time. It counts as rough, since any member of a replica set may become the primary."""
-        with self._call(timeout_s) as documents:
-            try:
-                told = documents.database.command("hello").get("localTime")
-            except OperationFailure as error:
-                if error.code not in NO_COMMAND:
-                    raise
-                told = documents.database.command("isMaster").get("localTime")
+        told = self._call(_greet, timeout_s).get("localTime")
         return None if told is None else float(told.replace(tzinfo=UTC).timestamp())
 
     def _clean_up(self, documents: Any) -> None:
@@ -158,19 +184,68 @@ class MongoStore(ServerStore):
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch:
         return MongoWatch(lambda: self._documents(opens=False), report)
 
-    @contextlib.contextmanager
-    def _call(self, timeout_s: float, *, writes: bool = False) -> Generator[Any]:
-        gate = self._writes if writes else self._reads
+    def _call(self, work: Callable[[Any], T], timeout_s: float, *, writes: bool = False) -> T:
+        """Return ``work(collection)``. It runs in a thread, since PyMongo looks names up without a timeout."""
+        until = monotonic() + timeout_s
+        context = copy_context()
         try:
-            with pymongo.timeout(gate.wait(timeout_s)):
-                yield self._documents()
-            gate.answered()
+            return in_own_thread(lambda: context.run(self._attempt, work, until, writes), timeout_s + GRACE_S)
+        except Overdue:
+            self._timed_out(writes)
+            kind = OutcomeUnknown if writes else Unavailable
+            raise kind(f"MongoDB at {self._where} did not answer in time, or its name server did not") from None
+
+    def _attempt(self, work: Callable[[Any], T], until: float, writes: bool) -> T:
+        gate = self._writes if writes else self._reads
+        used = SecretUrl(self._url)
+        try:
+            with pymongo.timeout(gate.wait(timeout_until(until, monotonic()))):
+                result = work(self._documents())
         except PyMongoError as error:
             if isinstance(error, NetworkTimeout):
-                gate.timed_out()
+                self._timed_out(writes)
             if (client := self._client) is not None and client.topology_description.has_known_servers:
                 self.continuity.is_reached = True  # members answer, though none may be the primary
-            raise _converted(error, writes) from error
+            failure = _converted(error, writes)
+            if isinstance(failure, Misuse) and self._renew_login(used):
+                # PyMongo repeats a write by itself, so the refusal may have come after the write was executed.
+                kind = OutcomeUnknown if writes else Unavailable
+                failure = kind("MongoDB has refused the login, and the next request uses the new one from the file")
+            raise failure from error
+        gate.answered()
+        return result
+
+    def _timed_out(self, writes: bool) -> None:
+        (self._writes if writes else self._reads).timed_out()
+        with contextlib.suppress(RuntimeError):  # no thread can be started while Python exits
+            BackgroundThread(target=self._connect_slowly, name="holdfast-mongodb-connect", daemon=True).start()
+
+    def _connect_slowly(self) -> None:
+        """Leave a connection in PyMongo's pool. Its look-up and handshake may take longer than any one call has."""
+        if not self._connecting.acquire(blocking=False):
+            return
+        try:
+            with contextlib.suppress(PyMongoError, HoldfastError), pymongo.timeout(CONNECT_S):
+                call_without_new_trace(lambda: self._documents(opens=False).database.command("ping"))
+        finally:
+            self._connecting.release()
+
+    def _renew_login(self, refused: str) -> bool:
+        """Take a new login from the URL's file, and return whether there is one. It needs a new client."""
+        if self._credentials is None or not self._credentials.refresh(refused):
+            return False
+        with self._mutex:
+            is_first = self._url == refused
+            self._url = self._credentials.current
+            old = self._take_client() if is_first else None
+        if old is not None:
+            BackgroundThread(target=old.close, name="holdfast-mongodb-close", daemon=True).start()
+        return True
+
+    def _take_client(self) -> Any:
+        client = self._client
+        self._client = None
+        return client
 
     def _documents(self, *, opens: bool = True) -> Any:
         """Return the collection, and connect first if necessary."""
@@ -180,7 +255,7 @@ class MongoStore(ServerStore):
                     raise Unavailable("the connections to MongoDB were closed")
                 self._is_closed = False
                 url = self._url.lower()
-                unset: dict[str, Any] = {name: ms for name, ms in MONITORING.items() if f"{name.lower()}=" not in url}
+                unset: dict[str, Any] = {name: ms for name, ms in DEFAULTS.items() if f"{name.lower()}=" not in url}
                 self._client = pymongo.MongoClient(self._url, socketTimeoutMS=SILENCE_MS, appname="holdfast", **unset)
             database, collection = self._names
             chosen = self._client[database] if self._url else self._given_database
@@ -193,18 +268,31 @@ class MongoStore(ServerStore):
 
     def close(self) -> None:
         """Close the connections, unless they belong to the user's own client object."""
+        context = copy_context()
+        with contextlib.suppress(Overdue):
+            in_own_thread(lambda: context.run(self._close), CLOSE_S)
+
+    def _close(self) -> None:
         with self._mutex:
-            if self._url and self._client is not None:
-                self._client.close()
-                self._client = None
             self._is_closed = True
+            client = self._take_client() if self._url else None
+        if client is not None:
+            client.close()
 
     def abandon(self) -> None:
         self._open_gates()
         # The user's own client stays in use in the child, which PyMongo allows with a warning.
         if self._url and self._client is not None:
-            self._inherited.append(self._client)
-            self._client = None
+            self._inherited.append(self._take_client())
+
+
+def _greet(documents: Any) -> Any:
+    try:
+        return documents.database.command("hello")
+    except OperationFailure as error:
+        if error.code not in NO_COMMAND:
+            raise
+        return documents.database.command("isMaster")
 
 
 def _election_ids(client: Any) -> set[Any]:
