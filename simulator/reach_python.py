@@ -15,6 +15,7 @@ PARTS: dict[str, tuple[str, ...]] = {
     "core": (),
     "_transport": (
         "connection_pool", "redis/connections", "redis/nodes/", "redis/target", "tls", "urls", "whole_reads",
+        "redis/async_opener", "redis/driver", "redis/openers",
     ),
     "engines/common": ("facts", "own_thread"),
     "engines/memory": (),
@@ -23,7 +24,7 @@ PARTS: dict[str, tuple[str, ...]] = {
         "signals", "slots",
     ),
     "engines/quorum": ("async_links", "health", "links", "signals"),
-    "engines/postgres": ("connecting", "health", "system", "target"),
+    "engines/postgres": ("connecting", "health", "hosts", "system", "target", "wake_socket"),
     "engines/sqlite": (
         "clock", "file", "file_locks", "health", "key_values", "links", "listener", "liveness", "signals", "watcher",
     ),

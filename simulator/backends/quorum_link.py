@@ -144,6 +144,9 @@ class _Socket:
             self.received_at = self._tasks.now()
             reply.set_result(result)
 
+    def unsent_bytes(self) -> int:
+        return 0
+
     def has_granted(self, claim_id: str, since: float) -> bool:
         recent = takewhile(lambda sent: sent[0] >= since, reversed(self._granted))
         return any(claim_id.encode() in payload for _, payload in recent)
@@ -196,6 +199,7 @@ class _Connections:
 
     async def _connect(self, node: int, timeout_s: float) -> None:
         tasks, nodes, wire, where = self._tasks, self._nodes, self._wires[node], self._nodes.targets[node].where
+        greeted_at = tasks.now()
         if (serving := await _greet(tasks, wire, timeout_s)) is None:
             nodes.connect_failed(node, Unavailable(f"no connection to {where}"))
         else:
@@ -204,6 +208,7 @@ class _Connections:
             nodes.connected(node, identity)
             shared = cast(SharedRedisConnection, socket)
             self._open[node] = AsyncNodeConnection(nodes, node, 0, shared, identity, tasks.now)
+            self._open[node].round_trip_s = tasks.now() - greeted_at
         self.connecting.discard(node)
         while self._waiting:
             self._waiting.pop(0).wake()

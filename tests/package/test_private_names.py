@@ -68,7 +68,10 @@ def redis_objects() -> list[tuple[Any, str]]:
     import redis.asyncio
 
     address: dict[str, Any] = {"host": "127.0.0.1", "port": 1}
-    return [(redis.Connection(**address), "_sock"), (redis.asyncio.Connection(**address), "_reader _writer")]
+    return [
+        (redis.Connection(**address), "_connect _sock"),
+        (redis.asyncio.Connection(**address), "_connect _connection_arguments _reader _writer"),
+    ]
 
 
 class Use(NamedTuple):
@@ -100,7 +103,7 @@ USES = [
         sqlalchemy_objects,
         "_ordered_values",
     ),
-    Use("redis", "_transport/redis/connections.py", "_transport/redis engines/redis", redis_objects),
+    Use("redis", "_transport/redis/driver.py", "_transport/redis engines/redis", redis_objects),
 ]
 each_use = pytest.mark.parametrize("use", USES, ids=lambda use: use.file)
 
@@ -163,6 +166,8 @@ REMAINING = {
     "_runtime/trio_blocks.py": "_activate_cancel_status _cancel_status",
     # Only a traceback tells aiohttp's full pool from a silent node. `test_failures` of routing checks the name.
     "routing/client_frames.py": "_wait_for_available_connection",
+    # botocore has no hook for opening a socket, and works as ever without these. `test_host_names` checks them.
+    "engines/document/stores/aws_dialing.py": "_dns_host _endpoint _pool_classes_by_scheme",
     # The documented ways to the stacks of this thread and of others.
     "_runtime/call_stack.py": "_current_frames _getframe",
 }

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from holdfast._transport.redis.async_opener import AsyncOpener
 from holdfast._transport.redis.nodes import async_connections
 from holdfast._transport.redis.target import target_at
 from holdfast.engines.quorum.nodes import QuorumNodes
@@ -68,11 +69,11 @@ def test_a_node_is_tried_again_after_a_connection_has_failed_at_once(monkeypatch
     start_eagerly(monkeypatch, "holdfast-connect")
     attempts: list[float] = []
 
-    async def unreachable(target: object, timeout_s: float) -> None:
+    async def unreachable(opener: object, target: object, timeout_s: float) -> None:
         attempts.append(timeout_s)
         raise Unavailable("the network is unreachable")
 
-    monkeypatch.setattr(async_connections, "open_connection", unreachable)
+    monkeypatch.setattr(AsyncOpener, "open", unreachable)
 
     async def connect_twice() -> None:
         nodes = QuorumNodes([target_at("redis://127.0.0.1:1", True)])  # no connection is opened to it

@@ -16,7 +16,8 @@ def connected() -> tuple[SharedRedisConnection, list[bytes]]:
     """Return a connection, and the list of its writes."""
     writes: list[bytes] = []
     transport = Mock(write=writes.append, is_closing=lambda: False)
-    return SharedRedisConnection(SimpleNamespace(_writer=SimpleNamespace(transport=transport)), "here"), writes
+    writer: Any = SimpleNamespace(transport=transport)
+    return SharedRedisConnection(writer, "here"), writes
 
 
 def send(connection: SharedRedisConnection, count: int) -> list[asyncio.Future[Any]]:

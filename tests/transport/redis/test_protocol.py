@@ -14,6 +14,7 @@ pytest.importorskip("redis")
 from holdfast._transport.redis import protocol
 from holdfast._transport.redis.connections import open_connection
 from holdfast._transport.redis.protocol import CrossSlot, ErrorReply, ReplyParser, exception_for, pack, parse_signals
+from holdfast._transport.redis.target import RedisTarget
 from holdfast.contract import Request
 from holdfast.engines import engine_for
 from holdfast.engines.redis.links import RedisLinkBase
@@ -150,7 +151,7 @@ def test_a_cancellation_that_the_library_swallows_as_it_connects_is_raised_all_t
                 await asyncio.sleep(60)
 
     async def main() -> None:
-        server: Any = SimpleNamespace(where="here", connection=lambda timeout_s: Deaf())
+        server = RedisTarget(Deaf, {}, "here", "here", None)
         dialling = asyncio.create_task(open_connection(server, 50.0))
         await asyncio.sleep(0)
         dialling.cancel()

@@ -1,7 +1,5 @@
 """Connections to a Redis server: one for a single thread, and one that all tasks of an event loop share.
 
-redis-py opens each connection, and holdfast then takes the socket from it. Only this file uses its private names.
-
 A reply carries no id: Redis answers in the order of the requests. So both classes must never lose count, or a request
 would get another's reply. `RedisConnection` is not used again after an exchange that was cut short, for whatever
 reason. `SharedRedisConnection` keeps a place for each request that was written, even if nobody waits for it any more.
@@ -10,20 +8,22 @@ reason. `SharedRedisConnection` keeps a place for each request that was written,
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Any, cast
 
 from ..._util import descriptors
 from ..._util.clock import monotonic
+from ..._util.contexts import in_empty_context
 from ..._util.interruptions import interruption_in, raise_interruption
 from ..._util.messages import get_logger
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...model import NEVER_S
 from ..whole_reads import WholeReads
-from . import silence
-from .protocol import ReplyParser, connection_error
+from . import driver, silence
+from .protocol import ReplyParser
 from .target import RedisTarget
 
 log = get_logger("holdfast.redis")
@@ -34,6 +34,8 @@ BUSY_FROM = 4
 SHARED_WRITE = 32
 """How many requests share a write at most, so that the server works while the loop prepares the next ones."""
 
+CLOSE_S = 1.0
+"""A shared connection that is being closed is cut off once it has written nothing for this long."""
 
 _UNKNOWN_S = -1.0
 """Stands for a socket's timeout that has to be set before the next request."""
@@ -54,24 +56,14 @@ def is_not_ready(error: OSError) -> bool:
 
 
 class RedisConnection:
-    """A connection to one Redis server, used by one thread at a time."""
+    """A connection to one Redis server, used by one thread at a time.
+
+    Each step of its handshake may take ``timeout_s``, or ``handshake_s`` if that is more. `Opener` limits the whole.
+    """
 
     @hide_variables
-    def __init__(self, server: RedisTarget, timeout_s: float) -> None:
-        started = monotonic()
-        left_s = silence.wait_for_turn(server.where, timeout_s)
-        connection: Any = server.connection(left_s)
-        try:
-            connection.connect()
-        except Exception as error:
-            # redis-py and valkey-py each have a class of this name.
-            if type(error).__name__ == "TimeoutError":
-                silence.begin(server.where)
-            else:
-                silence.end(server.where)
-            raise connection_error(error, server.where, monotonic() - started) from error
-        self.sock: Any = connection._sock
-        connection._sock = None  # otherwise redis-py would close the socket
+    def __init__(self, server: RedisTarget, timeout_s: float, handshake_s: float = 0.0) -> None:
+        self.sock: Any = driver.open_socket(server, timeout_s, max(timeout_s, handshake_s))
         descriptors.watch_socket(self.sock)
         self.where = server.where
         self.idle_since = 0.0
@@ -186,12 +178,11 @@ class RedisConnection:
 class SharedRedisConnection(WholeReads):
     """A connection to one Redis server, on which all tasks of an event loop pipeline their requests."""
 
-    def __init__(self, connection: Any, where: str) -> None:
+    def __init__(self, writer: asyncio.StreamWriter, where: str) -> None:
         super().__init__()
         self._loop = asyncio.get_running_loop()
         # Keep the writer alive, because a garbage-collected writer closes the connection.
-        self._writer = connection._writer
-        connection._reader = connection._writer = None  # otherwise redis-py would close the connection
+        self._writer = writer
         self._replies = ReplyParser()
         # For each request that is written and unanswered: its future, when it was sent, and when it times out.
         self._waiting: deque[tuple[asyncio.Future[Any], float, float]] = deque()
@@ -200,6 +191,7 @@ class SharedRedisConnection(WholeReads):
         # All requests share one timer, because requests rarely time out.
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = NEVER_S
+        self._close_timer: asyncio.TimerHandle | None = None
         self.on_reply: Callable[[Any], None] = self._resolve_next
         self.where = where
         self.received_at = self._loop.time()
@@ -218,6 +210,9 @@ class SharedRedisConnection(WholeReads):
         """Return whether no request is pending, and nothing has been received for more than ``for_s``."""
         return not self._waiting and self._loop.time() - self.received_at > for_s
 
+    def unsent_bytes(self) -> int:
+        return self.transport.get_write_buffer_size()
+
     def data_received(self, data: bytes) -> None:
         self.received_at = self._loop.time()
         try:
@@ -235,8 +230,9 @@ class SharedRedisConnection(WholeReads):
         self._former_protocol.connection_lost(exc)
         if not self.lost.done():
             self.lost.set_result(None)
-        if self._timer is not None:
-            self._timer.cancel()
+        for timer in (self._timer, self._close_timer):
+            if timer is not None:
+                timer.cancel()
         error = outcome_unknown(self.where, exc or "the server closed the connection")
         while self._waiting:
             self._resolve_next(error)
@@ -333,7 +329,17 @@ class SharedRedisConnection(WholeReads):
 
     def close(self) -> None:
         self._flush()
-        self.transport.close()
+        if not self.closed:
+            self.transport.close()
+            self._close_timer = in_empty_context(self._loop.call_later, CLOSE_S, self._cut_off, math.inf)
+
+    def _cut_off(self, unsent_before: float) -> None:
+        """End a close that hangs. asyncio waits until all is written, and with TLS for the server's farewell too."""
+        unsent = self.unsent_bytes()
+        if 0 < unsent < unsent_before:
+            self._close_timer = self._loop.call_later(CLOSE_S, self._cut_off, unsent)
+        else:
+            self.transport.abort()
 
     def abandon(self) -> None:
         """Drop the connection in a forked child. The parent can still use it."""
@@ -349,26 +355,7 @@ _abandoned: list[SharedRedisConnection] = []
 
 
 @hide_variables
-async def open_connection(server: RedisTarget, timeout_s: float) -> SharedRedisConnection:
+async def open_connection(server: RedisTarget, timeout_s: float, handshake_s: float = 0.0) -> SharedRedisConnection:
     """Connect to a server. Raises `Unavailable` if it cannot be reached, and `Misuse` if it refuses the login."""
-    loop = asyncio.get_running_loop()
-    started = loop.time()
-    task = asyncio.current_task()
-    assert task is not None
-    earlier_cancellations = task.cancelling()
-    connection = server.connection(timeout_s)
-    try:
-        async with asyncio.timeout(timeout_s):
-            await connection.connect()
-        if task.cancelling() > earlier_cancellations:
-            # Before Python 3.12, redis-py may ignore a cancellation, because it uses wait_for().
-            raise asyncio.CancelledError
-    except (Exception, asyncio.CancelledError) as error:
-        writer = connection._writer
-        connection._reader = connection._writer = None
-        if writer is not None:
-            writer.close()
-        if isinstance(error, asyncio.CancelledError):
-            raise
-        raise connection_error(error, server.where, loop.time() - started) from error
-    return SharedRedisConnection(connection, server.where)
+    writer = await driver.open_writer(server, timeout_s, max(timeout_s, handshake_s))
+    return SharedRedisConnection(writer, server.where)

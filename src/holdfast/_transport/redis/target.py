@@ -7,15 +7,29 @@ import inspect
 import platform
 import re
 import ssl
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote, urlsplit
 
 import redis
 
 from ..._util import forks
+from ..._util.secret_url import FileUrl, SecretUrl
 from ...errors import Misuse, Unsupported, shown
 from ..urls import is_host, parse_options, resolve_aliases
+
+if TYPE_CHECKING:
+    from ..credentials import Credentials
+
+_LOGIN_OPTIONS = ("username", "password")
+
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """The user and the password, as options of redis-py."""
+
+    options: dict[str, Any] = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +44,8 @@ class RedisTarget:
     """The server and database, without a password. Equal identities are certain to mean the same database."""
     client: Any = field(repr=False)
     """The user's redis-py client, if any. This keeps its pool alive, which Sentinel needs to look up the address."""
+    credentials: Credentials[Login] | None = field(default=None, repr=False)
+    """If the URL is from a file, the latest login in it. That replaces the login in ``options``."""
 
     def at(self, host: str, port: int) -> RedisTarget:
         return replace(self, options={**self.options, "host": host, "port": port}, where=f"{host}:{port}")
@@ -49,13 +65,30 @@ class RedisTarget:
         """Whether the connections are those of fakeredis, which have no socket."""
         return any(kind.__module__.startswith("fakeredis.") for kind in _classes(self.connection_class))
 
-    def connection(self, timeout_s: float) -> Any:
-        """Return a new redis-py connection that is not open yet."""
-        connection = self.connection_class(**self.options)
-        for limit in ("socket_timeout", "socket_connect_timeout"):
-            own_s = self.options.get(limit)
-            setattr(connection, limit, timeout_s if own_s is None else min(own_s, timeout_s))
-        return connection
+    @property
+    def login(self) -> Login:
+        if self.credentials is not None:
+            return self.credentials.current
+        return Login({name: value for name, value in self.options.items() if name in _LOGIN_OPTIONS})
+
+    def refresh_login(self, refused: Login) -> bool:
+        """Read the URL's file again, if there is one. Return whether `login` now differs from ``refused``."""
+        return self.credentials is not None and self.credentials.refresh(refused)
+
+    def options_with(self, login: Login) -> dict[str, Any]:
+        return {name: value for name, value in self.options.items() if name not in _LOGIN_OPTIONS} | login.options
+
+    def without_login(self) -> RedisTarget:
+        return replace(self, options=self.options_with(Login({})), credentials=None)
+
+    def following(self, url: str, find: Callable[[str], RedisTarget]) -> RedisTarget:
+        """Return a target whose login follows the file of ``url``, if any. ``find`` picks this server from a URL."""
+        if not isinstance(url, FileUrl):
+            return self
+        with forks.importing():
+            from ..credentials import Credentials
+
+        return replace(self, credentials=Credentials(url, lambda text: find(SecretUrl(text)).login))
 
 
 _IGNORED_OPTIONS = (
@@ -105,7 +138,7 @@ def target_at(url: str, asynchronous: bool) -> RedisTarget:
             module: Any = importlib.import_module("redis.asyncio") if asynchronous else redis
         target = _target(module.ConnectionPool.from_url(url), None)
         with forks.importing():  # redis-py imports more for its first connection
-            target.connection(1.0)  # raises an error if an option is unknown
+            target.connection_class(**target.options)  # raises an error if an option is unknown
     except (TypeError, ValueError, redis.RedisError) as error:
         raise Misuse(f"redis-py rejects this {scheme}:// URL: {_describe(error, url)}") from None
     return target

@@ -99,9 +99,21 @@ class AsyncQuorumCalls:
     async def _run(self, start: Callable[[QuorumNodes], Operation[T]], until: float) -> T:
         await self._connect(until)
         operation = self._nodes.with_readmission(start, lambda: self._tasks.now() >= until)
-        outcome = await run_async(operation, lambda round: self._exchange(round, until))
+        try:
+            outcome = await run_async(operation, lambda round: self._exchange(round, until))
+        except HoldfastError:
+            self._close_dead(until)
+            raise
+        self._close_dead(until)  # a batch of renewals may have succeeded only in part
         self._nodes.has_served = True
         return outcome
+
+    def _close_dead(self, until: float) -> None:
+        """Close the silent connections if an operation has run out of time, and has sent what undoes its requests."""
+        if self._tasks.now() >= until:
+            for node in range(self._nodes.size):
+                if (connection := self._connections.get(node)) is not None:
+                    connection.close_if_dead(left_s=0.0)
 
     async def _connect(self, until: float) -> None:
         """Connect to the nodes that are not connected. Wait for a majority, and briefly for the others."""

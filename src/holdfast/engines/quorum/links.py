@@ -103,11 +103,22 @@ class QuorumLink(QuorumLinkBase):
         def operate(connections: NodeConnections[int]) -> T:
             self._connect(connections, until)
             operation = self._nodes.with_readmission(start, lambda: monotonic() >= until)
-            return run(operation, lambda round: self._exchange(connections, round, until))
+            try:
+                return run(operation, lambda round: self._exchange(connections, round, until))
+            finally:
+                # Not sooner, since what undoes a failed request has to follow it on its connection.
+                if connections.is_reusable and monotonic() >= until:
+                    self._close_dead(connections)
 
         outcome = self._pool.lend(operate, until - monotonic(), waits)
         self._nodes.has_served = True
         return outcome
+
+    def _close_dead(self, connections: NodeConnections[int]) -> None:
+        connections.is_reusable = False  # if this is interrupted, the selector may keep a connection that is gone
+        if connections.close_dead(left_s=0.0):
+            self._pool.discard_idle()  # they have been idle for even longer
+        connections.is_reusable = True
 
     def _connect(self, connections: NodeConnections[int], until: float) -> None:
         """Connect to the nodes that are not connected. Wait for a majority, and briefly for the others."""

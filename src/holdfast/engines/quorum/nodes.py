@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import partial
 from typing import Any, NamedTuple, TypeVar, cast
 
 from ..._transport.redis.nodes.group import NodeGroup, ServerIdentity
@@ -80,7 +81,14 @@ def targets_at(url: str, *, asynchronous: bool) -> list[RedisTarget]:
             raise Misuse(
                 f"the server {address} is named twice in the URL: each node of a quorum must be a different server"
             )
-    return targets
+    return [target.following(url, partial(_target_in, target.where)) for target in targets]
+
+
+def _target_in(where: str, url: str) -> RedisTarget:
+    for target in targets_at(url, asynchronous=False):
+        if target.where == where:
+            return target
+    raise Misuse(f"the URL no longer names the node {where}: restart the program to use it")
 
 
 def warn_if_even(count: int) -> None:

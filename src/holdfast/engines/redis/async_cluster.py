@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any, TypeVar
 
 from ..._transport.operations import run_async
-from ..._transport.redis.connections import SharedRedisConnection, open_connection
+from ..._transport.redis.connections import SharedRedisConnection
 from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
 from ..._util.clock import SHORTEST_TIMEOUT_S
 from ...contract import LISTEN_S, Deliver
@@ -26,7 +26,6 @@ class AsyncClusterLink(ClusterNodes[AsyncRedisLink, AsyncSubscriber[str]], Async
 
     _link_type = AsyncRedisLink
     _subscriber_type = AsyncSubscriber[str]
-    _dial = staticmethod(open_connection)
 
     async def exchange(self, bodies: Sequence[RoutedBody], timeout_s: float) -> list[Any]:
         return await self._run_on_nodes(route(self._slots, bodies), timeout_s)
@@ -58,7 +57,7 @@ class AsyncClusterLink(ClusterNodes[AsyncRedisLink, AsyncSubscriber[str]], Async
         error: HoldfastError | None = None
         for node in self._slots.known_nodes():
             try:
-                return await open_connection(self._cluster.node.at(*node), max(0.001, (until - loop.time()) / 2))
+                return await self._dial(self._cluster.node.at(*node), max(0.001, (until - loop.time()) / 2))
             except Unavailable as unavailable:
                 error = unavailable
                 self._slots.stale = True
@@ -66,7 +65,7 @@ class AsyncClusterLink(ClusterNodes[AsyncRedisLink, AsyncSubscriber[str]], Async
 
     async def _reach_owner(self, slot: int, timeout_s: float) -> SharedRedisConnection:
         await self._run_on_nodes(load_slots(self._slots), timeout_s / 2)
-        return await open_connection(self._cluster.node.at(*self._slots.owner(slot)), timeout_s / 2)
+        return await self._dial(self._cluster.node.at(*self._slots.owner(slot)), timeout_s / 2)
 
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         async with self._subscriber_lock:

@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from ..._transport.operations import run_async
-from ..._transport.redis.connections import SharedRedisConnection, open_connection, outcome_unknown
+from ..._transport.redis.async_opener import AsyncOpener
+from ..._transport.redis.connections import SharedRedisConnection, outcome_unknown
 from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
 from ..._transport.redis.protocol import Command, WaitCommand
 from ..._transport.redis.target import RedisTarget
@@ -45,6 +46,7 @@ class AsyncRedisLink(ServerLink["AsyncRedisLink", AsyncSubscriber[str]], AsyncRe
         self._now = monotonic
         self._connection = None
         self._connector = Connector[SharedRedisConnection]("Redis")
+        self._opener = AsyncOpener()
         self._next_batch: _Batch | None = None  # the one that requests can still join
         self._batch_turn = asyncio.Lock()
         self._subscriber_lock = asyncio.Lock()
@@ -154,7 +156,10 @@ class AsyncRedisLink(ServerLink["AsyncRedisLink", AsyncSubscriber[str]], AsyncRe
         return connection
 
     async def reach(self, timeout_s: float) -> SharedRedisConnection:
-        return await open_connection(self._server, timeout_s)
+        return await self._dial(self._server, timeout_s)
+
+    async def _dial(self, server: RedisTarget, timeout_s: float) -> SharedRedisConnection:
+        return await self._opener.open(server, timeout_s)
 
     def _close_connections(self) -> None:
         for link in (self, self._nodes.get(WaitCommand)):
@@ -205,6 +210,7 @@ class AsyncRedisLink(ServerLink["AsyncRedisLink", AsyncSubscriber[str]], AsyncRe
         for subscriber in self._subscribers():
             await subscriber.close()
         self._subscriber = None
+        await self._opener.close()
         for node in list(self._nodes.values()):
             await node.close()
         if self._connection is not None:
@@ -216,4 +222,5 @@ class AsyncRedisLink(ServerLink["AsyncRedisLink", AsyncSubscriber[str]], AsyncRe
     def abandon(self) -> None:
         if self._connection is not None:
             self._connection.abandon()
+        self._opener.abandon()
         super().abandon()

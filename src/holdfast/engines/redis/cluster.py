@@ -18,7 +18,6 @@ from ..._transport.operations import run
 from ..._transport.redis.connections import RedisConnection
 from ..._transport.redis.nodes.subscribers import Subscriber
 from ..._transport.redis.protocol import ErrorReply, pack
-from ..._transport.redis.target import RedisTarget
 from ..._util.clock import SHORTEST_TIMEOUT_S, monotonic
 from ..._util.contexts import BackgroundThread
 from ..._util.thread_queue import ThreadQueue
@@ -121,8 +120,6 @@ class ClusterNodes(ServerLink[L, S]):
 
     _link_type: type[L]
     _subscriber_type: type[S]
-    _dial: Callable[[RedisTarget, float], Any]
-    """Returns a new connection, or with asyncio an awaitable for it."""
 
     def __init__(
         self, cluster: ClusterAddresses, channel_of: Callable[[Turnstile], bytes], markers: Markers, confirms: bool
@@ -189,7 +186,6 @@ class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
 
     _link_type = RedisLink
     _subscriber_type = Subscriber[str]
-    _dial = staticmethod(RedisConnection)
 
     def exchange(self, bodies: Sequence[RoutedBody], timeout_s: float, *, waits: bool = True) -> list[Any]:
         return self._run_on_nodes(route(self._slots, bodies), timeout_s, waits)
@@ -235,7 +231,7 @@ class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
         error: HoldfastError | None = None
         for node in self._slots.known_nodes():
             try:
-                return RedisConnection(self._cluster.node.at(*node), max(0.001, (until - monotonic()) / 2))
+                return self._dial(self._cluster.node.at(*node), max(0.001, (until - monotonic()) / 2))
             except Unavailable as unavailable:
                 error = unavailable
                 self._slots.stale = True
@@ -243,7 +239,7 @@ class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
 
     def _reach_owner(self, slot: int, timeout_s: float) -> RedisConnection:
         self._run_on_nodes(load_slots(self._slots), timeout_s / 2)
-        return RedisConnection(self._cluster.node.at(*self._slots.owner(slot)), timeout_s / 2)
+        return self._dial(self._cluster.node.at(*self._slots.owner(slot)), timeout_s / 2)
 
     def _watch(self, turnstile: Turnstile, timeout_s: float) -> None:
         with self._subscriber_lock:

@@ -62,11 +62,21 @@ class ReplicaAcks(NamedTuple):
 def deployment_at(url: str, asynchronous: bool) -> RedisDeployment:
     """Parse the URL of a Redis server, a Sentinel service or a Redis cluster. Raises `Misuse` if it is not valid."""
     scheme = url.partition("://")[0]
+    address, _ = split_acks(url)
+
+    def follow(server: RedisTarget, find: Callable[[str], RedisTarget]) -> RedisTarget:
+        return server.following(url, lambda text: find(split_acks(text)[0]))
+
     if scheme.endswith("+sentinel"):
-        return _sentinels_at(url, asynchronous)
+        service = _sentinels_at(address, asynchronous)
+        primary = follow(service.primary, lambda text: _sentinels_at(text, False).primary)
+        first = follow(service.sentinels[0], lambda text: _sentinels_at(text, False).sentinels[0])
+        sentinels = tuple(replace(sentinel, credentials=first.credentials) for sentinel in service.sentinels)
+        return service._replace(sentinels=sentinels, primary=primary)
     if scheme.endswith("+cluster"):
-        return _cluster_at(url, asynchronous)
-    return target_at(url, asynchronous)
+        cluster = _cluster_at(address, asynchronous)
+        return cluster._replace(node=follow(cluster.node, lambda text: _cluster_at(text, False).node))
+    return follow(target_at(address, asynchronous), lambda text: target_at(text, False))
 
 
 def deployment_of(client: Any) -> tuple[bool, RedisDeployment]:

@@ -106,7 +106,7 @@ class RedisEngine:
         self.acks: ReplicaAcks | None = None
         self._asynchronous: bool | None = None  # whether the user's client is for asyncio, or None for a URL
         if isinstance(target, str):
-            target, self.acks = split_acks(target)
+            _, self.acks = split_acks(target)
             self.deployment = deployment_at(target, asynchronous=False)
         else:
             self._asynchronous, self.deployment = deployment_of(target)

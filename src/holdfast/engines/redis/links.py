@@ -21,6 +21,7 @@ from ..._transport.connection_pool import ConnectionPool
 from ..._transport.operations import ParallelOperations, as_operation, each_outcome, run
 from ..._transport.redis.connections import RedisConnection
 from ..._transport.redis.nodes.subscribers import Subscriber
+from ..._transport.redis.openers import Openers
 from ..._transport.redis.protocol import (
     CHANNELS,
     MAX_RESENDS,
@@ -127,6 +128,10 @@ class ServerLink(RedisLinkBase, Generic[L, S]):
         """Return the link to another server of the deployment."""
         raise NotImplementedError
 
+    def _dial(self, server: RedisTarget, timeout_s: float) -> Any:
+        """Return a new connection to ``server``, or with asyncio an awaitable for it."""
+        raise NotImplementedError
+
     def _close_connections(self) -> None:
         """Make the next request open a new connection."""
         raise NotImplementedError
@@ -171,6 +176,7 @@ class RedisLink(ServerLink["RedisLink", Subscriber[str]]):
 
     def _start(self) -> None:
         super()._start()
+        self._openers = Openers[RedisConnection]()
         self._pool = self._new_pool()
         self._subscriber_lock = threading.Lock()
 
@@ -196,7 +202,10 @@ class RedisLink(ServerLink["RedisLink", Subscriber[str]]):
 
     def reach(self, timeout_s: float) -> RedisConnection:
         """Return a new connection, which is not checked and is not in the pool."""
-        return RedisConnection(self._server, timeout_s)
+        return self._dial(self._server, timeout_s)
+
+    def _dial(self, server: RedisTarget, timeout_s: float) -> RedisConnection:
+        return self._openers.open(RedisConnection, server, timeout_s)
 
     def _inquire(self, queries: Generator[Query, Any, T], until: float, own: RedisConnection | None = None) -> T:
         """Answer each of the ``queries``, and return their result. Those that name no server go to ``own``."""
@@ -337,6 +346,7 @@ class RedisLink(ServerLink["RedisLink", Subscriber[str]]):
     def close(self) -> None:
         self._closed = True
         self._pool.close()
+        self._openers.dismiss()
         in_own_thread(self._stop_subscribers)
         for node in list(self._nodes.values()):
             node.close()
@@ -350,6 +360,7 @@ class RedisLink(ServerLink["RedisLink", Subscriber[str]]):
     def abandon(self) -> None:
         for connection in self._pool:
             connection.close()
+        self._openers.dismiss()
         super().abandon()
 
 

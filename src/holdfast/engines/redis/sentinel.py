@@ -18,7 +18,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from ..._transport.connection_pool import IDLE_S, ConnectionPool
-from ..._transport.redis.connections import RedisConnection, SharedRedisConnection, open_connection
+from ..._transport.redis.connections import RedisConnection, SharedRedisConnection
 from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
 from ..._transport.redis.nodes.subscribers import Subscriber
 from ..._transport.redis.protocol import ErrorReply, pack, reply_or_error
@@ -287,8 +287,7 @@ def without_login(sentinel: RedisTarget, refusal: Misuse) -> RedisTarget | None:
     """
     if "without any password" not in str(refusal) and "WRONGPASS" not in str(refusal):
         return None
-    options = {name: value for name, value in sentinel.options.items() if name not in ("username", "password")}
-    return replace(sentinel, options=options)
+    return sentinel.without_login()
 
 
 def connect_to_primary(addresses: SentinelAddresses, timeout_s: float) -> RedisConnection:
@@ -344,7 +343,7 @@ class SentinelLink(ServiceLink[RedisLink, Subscriber[str]], RedisLink):
         if query.server is None or query.bodies is not ROLE_AND_PING:
             return super()._answer(query, timeout_s, own)
         try:
-            connection = RedisConnection(query.server, timeout_s)
+            connection = self._dial(query.server, timeout_s)
         except HoldfastError as error:
             raise_interruption(error)
             return [None, error]
@@ -378,7 +377,7 @@ class AsyncSentinelLink(ServiceLink[AsyncRedisLink, AsyncSubscriber[str]], Async
         if query.server is None or query.bodies is not ROLE_AND_PING:
             return await super()._answer(query, timeout_s, own)
         try:
-            connection = await open_connection(query.server, timeout_s)
+            connection = await self._dial(query.server, timeout_s)
         except HoldfastError as error:
             return [None, error]
         try:

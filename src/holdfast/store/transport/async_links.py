@@ -106,6 +106,8 @@ class AsyncStoreLink:
                     self._send(progress, requests)
                 else:
                     await progress.wait()
+            if progress.pending and progress.is_late():
+                self._close_dead(until - self._servers.health.now())
         finally:
             progress.finish(self._silent_s)
         return progress.answers
@@ -205,6 +207,12 @@ class AsyncStoreLink:
             if connection is not None and connection.has_progressed():
                 progress.progressed(node)
         return not progress.is_over()
+
+    def _close_dead(self, left_s: float) -> None:
+        for node in self._servers.targets:
+            connection = self._redis.get(node) if self._redis is not None else None
+            if connection is not None:
+                connection.close_if_dead(left_s)
 
     def _silent_s(self, node: str) -> float:
         connection = self._redis.get(node) if self._redis is not None else None

@@ -63,8 +63,11 @@ class StoreConnections:
         if progress.pending and progress.is_late() and not self._unsent:
             # The time may have gone by in this process, with the replies waiting in their sockets.
             self._receive(progress, 0.0)
+        has_timed_out = bool(progress.pending) and progress.is_late()
         progress.finish(self._silent_s)
         if self._redis is not None:
+            if has_timed_out:
+                self._redis.close_dead(until - monotonic())
             self._redis.end_round()
         self._replies.clear()  # free the memory of large values
         self._unsent.clear()

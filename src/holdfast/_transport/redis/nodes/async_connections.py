@@ -10,9 +10,10 @@ from typing import Any, Generic
 from ...._util.contexts import in_empty_context
 from ....errors import HoldfastError, Unavailable
 from ...tls import reason
-from ..connections import SharedRedisConnection, open_connection
+from ..async_opener import AsyncOpener
+from ..connections import SharedRedisConnection
 from ..protocol import ErrorReply, is_unknown_script
-from .connections import SILENT_S, RequestPacker
+from .connections import SILENT_S, RequestPacker, allowed_silence_s
 from .group import K, NodeGroup, ServerIdentity
 from .handshake import greeting, identify_in
 
@@ -40,6 +41,8 @@ class AsyncNodeConnection(Generic[K]):
         # When the connection last went from idle to awaiting a reply.
         self._sent_at = 0.0
         self._seen = (0.0, 0)
+        self.round_trip_s = 0.0
+        """How long the greeting took."""
         self.late_bytes = 0
         """The size of the unanswered requests that nobody waits for any more. The sender keeps this count."""
 
@@ -85,6 +88,13 @@ class AsyncNodeConnection(Generic[K]):
         """Return for how many seconds the server has been silent although a reply is due."""
         return self._now() - max(self._sent_at, self.connection.received_at) if self._owed else 0.0
 
+    def close_if_dead(self, left_s: float) -> None:
+        """Close the connection if all requests are written, and the silence is longer than `allowed_silence_s`."""
+        connection = self.connection
+        silent_s = self.silent_s()
+        if silent_s > allowed_silence_s(self.round_trip_s, left_s) and not connection.unsent_bytes():
+            connection.fail(Unavailable(f"Redis at {connection.where} has not replied for {silent_s:.1f} s"))
+
     def backlog_bytes(self) -> int:
         """Return `late_bytes`, or 0 if the next request will drop them anyway."""
         return self.late_bytes if self.late_bytes and self.silent_s() <= SILENT_S else 0
@@ -92,7 +102,7 @@ class AsyncNodeConnection(Generic[K]):
     def has_progressed(self) -> bool:
         """Return whether any data was sent or received since the last call of this method."""
         before = self._seen
-        self._seen = (self.connection.received_at, self.connection.transport.get_write_buffer_size())
+        self._seen = (self.connection.received_at, self.connection.unsent_bytes())
         return self._seen[0] > before[0] or self._seen[1] < before[1]
 
 
@@ -103,6 +113,7 @@ class AsyncNodeConnections(Generic[K]):
         self.connecting: dict[K, asyncio.Task[HoldfastError | None]] = {}
         self._group = group
         self._open: dict[K, AsyncNodeConnection[K]] = {}
+        self._opener = AsyncOpener()
         self._refusal: HoldfastError | None = None
 
     def get(self, node: K) -> AsyncNodeConnection[K] | None:
@@ -146,14 +157,15 @@ class AsyncNodeConnections(Generic[K]):
         generation = self._group.generations[node]
         target = self._group.targets[node]
         now = asyncio.get_running_loop().time
-        until = now() + timeout_s
-        connection = await open_connection(target, timeout_s)
+        connection = await self._opener.open(target, timeout_s)
         try:
             payload, count = greeting(self._group)
-            left_s = max(0.01, until - now())
-            identity = identify_in(self._group, await connection.exchange(payload, count, left_s), target.where)
+            greeted_at = now()
+            identity = identify_in(self._group, await connection.exchange(payload, count, timeout_s), target.where)
             self._group.connected(node, identity)
-            return AsyncNodeConnection(self._group, node, generation, connection, identity, now)
+            opened = AsyncNodeConnection(self._group, node, generation, connection, identity, now)
+            opened.round_trip_s = now() - greeted_at
+            return opened
         except BaseException:
             connection.close()
             raise
@@ -174,11 +186,15 @@ class AsyncNodeConnections(Generic[K]):
         for task in connecting:
             task.cancel()
         await asyncio.gather(*connecting, return_exceptions=True)
+        await self._opener.close()
+        for opened in self._open.values():
+            opened.connection.close()  # all at once, since each may wait for a silent server
         while self._open:  # other tasks may remove broken connections while this one waits
             _, opened = self._open.popitem()
             opened.connection.close()
             await opened.connection.lost
 
     def abandon(self) -> None:
+        self._opener.abandon()
         for opened in self._open.values():
             opened.connection.abandon()

@@ -16,6 +16,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Generic
 
 from ...._util import descriptors
@@ -26,12 +27,26 @@ from ...._util.thread_queue import ThreadQueue
 from ....errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...tls import reason
 from ..connections import RedisConnection, is_not_ready, outcome_unknown
+from ..openers import Openers
 from ..protocol import ErrorReply, ScriptCall, bulk, is_unknown_script
+from ..target import RedisTarget
 from .group import LOST, NOT_CONNECTED, PROGRESS, K, NodeGroup
 from .handshake import greeting, identify_in
 
 SILENT_S = 3.0
 """A connection is closed if a reply is due and the server has sent nothing for this long."""
+
+LEAST_SILENT_S = 0.2
+SILENT_ROUND_TRIPS = 4
+
+
+def allowed_silence_s(round_trip_s: float, left_s: float) -> float:
+    """Return after how much silence a call that lacks replies, and has ``left_s`` to go, gives a connection up.
+
+    A firewall forgets idle connections without a word, and `SILENT_S` is longer than many calls. This leaves two thirds
+    of a call's time for a new connection. But an impatient call must not close the connection to a distant server.
+    """
+    return max(LEAST_SILENT_S, SILENT_ROUND_TRIPS * round_trip_s, left_s / 2)
 
 
 class RequestPacker:
@@ -62,13 +77,16 @@ class RequestPacker:
 class NodeConnection(RedisConnection, Generic[K]):
     """A non-blocking connection to one of several Redis servers, used by one thread at a time."""
 
-    def __init__(self, group: NodeGroup[K], node: K, timeout_s: float) -> None:
-        # This is read before connecting, so that a reconnect that is forced meanwhile outdates this connection too.
-        self.generation = group.generations[node]
-        super().__init__(group.targets[node], timeout_s)
+    def __init__(
+        self, group: NodeGroup[K], node: K, generation: int, server: RedisTarget, timeout_s: float, handshake_s: float
+    ) -> None:
+        self.generation = generation
+        super().__init__(server, timeout_s, handshake_s)
         try:
             payload, count = greeting(group)
-            self.identity = identify_in(group, self.exchange(payload, count, timeout_s), self.where)
+            greeted_at = monotonic()
+            self.identity = identify_in(group, self.exchange(payload, count, handshake_s), self.where)
+            self._round_trip_s = monotonic() - greeted_at
             self.sock.settimeout(0)
         except BaseException:
             self.close()
@@ -161,6 +179,10 @@ class NodeConnection(RedisConnection, Generic[K]):
         """Return for how many seconds the server has sent nothing although a reply is due."""
         return monotonic() - self.received_at if self.unanswered else 0.0
 
+    def seems_dead(self, left_s: float) -> bool:
+        """Return whether all requests are written, and the silence since is longer than `allowed_silence_s`."""
+        return not self.unsent and self.silent_s() > allowed_silence_s(self._round_trip_s, left_s)
+
 
 class NodeConnections(Generic[K]):
     """The connections to several Redis servers, at most one to each, used by one thread at a time."""
@@ -173,6 +195,7 @@ class NodeConnections(Generic[K]):
         self.idle_since = monotonic()
         self._group = group
         self._generations = group.generations
+        self._openers = Openers[NodeConnection[K]]()
         self._round = 0
         self._is_writing = False  # True if some connection may still have unsent request data
         try:
@@ -192,7 +215,10 @@ class NodeConnections(Generic[K]):
     def _connect(self, node: K, timeout_s: float) -> None:
         outcome: NodeConnection[K] | HoldfastError
         try:
-            outcome = NodeConnection(self._group, node, timeout_s)
+            # This is read first, so that a reconnect that is forced meanwhile outdates the new connection too.
+            generation = self._generations[node]
+            connect = partial(NodeConnection[K], self._group, node, generation)
+            outcome = self._openers.open(connect, self._group.targets[node], timeout_s)
         except HoldfastError as error:
             outcome = error
         except Exception as error:
@@ -310,6 +336,14 @@ class NodeConnections(Generic[K]):
         connection = self.open.get(node)
         return 0.0 if connection is None else connection.silent_s()
 
+    def close_dead(self, left_s: float) -> bool:
+        """Close the connections that seem dead to a call that lacks replies. Return whether there were any."""
+        dead = [node for node, connection in self.open.items() if connection.seems_dead(left_s)]
+        for node in dead:
+            # A `TimeoutError` would make the server count as down, and delay the new connection.
+            self._lose(node, ConnectionError(f"no reply within {self.silent_s(node):.1f} s"))
+        return bool(dead)
+
     def backlog_bytes(self, node: K) -> int:
         """Return how many bytes wait to be sent to a server, or 0 if the next request will drop them anyway."""
         connection = self.open.get(node)
@@ -355,5 +389,6 @@ class NodeConnections(Generic[K]):
         self._selector.close()
 
     def abandon(self) -> None:
+        self._openers.dismiss()
         for connection in self.open.values():
             connection.close()

@@ -1,0 +1,197 @@
+"""Has redis-py open a connection, and takes the socket from it. Only this file uses the private names of redis-py.
+
+redis-py does the handshake: TLS, the login, and whatever an application's connection class adds. The TCP connection
+comes from `dialing`, through a class that is put between redis-py's `Connection` and its subclasses. The host stays
+as the user gave it, so TLS checks the name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import socket
+from dataclasses import dataclass
+from typing import Any
+
+from ..._util.clock import monotonic, timeout_until
+from ..._util.interruptions import raise_interruption
+from ...errors import HoldfastError, Misuse, Unavailable
+from .. import async_dialing, dialing, names
+from . import silence
+from .protocol import connection_error
+from .target import Login, RedisTarget
+
+
+@dataclass(slots=True)
+class _Dial:
+    """The time limit of one TCP connection, and where that has led."""
+
+    timeout_s: float
+    host: str = ""
+    address: str = ""
+
+    def failed(self, error: Exception, where: str, started: float) -> HoldfastError:
+        """Return holdfast's error for one of redis-py."""
+        failure = connection_error(error, where, monotonic() - started)
+        if isinstance(failure, Unavailable):
+            # A hung server, or a balancer without one, accepts connections, and would win every race.
+            names.pass_over(self.host, self.address)
+        return failure
+
+
+def open_socket(server: RedisTarget, timeout_s: float, handshake_s: float) -> Any:
+    """Return a socket that is logged in. Raises `Unavailable`, or `Misuse` if the server refuses the login.
+
+    The server has to accept the connection within ``timeout_s``. Each later step may take ``handshake_s``.
+    """
+    until = monotonic() + timeout_s
+    login = server.login
+    try:
+        return _open_socket(server, login, timeout_s, handshake_s)
+    except Misuse as refusal:
+        raise_interruption(refusal)
+        if not server.refresh_login(login):
+            raise
+    return _open_socket(server, server.login, timeout_until(until, monotonic()), handshake_s)
+
+
+def _open_socket(server: RedisTarget, login: Login, timeout_s: float, handshake_s: float) -> Any:
+    started = monotonic()
+    dial = _Dial(silence.wait_for_turn(server.where, timeout_s))
+    connection = _new_connection(server, login, dial, handshake_s - (timeout_s - dial.timeout_s))
+    try:
+        connection.connect()
+    except Exception as error:
+        # redis-py and valkey-py each have a class of this name.
+        if type(error).__name__ == "TimeoutError":
+            silence.begin(server.where)
+        else:
+            silence.end(server.where)
+        raise dial.failed(error, server.where, started) from error
+    sock = connection._sock
+    connection._sock = None  # otherwise redis-py would close the socket
+    return sock
+
+
+async def open_writer(server: RedisTarget, timeout_s: float, handshake_s: float) -> asyncio.StreamWriter:
+    """Do as `open_socket` does, on an event loop. Here ``handshake_s`` limits all steps together."""
+    started = monotonic()
+    login = server.login
+    try:
+        return await _open_writer(server, login, timeout_s, handshake_s)
+    except Misuse:
+        if not server.refresh_login(login):
+            raise
+    left_s = timeout_until(started + handshake_s, monotonic())
+    return await _open_writer(server, server.login, min(timeout_s, left_s), left_s)
+
+
+async def _open_writer(server: RedisTarget, login: Login, timeout_s: float, handshake_s: float) -> asyncio.StreamWriter:
+    started = monotonic()
+    task = asyncio.current_task()
+    assert task is not None
+    earlier_cancellations = task.cancelling()
+    dial = _Dial(timeout_s)
+    connection = _new_connection(server, login, dial, handshake_s)
+    try:
+        async with asyncio.timeout(handshake_s):
+            await connection.connect()
+        if task.cancelling() > earlier_cancellations:
+            # Before Python 3.12, redis-py may ignore a cancellation, because it uses wait_for().
+            raise asyncio.CancelledError
+    except (Exception, asyncio.CancelledError) as error:
+        if connection._writer is not None:
+            _take_writer(connection).close()
+        if isinstance(error, asyncio.CancelledError):
+            raise
+        raise dial.failed(error, server.where, started) from error
+    return _take_writer(connection)
+
+
+def _take_writer(connection: Any) -> asyncio.StreamWriter:
+    writer: asyncio.StreamWriter = connection._writer
+    connection._reader = connection._writer = None  # otherwise redis-py would close the connection
+    return writer
+
+
+def _new_connection(server: RedisTarget, login: Login, dial: _Dial, handshake_s: float) -> Any:
+    """Return a connection of redis-py that is not open yet."""
+    connection = _with_dialing(server.connection_class)(**server.options_with(login))
+    for limit in ("socket_timeout", "socket_connect_timeout"):
+        own_s = server.options.get(limit)
+        setattr(connection, limit, handshake_s if own_s is None else min(own_s, handshake_s))
+    dial.timeout_s = min(dial.timeout_s, connection.socket_connect_timeout)
+    connection.holdfast_dial = dial
+    return connection
+
+
+@functools.lru_cache(maxsize=64)
+def _with_dialing(connection_class: Any) -> Any:
+    """Return a subclass that gets its TCP connections from holdfast, or the class itself if it is not one for TCP."""
+    for base in getattr(connection_class, "__mro__", ()):
+        library, _, module = base.__module__.partition(".")
+        if library in ("redis", "valkey") and base.__name__ == "Connection":
+            connect = _async_dial if module.startswith("asyncio") else _dial
+            between = type(base.__name__, (base,), {"_connect": functools.partialmethod(connect, base)})
+            bases = (between,) if connection_class is base else (connection_class, between)
+            return type(connection_class.__name__, bases, {})
+    return connection_class
+
+
+def _dial(connection: Any, base: Any) -> Any:
+    """Stand in for ``_connect`` of ``base``, which is redis-py's `Connection`."""
+    if connection.socket_type or not connection.host:  # the application has its own wishes for the look-up
+        return base._connect(connection)
+    dial: _Dial = connection.holdfast_dial
+    dial.host = connection.host
+    until = monotonic() + dial.timeout_s
+    try:
+        addresses = names.addresses(dial.host, dial.timeout_s)
+    except TimeoutError as error:
+        # redis-py drops the text of a timeout, and `silence` would blame the server.
+        raise ConnectionError(str(error)) from error
+    sock, dial.address = dialing.connect_to_any(addresses, connection.port, until - monotonic())
+    try:
+        if dial.address != addresses[0]:
+            names.prefer(dial.host, dial.address)
+        _set_options(sock, connection)
+        sock.settimeout(connection.socket_timeout)
+    except BaseException:
+        sock.close()
+        raise
+    return sock
+
+
+async def _async_dial(connection: Any, base: Any) -> None:
+    """Stand in for ``_connect`` of ``base``, which is the `Connection` of `redis.asyncio`."""
+    arguments = dict(connection._connection_arguments())
+    host = arguments.pop("host", None)
+    port = arguments.pop("port", None)
+    # asyncio looks no address up. And only asyncio can heed what a subclass says about the socket.
+    if not host or names.is_numeric(host) or arguments.keys() & {"family", "flags", "local_addr"}:
+        await base._connect(connection)
+        return
+    if arguments.get("ssl"):
+        arguments.setdefault("server_hostname", host)
+    dial: _Dial = connection.holdfast_dial
+    dial.host = host
+    with contextlib.ExitStack() as on_error:
+        try:
+            sock = on_error.enter_context(await async_dialing.connect(host, port, dial.timeout_s))
+        except TimeoutError as error:
+            raise ConnectionError(str(error)) from error  # redis-py drops the text of a timeout
+        dial.address = dialing.peer_of(sock)
+        _set_options(sock, connection)
+        on_error.pop_all()  # from here on, the event loop closes the socket
+    async with asyncio.timeout(connection.socket_connect_timeout):
+        connection._reader, connection._writer = await asyncio.open_connection(sock=sock, **arguments)
+
+
+def _set_options(sock: socket.socket, connection: Any) -> None:
+    tcp_options: dict[int, int | bytes] = {socket.TCP_NODELAY: 1}
+    if connection.socket_keepalive:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        tcp_options.update(connection.socket_keepalive_options)
+    for option, value in tcp_options.items():
+        sock.setsockopt(socket.IPPROTO_TCP, option, value)
