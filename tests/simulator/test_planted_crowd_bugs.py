@@ -8,7 +8,7 @@ import pytest
 
 from holdfast.core.crowds import lobby
 from holdfast.core.crowds.guest_list import GuestList
-from holdfast.core.crowds.places import Place
+from holdfast.core.crowds.places import QueuePlace
 from holdfast.core.crowds.shared_answers import SharedAnswers
 from holdfast.core.crowds.usher import Usher
 from simulator.faults import Fault
@@ -29,7 +29,7 @@ def the_newest_guest_is_served_first(patch: pytest.MonkeyPatch) -> None:
 
 
 def a_place_is_offered_before_its_admission(patch: pytest.MonkeyPatch) -> None:
-    rewrite(patch, Place, "note_answer", "status.state is STATE_ADMITTED", "True")
+    rewrite(patch, QueuePlace, "note_answer", "status.state is STATE_ADMITTED", "True")
 
 
 def guests_get_no_places(patch: pytest.MonkeyPatch) -> None:
@@ -84,7 +84,7 @@ def test_a_permit_that_was_granted_before_its_caller_asked_is_found(monkeypatch:
     monkeypatch.setattr(rush, "IMPATIENT_SHARES", (0.9,))
     monkeypatch.setattr(rush, "GAPS", (2.0,))
     with monkeypatch.context() as patch:
-        patch.setattr(Place, "is_too_old_for", lambda *_: False)
+        patch.setattr(QueuePlace, "is_too_old_for", lambda *_: False)
         seed = next((seed for seed in range(2, 1000, 5) if "tokens: " in "".join(violations(seed))), None)
     assert seed is not None
     assert violations(seed) == []

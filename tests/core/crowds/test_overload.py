@@ -8,8 +8,10 @@ import itertools
 import pytest
 from prometheus_client import CollectorRegistry
 
-from holdfast import AcquireTimeout, Misuse, Unavailable, hooks
+import holdfast
+from holdfast import AcquireTimeout, Misuse, Unavailable, aio, hooks
 from holdfast.core.crowds import overload
+from holdfast.engines.memory import MemoryEngine
 from tests.support import slow_server
 from tests.support.slow_server import COST_S, PATIENCE_S
 
@@ -241,7 +243,9 @@ def test_writers_that_keep_giving_up_do_not_keep_an_earlier_reader_from_joining_
         async with server.connect() as other, other.rwlock("x").read():
             writers = start(writer, 100)
             await asyncio.sleep(3)
-            await client.rwlock("x").read().acquire(timeout_s=3)
+            await client.rwlock("x").read().acquire(timeout_s=2.5)
+            async with server.connect() as third:
+                await third.rwlock("x").read().acquire(timeout_s=1.5)
             await cancel(writers)
 
     run(scenario)
@@ -445,3 +449,51 @@ def test_duplicates_that_wait_inside_time_out_on_time():
         await first
 
     run(scenario)
+
+
+def test_a_crowd_of_jobs_stops_being_skipped_soon_after_an_outage_begins():
+    async def scenario(server, client):
+        skips = []
+
+        @client.lock("x", on_busy="skip", timeout_s=0.4)
+        async def job():
+            raise AssertionError("the lock is taken")
+
+        async def caller(number):
+            await asyncio.sleep(number / 100)
+            while True:
+                with contextlib.suppress(Unavailable):
+                    await job()
+                    skips.append(now())
+
+        async with server.connect() as other, other.lock("x"):
+            callers = start(caller, 60)
+            await asyncio.sleep(3)
+            server.hangs = 10**6
+            await asyncio.sleep(6)
+            server.hangs = 0
+            await cancel(callers)
+        assert 2.5 < max(skips) < 3 + 2
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("give_ups", [0, 20])
+def test_an_event_loop_that_ends_amid_a_crowd_leaves_no_claim(give_ups):
+    async def join(count, queued):
+        waits = start(lambda _: client.lock("x", ttl_s=600).acquire(), count)
+        while len(await client.lock("x").waiters()) < queued:  # noqa: ASYNC110 (no event tells of this)
+            await asyncio.sleep(0)
+        return waits
+
+    async def main():
+        if give_ups:
+            await cancel(await join(give_ups, give_ups))
+        await join(40, 4 if give_ups else 40)
+
+    engine = MemoryEngine()
+    client = aio.Client(engine)
+    with holdfast.Client(engine) as holder, holder.lock("x"):
+        asyncio.run(main())
+        assert holder.lock("x").waiters() == []
+    asyncio.run(client.aclose())

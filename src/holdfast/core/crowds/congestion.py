@@ -13,7 +13,7 @@ LAST_GIVE_UPS = 32
 """A client is congested while its last give-ups came within `GIVE_UPS_WITHIN_S`, and concerned `LOCKS` locks."""
 
 ENTERS = 8
-"""A congestion begins only with so many enters under way, or with failures. Otherwise the locks are just held for long."""
+"""A congestion begins only with so many enters under way, or with failures. Otherwise the locks are just held."""
 
 
 class Congestion:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from ..._runtime.interface import Mailbox, Runtime
 from .lobby import NUDGE
 
@@ -22,8 +24,11 @@ class Duplicates:
         self._runtime = runtime
         self._calls: dict[str, _Calls] = {}
 
-    async def wait(self, key: str, call: object, until: float) -> bool:
-        """Return False if ``call`` may go to the lock. Otherwise wait for another call's end, or ``until``."""
+    async def wait(self, key: str, call: object, until: float, count: Callable[[int], None]) -> bool:
+        """Return False if ``call`` may go to the lock. Otherwise wait for another call's end, or ``until``.
+
+        ``count`` is told of each change of the number that wait.
+        """
         calls = self._calls.setdefault(key, _Calls())
         # This lists the call and then counts the others, while `end` removes one of those and then reads the list.
         mailbox = calls.inside[call] = self._runtime.mailbox()
@@ -32,7 +37,11 @@ class Duplicates:
             if len(calls.at_lock) < AT_LOCK or is_forgotten or self._runtime.now() >= until:
                 calls.at_lock.add(call)
                 return False
-            await self._runtime.wait_signal(mailbox, until)
+            count(1)
+            try:
+                await self._runtime.wait_signal(mailbox, until)
+            finally:
+                count(-1)
             return True
         finally:
             calls.inside.pop(call, None)

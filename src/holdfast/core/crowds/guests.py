@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from enum import Enum, auto
 
 from ...errors import HoldfastError, Unavailable
@@ -25,8 +26,11 @@ An engine that has owed an answer for this long counts as unavailable.
 
 POLL_S = 0.02
 
+QUICK_POLLS = 20
+"""The first polls for leaves have no pause, so that a timeout is not late on an engine in memory."""
 
-class Outcome(Enum):
+
+class WaitResult(Enum):
     """How a wait inside the process has ended."""
 
     ADMITTED = auto()
@@ -85,7 +89,7 @@ def leave(session: Session, lobby: Lobby, claim_state: ClaimState, *, gave_up: b
         lobby.wake_usher()
 
 
-async def wait_inside(session: Session, lobby: Lobby, claim_state: ClaimState, deadline: float) -> Outcome:
+async def wait_inside(session: Session, lobby: Lobby, claim_state: ClaimState, deadline: float) -> WaitResult:
     """Wait for the usher. Raises `Unavailable` if the engine is silent for as long as the caller would have tried."""
     runtime = session.runtime
     now = runtime.now()
@@ -100,15 +104,15 @@ async def wait_inside(session: Session, lobby: Lobby, claim_state: ClaimState, d
         while wake_at is not None:
             session.refuse_closed()
             if not usher.call(session, lobby, now):
-                return Outcome.SENT_ON
+                return WaitResult.SENT_ON
             guest.is_asleep = True
             await runtime.wait_signal(claim_state.mailbox, _set_alarm(lobby, guest, min(wake_at, warn_at)))
             guest.is_asleep = False
             if guest.offer is not None:
                 # The place may have expired since the offer, as it does while the process is paused.
-                return Outcome.ADMITTED if _take_over(session, claim_state, guest.offer) else Outcome.SENT_ON
+                return WaitResult.ADMITTED if _take_over(session, claim_state, guest.offer) else WaitResult.SENT_ON
             if guest.is_sent_on:
-                return Outcome.SENT_ON
+                return WaitResult.SENT_ON
             now = runtime.now()
             if now >= warn_at:
                 warn_at = NEVER_S
@@ -124,7 +128,7 @@ async def wait_inside(session: Session, lobby: Lobby, claim_state: ClaimState, d
         guest.is_asleep = False
         lobby.inside.discard(claim_state)
         lobby.announce(guest)
-    return Outcome.TIMED_OUT
+    return WaitResult.TIMED_OUT
 
 
 def _set_alarm(lobby: Lobby, guest: Guest, at: float) -> float:
@@ -181,10 +185,15 @@ def _is_only_congested(session: Session, now: float) -> bool:
 
 
 def refuse_to_skip(session: Session, claim_state: ClaimState) -> None:
-    """Raise `Unavailable` for a job that has timed out in a congested client, unless its lock is known to be taken."""
+    """Raise `Unavailable` for a job that has timed out in a crowd, unless its lock is known to be taken."""
+    now = session.runtime.now()
     lobby = session.lobbies.get(claim_state.turnstile.address)
-    is_taken = claim_state.footprint.waited or (lobby is not None and lobby.answers.is_taken)
-    if not is_taken and session.runtime.now() < session.congestion.until:
+    is_crowded = now < session.congestion.until or (lobby is not None and lobby.has_usher)
+    if claim_state.footprint.waited or not is_crowded:
+        return
+    if lobby is not None and now >= lobby.answers.silent_since + GRACE_S:
+        raise _outage(session, lobby, now - lobby.answers.silent_since)
+    if lobby is None or not lobby.answers.is_taken:
         raise Unavailable(f"this client has too many requests under way to ask for {claim_state.turnstile.address}")
 
 
@@ -242,13 +251,16 @@ async def is_only_crowded(session: Session, claim_state: ClaimState) -> bool:
 
 
 async def withdraw(session: Session, claim_state: ClaimState, error: BaseException) -> None:
-    """Withdraw the claim of a caller that has failed or given up. Under overload, only the last caller waits for it."""
+    """Withdraw the claim of a caller that has failed or given up. Under overload, a timeout does not wait for that."""
     runtime = session.runtime
     lobby = session.lobbies.get(claim_state.turnstile.address)
     if lobby is None or (runtime.now() >= max(lobby.overload.until, session.congestion.until) and not lobby.places):
         await session.undo_after(claim_state, error)
         return
-    session.renewer.drop(claim_state)
+    if isinstance(error, HoldfastError):
+        session.renewer.drop(claim_state)
+    else:  # whatever has cancelled this caller may have cancelled the renewer too
+        await session.undo_after(claim_state, error)
     if claim_state.owes_leave:
         lobby.leaving.add(claim_state)
     is_last = not lobby.callers and not session.congestion.turns.is_full
@@ -259,7 +271,8 @@ async def withdraw(session: Session, claim_state: ClaimState, error: BaseExcepti
 
 async def _outwait_leaves(session: Session, lobby: Lobby) -> None:
     until = session.runtime.now() + GRACE_S
+    pauses = itertools.chain([0.0] * QUICK_POLLS, itertools.repeat(POLL_S))
     while not lobby.callers and session.runtime.now() < until:
         if not lobby.places and not any(claim_state.owes_leave for claim_state in lobby.leaving.copy()):
             return
-        await session.runtime.sleep(POLL_S)
+        await session.runtime.sleep(next(pauses))

@@ -12,7 +12,7 @@ from ..session import Session
 from .lobby import Guest, Lobby
 
 
-class Place:
+class QueuePlace:
     """A claim that is not any caller's yet. It is also that claim's mailbox."""
 
     def __init__(self, session: Session, lobby: Lobby, like: Guest) -> None:
@@ -27,6 +27,8 @@ class Place:
         self.needs_check = False
         self.offered_to: Guest | None = None
         wanted = like.claim_state
+        self.is_heavy = wanted.claim.weight > 1
+        """Whether the place may wait while a lighter claim behind it would fit."""
         self.claim_state = session.new_claim_state(
             wanted.turnstile,
             weight=wanted.claim.weight,
@@ -72,7 +74,7 @@ class Place:
         self._lobby.note_answer(now, self.claim_state, status)
 
 
-async def enter(session: Session, places: Sequence[Place]) -> None:
+async def enter(session: Session, places: Sequence[QueuePlace]) -> None:
     """Put places into the engine's queue, in any order. Raises `Unavailable` if the engine does not answer."""
     if not session.listening:
         await session.listen()
@@ -91,7 +93,7 @@ async def enter(session: Session, places: Sequence[Place]) -> None:
             place.needs_check = True
 
 
-async def check(session: Session, places: Sequence[Place]) -> None:
+async def check(session: Session, places: Sequence[QueuePlace]) -> None:
     """Ask whether places are admitted. Raises `Unavailable` if the engine does not answer."""
     for place in places:
         status = await session.renew_one(place.claim_state)

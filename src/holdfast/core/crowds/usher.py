@@ -19,7 +19,7 @@ from .alarms import Alarms
 from .guest_list import GuestList
 from .lobby import LEAST_AT_ONCE, Guest, Lobby, Shape, room_for
 from .overload import LASTS_S
-from .places import Place
+from .places import QueuePlace
 
 log = get_logger("holdfast.session")
 
@@ -93,8 +93,8 @@ class Usher:
         self._lobby = lobby
         self._now = session.runtime.now
         self._guests = GuestList()
-        self._places: list[Place] = []  # in the order of the engine's queue
-        self._offers: list[Place] = []
+        self._places: list[QueuePlace] = []  # in the order of the engine's queue
+        self._offers: list[QueuePlace] = []
         self._place_waits_s = 0.0  # how long the last place has had to wait
         self._overloaded_at = -NEVER_S  # the time of the last round under overload
         self._is_overloaded = False
@@ -102,7 +102,6 @@ class Usher:
         self._survey_at = self._now() + SURVEY_EVERY_S
         self._looked_at = -NEVER_S
         self._look_took_s = 0.0
-        self._first_at_survey: Guest | None = None
 
     async def run(self) -> None:
         lobby = self._lobby
@@ -119,12 +118,21 @@ class Usher:
                 elif not await self._send_next_request():
                     calm_at = lobby.overload.until if self._is_overloaded else NEVER_S
                     await self._session.runtime.wait_signal(lobby.mailbox, min(self._survey_at, calm_at))
+        except GeneratorExit:  # a coroutine that is being closed cannot await
+            raise
+        except BaseException:
+            # An event loop that ends cancels the renewer too, which would have sent these leaves.
+            self._resign()
+            for claim_state in lobby.leaving.copy():
+                await self._session.undo(claim_state, 0.0)
+            raise
         finally:
             self._resign()
 
     def _is_needed(self) -> bool:
         has_work = bool(self._guests or self._offers)
-        return has_work or self._is_overloaded or len(self._lobby.callers) >= SURVEYED_FROM
+        has_newcomers = self._now() < self._lobby.last_arrival_at + 2 * SURVEY_EVERY_S
+        return has_work or self._is_overloaded or (has_newcomers and len(self._lobby.callers) >= SURVEYED_FROM)
 
     def _resign(self) -> None:
         """Leave no claim and no guest behind, also after a cancellation."""
@@ -146,6 +154,7 @@ class Usher:
         lobby.spare_guests = 0
         self._judge_overload()
         self._offer_admitted()
+        self._let_readers_pass()
         self._withdraw_surplus()
         # After a failure the usher asks for the guests, whose patience would otherwise begin anew, one after another.
         if self._is_overloaded or lobby.answers.failure is not None:
@@ -211,7 +220,7 @@ class Usher:
                 self._offer(place, guest)
         return len(self._offers) > offers_before
 
-    def _offer(self, place: Place, guest: Guest) -> None:
+    def _offer(self, place: QueuePlace, guest: Guest) -> None:
         if place.is_too_old_for(guest):
             self._withdraw(place)
             return
@@ -223,6 +232,16 @@ class Usher:
         guest.offer = place.claim_state
         guest.wake()
 
+    def _let_readers_pass(self) -> None:
+        """Withdraw a writer's place once all guests have left that were there when it was made.
+
+        If it passed from one writer to the next, it would keep all later readers out for as long as others are reading.
+        """
+        for place in [place for place in self._places if place.is_heavy]:
+            guest = self._guests.oldest(place.shape)
+            if guest is not None and guest.arrived_at > place.made_at:
+                self._withdraw(place)
+
     def _withdraw_surplus(self) -> None:
         """Withdraw the last places of each shape that has fewer guests."""
         kept: Counter[Shape] = Counter()
@@ -232,7 +251,7 @@ class Usher:
                 self._place_waits_s = max(self._now() - place.made_at, self._place_waits_s)
                 self._withdraw(place)
 
-    def _withdraw(self, place: Place) -> None:
+    def _withdraw(self, place: QueuePlace) -> None:
         """Have a place removed from the engine in the background. That does nothing to one that a guest has taken."""
         claim_state = place.claim_state
         if place in self._places:
@@ -254,15 +273,15 @@ class Usher:
         hopeless: Guest | None = None
         for guest in self._without_place():
             if len(self._places) > min(room_for(guest.claim_state), most):
-                takers = min(self._guests.count(place.shape) for place in self._places)
+                takers = min(0 if place.is_heavy else self._guests.count(place.shape) for place in self._places)
                 lobby.spare_guests = min(takers - len(self._places), MOST_UNREAD)
                 return
             if self._is_hopeless(guest):
                 hopeless = guest
             else:
-                self._places.append(Place(self._session, lobby, guest))
+                self._places.append(QueuePlace(self._session, lobby, guest))
         if hopeless is not None and not self._places:  # the newest has the best chance
-            self._places.append(Place(self._session, lobby, hopeless))
+            self._places.append(QueuePlace(self._session, lobby, hopeless))
 
     def _is_hopeless(self, guest: Guest) -> bool:
         """Return whether nobody would want this guest's place by the time of its admission.
@@ -345,7 +364,9 @@ class Usher:
         finally:
             turns.give_back(self, answered=self._lobby.answers.failure is None)
 
-    async def _send(self, send: Callable[[Session, Sequence[Place]], Awaitable[None]], batch: list[Place]) -> None:
+    async def _send(
+        self, send: Callable[[Session, Sequence[QueuePlace]], Awaitable[None]], batch: list[QueuePlace]
+    ) -> None:
         answers = self._lobby.answers
         first = batch[0]
         asked_at = self._now()
@@ -373,7 +394,6 @@ class Usher:
 
     def _survey(self) -> None:
         self._sweep()
-        self._let_reader_pass()
         if self._needs_look():
             self._run_beside(self._look(), "holdfast-survey")  # a slow look must not delay an offer
         self._survey_at = self._now() + SURVEY_EVERY_S
@@ -400,18 +420,6 @@ class Usher:
                 lobby.answers.awaited.pop(claim_state, None)
                 lobby.inside.discard(claim_state)
                 lobby.callers.discard(claim_state)
-
-    def _let_reader_pass(self) -> None:
-        """Withdraw the places of writers that came after the first guest, if that is a reader and has waited a while.
-
-        A place that passes from one writer to the next would keep the reader out for as long as others are reading.
-        """
-        first = next(iter(self._guests), None)
-        if first is not None and first is self._first_at_survey:
-            for place in [*itertools.takewhile(lambda place: place.shape != first.shape, self._places)]:
-                if place.claim_state.claim.weight > first.claim_state.claim.weight:
-                    self._withdraw(place)
-        self._first_at_survey = first
 
     async def _look(self) -> None:
         lobby = self._lobby

@@ -80,12 +80,12 @@ class Queue:
         """Wait inside the process if the lock is overloaded, and otherwise in the engine's queue."""
         gave_up = True
         try:
-            outcome = guests.Outcome.SENT_ON
+            outcome = guests.WaitResult.SENT_ON
             if guests.arrive(session, lobby, claim_state, deadline):
                 outcome = await guests.wait_inside(session, lobby, claim_state, deadline)
-            if outcome is guests.Outcome.TIMED_OUT:
+            if outcome is guests.WaitResult.TIMED_OUT:
                 raise timeout_of(session, claim_state)
-            if outcome is guests.Outcome.SENT_ON:
+            if outcome is guests.WaitResult.SENT_ON:
                 await self._queue(session, claim_state, deadline, lobby)
             gave_up = False
         finally:

@@ -14,7 +14,8 @@ from ...errors import (
     OutcomeUnknown,
     Unavailable,
 )
-from ...model import ClaimView, State, check_name
+from ...hooks.event import count_inside
+from ...model import ClaimView, State, Turnstile, check_name
 from ..claim_state import ClaimState
 from ..locks import detaching
 from ..locks.options import MAX_PAYLOAD, deadline, timeout_until
@@ -75,11 +76,15 @@ class KeyRun(Run):
     async def waits_inside(self) -> bool:
         runtime = self._session.runtime
         until = deadline(runtime, self.lock_timeout_s)
-        has_waited = await self._session.duplicates.wait(self._name, self, until)
+        has_waited = await self._session.duplicates.wait(self._name, self, until, self._count_inside)
         if has_waited:
             self._session.refuse_closed()
             self.lock_timeout_s = timeout_until(runtime, until)
         return has_waited
+
+    def _count_inside(self, change: int) -> None:
+        session = self._session
+        count_inside(session.hooks, session.engine.capabilities.engine, Turnstile("lock", self._name, 1), change)
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         concerns_all = error is None or isinstance(error, Unavailable | Misuse | NoResult | KeyReused)
