@@ -117,20 +117,6 @@ class EventLoop:
         task.add_done_callback(self._task_ended)
         return task
 
-    def run_in_executor(self, executor: None, function: Callable[[], T]) -> asyncio.Future[T]:
-        future = self.create_future()
-
-        def work() -> None:
-            try:
-                settle = partial(future.set_result, function())
-            except HoldfastError as error:
-                settle = partial(future.set_exception, error)
-            if not future.cancelled():
-                settle()
-
-        self._threads.start(work)
-        return future
-
     def add_reader(self, socket: int, reader: Callable[[], None]) -> None:
         self._readers[socket] = reader
         self._plan()

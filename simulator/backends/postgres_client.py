@@ -62,6 +62,7 @@ class Libpq:
 
     user = db = b"postgres"
     host, port = b"server", b"5432"
+    hostaddr = b""
     transaction_status = pq.TransactionStatus.ACTIVE  # only read after a query has failed, which here is a timeout
     nonblocking = 1
 

@@ -22,7 +22,7 @@ LONGEST_S = 15.0
 KEEP_S = 5.0
 """How long a connection that came too late for its caller is kept for the next one."""
 
-MOST_THREADS = 32
+MOST_THREADS = 128
 """The limit on openings under way. Each retry adds one if a function of the application hangs without a timeout."""
 
 GRACE_S = 0.05

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 import holdfast
-from holdfast._util.clock import monotonic
 from holdfast.engines.postgres import connection
 from holdfast.engines.postgres.errors import grants
 from holdfast.engines.postgres.links import connect_for_calls
@@ -155,7 +154,7 @@ def test_only_the_owner_replaces_outdated_functions_and_the_others_keep_their_tu
     database: str, stranger: str, run: Callable[[str], Any]
 ) -> None:
     def connect(url: str) -> tuple[bool, bool]:
-        with closing(connect_for_calls(Postgres(url), REAL, monotonic() + 60)) as opened:
+        with closing(connect_for_calls(Postgres(url), REAL, 60)) as opened:
             return opened.has_turns, run(f"SELECT {is_current('holdfast')}")[0][0]
 
     take(database)

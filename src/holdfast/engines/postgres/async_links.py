@@ -20,6 +20,7 @@ from .cleanup import TIMEOUT_S
 from .connection import Call, abandon
 from .links import PostgresLinkBase
 from .loop_listener import LoopListener
+from .off_loop import off_loop
 from .replies import ATTEMPTS
 from .schema import NOTIFY
 from .shared_connection import SharedPostgresConnection
@@ -125,7 +126,7 @@ class AsyncPostgresLink(PostgresLinkBase):
         """Run ``connect`` in a thread."""
         until = self._system.monotonic() + timeout_s
         async with self._alone(timeout_s):
-            return await asyncio.to_thread(connect, self._left_s(until))
+            return await off_loop(self._system, functools.partial(connect, self._left_s(until)))
 
     @contextlib.asynccontextmanager
     async def _alone(self, timeout_s: float) -> AsyncGenerator[None]:
@@ -149,7 +150,7 @@ class AsyncPostgresLink(PostgresLinkBase):
         if self._listener.shared is not None:
             await self._listener.add(channel, turnstile.address, timeout_s)
         else:
-            await asyncio.to_thread(self._signals.watch, channel, turnstile.address, timeout_s)
+            await off_loop(self._system, functools.partial(self._signals.watch, channel, turnstile.address, timeout_s))
 
     async def unwatch(self, turnstile: Turnstile) -> None:
         channel = self._channel_of(turnstile)
@@ -182,7 +183,7 @@ class AsyncPostgresLink(PostgresLinkBase):
         if self._cleaning is not None:
             self._cleaning.cancel()
         self._pool.stop_opening()
-        await asyncio.to_thread(self._signals.close)
+        await off_loop(self._system, self._signals.close)
         await self._pool.close()
 
     def abandon(self) -> None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 
+from ..._transport.opener import LONGEST_S, Opener
 from ..._util.contexts import in_empty_context
 from ..._util.messages import get_logger
 from ...errors import Misuse
@@ -14,6 +16,7 @@ from .connecting import make_async
 from .connection import Call, PostgresConnection
 from .growth import Growth
 from .links import connect_for_calls
+from .off_loop import off_loop
 from .shared_connection import SharedPostgresConnection, subject_of
 from .system import System
 from .target import Postgres
@@ -36,6 +39,7 @@ class AsyncPostgresPool:
         self._system = system
         self._growth = Growth(target, system)
         self._connector = Connector[SharedPostgresConnection]("PostgreSQL")
+        self._opener: Opener[PostgresConnection] = system.opener(target.where)
         self.connections: list[SharedPostgresConnection] = []
         """The oldest comes first. It receives the signals, and is never closed as a spare."""
         self._opening_s = 0.0  # how long it took to open the first connection
@@ -77,7 +81,7 @@ class AsyncPostgresPool:
         if not self.connections:
             connection = await self._connect(max(0.001, started + timeout_s - self._system.monotonic()))
             self._opening_s = min(LONGEST_OPENING_S, self._system.monotonic() - started)
-            self.connections.append(SharedPostgresConnection(connection))
+            self.connections.append(SharedPostgresConnection(connection, self._system))
         return self.connections[0]
 
     def _forget(self, shared: SharedPostgresConnection) -> None:
@@ -115,21 +119,21 @@ class AsyncPostgresPool:
             log.debug("no further connection to PostgreSQL at %s: %s", self._target.where, error)
             self._growth.note_refusal()
         else:
-            self.connections.append(SharedPostgresConnection(connection))
+            self.connections.append(SharedPostgresConnection(connection, self._system))
 
     async def _connect(self, timeout_s: float, open_count: int = 0) -> PostgresConnection:
         """Open a connection, beside ``open_count`` others."""
-        until = self._system.monotonic() + timeout_s
-        made = await make_async(self._target) if self._target.is_asynchronous else None
+        made = await make_async(self._target, max(timeout_s, LONGEST_S)) if self._target.is_asynchronous else None
+        prepare = partial(connect_for_calls, self._target, self._system, made=made)
 
         def connect() -> PostgresConnection:
-            connection = connect_for_calls(self._target, self._system, until, made)
+            connection = self._opener.open(prepare, timeout_s) if made is None else prepare(timeout_s)
             if open_count:
                 self._growth.check_room(connection, open_count)
             return connection
 
         # If this task is cancelled, the thread goes on, and ends by its own timeout.
-        connection = await asyncio.to_thread(connect)
+        connection = await off_loop(self._system, connect)
         for shared in self.connections:
             if shared.connection.life != connection.life:
                 shared.fail(shared.connection.unknown_outcome("the server or the schema has changed"))
@@ -139,6 +143,7 @@ class AsyncPostgresPool:
     def stop_opening(self) -> None:
         self._closed = True
         self._connector.close()
+        self._opener.dismiss()
         if self._review_timer is not None:
             self._review_timer.cancel()
         for task in self._tasks:

@@ -6,22 +6,25 @@ import contextlib
 import select
 from collections import deque
 from collections.abc import Collection, Generator
-from typing import Any
+from typing import Any, NamedTuple
 
 import psycopg
 from psycopg import pq
+from psycopg.conninfo import conninfo_to_dict
 
+from ..._transport import names
+from ..._transport.dialing import head_start_s
 from ..._util import forks
+from ..._util.chance import chance
 from ..._util.clock import monotonic
 from ..._util.contexts import on_top_of
 from ..._util.interruptions import raise_interruption
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable
 from . import errors
+from .hosts import name_to_look_up
 from .target import Postgres
-
-NEXT_HOST_S = 0.25
-"""How long a host may stay silent before the next one is tried beside it."""
+from .wake_socket import WakeSocket
 
 AGAIN_S = 1.0
 """How often a host that has refused is asked again. Each attempt of each client costs it a process."""
@@ -49,14 +52,15 @@ def make(target: Postgres) -> Any:
         return None if target.make is None else on_top_of(target.context).run(target.make)
 
 
-async def make_async(target: Postgres) -> Any:
+async def make_async(target: Postgres, timeout_s: float) -> Any:
     """Return a connection from the user's coroutine function."""
     with forks.importing():
         import asyncio
 
     with as_unavailable(target):
-        # A coroutine can have another context only as a task of its own.
-        return await on_top_of(target.context).run(asyncio.ensure_future, make(target))
+        async with asyncio.timeout(timeout_s):
+            # A coroutine can have another context only as a task of its own.
+            return await on_top_of(target.context).run(asyncio.ensure_future, make(target))
 
 
 @contextlib.contextmanager
@@ -69,79 +73,159 @@ def as_unavailable(target: Postgres) -> Generator[None]:
         raise_interruption(error)
         if isinstance(error, HoldfastError):
             raise
-        raise _refusal(target, str(error), monotonic() - started) from None
+        raise _refusal(target, str(error) or type(error).__name__, monotonic() - started) from None
 
 
 @hide_variables
 def _connect_to_any(target: Postgres, timeout_s: float) -> Any:
-    race = _HostRace(target, timeout_s)
-    try:
+    until = monotonic() + max(0.05, timeout_s)
+    with contextlib.suppress(_NewCredentials), contextlib.closing(_HostRace(target, until, may_refresh=True)) as race:
         return race.run()
-    finally:
-        race.close()
+    with contextlib.closing(_HostRace(target, until, may_refresh=False)) as race:
+        return race.run()
+
+
+class _NewCredentials(Exception):
+    """Ends a race whose login was refused, if the URL's file has another."""
+
+
+class _Host(NamedTuple):
+    """libpq's settings for one host. If it has a ``name``, libpq gets them only with one ``address`` of that name."""
+
+    conninfo: bytes
+    name: str
+    address: str = ""
+
+
+class _Attempt(NamedTuple):
+    host: _Host
+    began: float
+
+
+class _Resolving(NamedTuple):
+    host: _Host
+    look_up: names.LookUp
+    until: float
 
 
 class _HostRace:
-    """The attempts to connect to a target's hosts. Each begins soon after the one before. The first success wins."""
+    """The attempts to connect to all addresses of a target. Each begins soon after the last. The first success wins."""
 
-    def __init__(self, target: Postgres, timeout_s: float) -> None:
+    def __init__(self, target: Postgres, until: float, *, may_refresh: bool) -> None:
         self._target = target
+        self._credentials = target.credentials if may_refresh else None
+        self._login = self._credentials.current if self._credentials else {}
         self._started = monotonic()
-        self._until = self._started + max(0.05, timeout_s)
-        self._hosts = deque(target.attempts())  # a host that has refused goes to the back
-        self._untried = len(self._hosts)  # below 0 once hosts are asked again
+        self._until = until
+        self._untried = deque(_Host(one, name_to_look_up(conninfo_to_dict(one.decode()))) for one in target.attempts())
+        self._refused: deque[_Host] = deque()
         self._next_at = self._started
-        self._pending: dict[Any, bytes] = {}  # the host of each PGconn that is still connecting
+        self._resolving: list[_Resolving] = []
+        self._pending: dict[Any, _Attempt] = {}  # by each PGconn that is still connecting
         self._steps: dict[Any, int] = {}  # the last PollingStatus of each
         self._failure: HoldfastError | None = None
+        self._wake = WakeSocket() if any(host.name for host in self._untried) else None
 
     def run(self) -> Any:
         """Return the first ``PGconn`` that is connected, or raise the most telling error."""
-        while (self._pending or self._untried > 0) and (now := monotonic()) < self._until:
-            is_next_due = self._hosts and now >= self._next_at
-            for pg in [self._start_next(now)] if is_next_due else self._wait():
+        while (self._pending or self._resolving or self._untried) and (now := monotonic()) < self._until:
+            is_next_due = (self._untried or self._refused) and now >= self._next_at
+            for pg in self._start_next(now) if is_next_due else self._wait():
                 step = pq.PollingStatus.FAILED if pg.status == pq.ConnStatus.BAD else pg.connect_poll()
                 self._steps[pg] = step
                 if step == pq.PollingStatus.OK:
-                    del self._pending[pg]
+                    host, began = self._pending.pop(pg)
+                    names.prefer(host.name, host.address)
+                    self._target.handshake_s = monotonic() - began
                     return pg
                 if step == pq.PollingStatus.FAILED:
-                    self._note_refusal(pg, now)
+                    self._note_refusal(pg)
+            self._collect_addresses()
         if self._failure is None or (self._pending and isinstance(self._failure, Unavailable)):
             raise errors.not_connected("the server did not answer", self._target.where, monotonic() - self._started)
         raise self._failure
 
-    def _start_next(self, now: float) -> Any:
-        pg = pq.PGconn.connect_start(self._hosts[0])
-        self._pending[pg] = self._hosts.popleft()
-        self._untried -= 1
-        if self._untried > 0:
-            # Even with a short timeout, each host gets its share.
-            self._next_at = now + min(NEXT_HOST_S, (self._until - now) / (self._untried + 1))
-        else:
-            self._next_at = now + AGAIN_S
-        return pg
+    def _start_next(self, now: float) -> list[Any]:
+        """Begin to connect to the next host, or to look it up. Return the new ``PGconn``, if there is one."""
+        host = (self._untried or self._refused).popleft()
+        left_s = self._until - now
+        self._next_at = now + (head_start_s(left_s, len(self._untried) + 1) if self._untried else AGAIN_S)
+        if host.name and not host.address:
+            assert self._wake is not None
+            look_up = names.begin(host.name)
+            look_up.on_done.add(self._wake.wake)
+            self._resolving.append(_Resolving(host, look_up, now + look_up.wait_s(left_s)))
+            return []
+        # With both settings, libpq connects to `hostaddr`, and uses `host` for TLS, Kerberos and the password file.
+        address = f" hostaddr={host.address}" if host.address else ""
+        pg = pq.PGconn.connect_start(host.conninfo + address.encode())
+        self._pending[pg] = _Attempt(host, now)
+        return [pg]
+
+    def _collect_addresses(self) -> None:
+        """Have the addresses of each name tried next, once its look-up has ended or has taken too long."""
+        now = monotonic()
+        for resolving in [one for one in self._resolving if one.look_up.is_done or now >= one.until]:
+            self._stop_awaiting(resolving)
+            host = resolving.host
+            try:
+                addresses = resolving.look_up.result()
+            except OSError as error:
+                raise_interruption(error)
+                self._note_failure(host, f"the host name {host.name} could not be resolved: {error}")
+                continue
+            if b"load_balance_hosts=random" in host.conninfo.split():
+                addresses.sort(key=lambda _: chance.random())
+            self._untried.extendleft(host._replace(address=address) for address in reversed(addresses))
+            self._next_at = now
+
+    def _stop_awaiting(self, resolving: _Resolving) -> None:
+        assert self._wake is not None
+        self._resolving.remove(resolving)
+        if all(other.look_up is not resolving.look_up for other in self._resolving):  # hosts may share a name
+            resolving.look_up.on_done.discard(self._wake.wake)
 
     def _wait(self) -> list[Any]:
-        """Wait until some attempts can go on, or the next host is due. Return those attempts."""
+        """Wait until some attempts can go on, a look-up ends, or the next host is due. Return those attempts."""
+        reads = [pg.socket for pg in self._pending]
         writes = [pg.socket for pg in self._pending if self._steps[pg] == pq.PollingStatus.WRITING]
-        wake_at = min(self._until, self._next_at) if self._hosts else self._until
-        sockets = ready_sockets(wake_at, *(pg.socket for pg in self._pending), writes=writes)
+        moments = [self._until, *(resolving.until for resolving in self._resolving)]
+        if self._untried or self._refused:
+            moments.append(self._next_at)
+        if self._wake is not None:
+            reads.append(self._wake.fileno)
+        sockets = ready_sockets(min(moments), *reads, writes=writes)
+        if self._wake is not None:
+            self._wake.clear()
         return [pg for pg in self._pending if pg.socket in sockets]
 
-    def _note_refusal(self, pg: Any, now: float) -> None:
+    def _note_refusal(self, pg: Any) -> None:
+        text = pg.get_error_message()
+        # A server may speak another language, and has other words for a role that was disabled.
+        may_be_login = pg.used_password or errors.refuses_login(text)
+        pg.finish()
+        host, _ = self._pending.pop(pg)
+        if may_be_login and self._credentials is not None and self._credentials.refresh(self._login):
+            raise _NewCredentials
+        self._note_failure(host, text)
+
+    def _note_failure(self, host: _Host, text: str) -> None:
+        now = monotonic()
         # Another host that is down must not hide a wrong password.
         if self._failure is None or isinstance(self._failure, Unavailable):
-            self._failure = _refusal(self._target, pg.get_error_message(), now - self._started)
-        pg.finish()
-        self._hosts.append(self._pending.pop(pg))
-        if self._untried > 0:
+            self._failure = _refusal(self._target, text, now - self._started)
+        self._refused.append(host)
+        if self._untried:
             self._next_at = now
 
     def close(self) -> None:
-        """End the attempts that are still under way."""
+        """End the attempts that are still under way. The look-ups go on, for the next race."""
         for pg in self._pending:
             pg.finish()
+        for resolving in self._resolving.copy():
+            self._stop_awaiting(resolving)
+        if self._wake is not None:
+            self._wake.close()
 
 
 def _refusal(target: Postgres, text: str, tried_s: float) -> HoldfastError:

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, Protocol
 import psycopg
 from psycopg import pq
 
+from ..._transport import names
 from ..._util import descriptors
 from ..._util.interruptions import raise_interruption
 from ..._util.wrappers import unwrapped
@@ -95,8 +96,8 @@ class PostgresConnection:
         self.turn: TurnLock | None = None
         self.must_release_turn = False
         """Whether to release `turn` when the connection goes back to the pool."""
-        self.life = b""
-        """The server's life, as in `ServerHistory`."""
+        self.life = target.history.life
+        """The server's life, as in `ServerHistory`. Until the server is checked, it is the last one known."""
         self.relay: CallRelay | None = None
         """Set for good once the listener's thread owns this connection. No other thread may then touch `pg`."""
         self._unreplicated: list[bool] = []
@@ -112,7 +113,7 @@ class PostgresConnection:
             raise Unsupported("holdfast needs libpq 14 or newer: pip install 'psycopg[binary]'")
         self.pg: Any = libpq_connection(made) if made is not None else system.connect(target, timeout_s)
         try:
-            self._cancel_s = max(CANCEL_S, min(system.monotonic() - started, 8 * CANCEL_S))
+            self._cancel_s = max(CANCEL_S, min(system.monotonic() - started, target.handshake_s, 8 * CANCEL_S))
             self._place = self.pg.host.decode(), self.pg.port.decode()
             self.pg.nonblocking = 1
             self.pg.notice_handler = partial(_note_unreplicated, self._unreplicated)
@@ -124,7 +125,7 @@ class PostgresConnection:
                 )
             with as_unavailable(target):
                 self.fileno: int = self.pg.socket
-                self._check_server(started + timeout_s)
+                self._check_address(started + timeout_s)
         except BaseException:
             self.close()
             raise
@@ -137,6 +138,15 @@ class PostgresConnection:
         if state in errors.CONNECTION_ENDED or state in errors.SCHEMA_MISSING:
             self.closed = True
         return errors.server_error(state, text, self.where, errors.grants(self.target.schema, self._role))
+
+    def _check_address(self, until: float) -> None:
+        """Check the server. If it cannot serve, as a standby cannot, have its name's next address tried first."""
+        address = self.pg.hostaddr.decode()
+        try:
+            self._check_server(until)
+        except Unavailable:
+            names.pass_over(self._place[0], address)
+            raise
 
     def _check_server(self, until: float) -> None:
         """Refuse a server that cannot keep locks, such as a standby. Create or upgrade the schema as needed."""
@@ -167,6 +177,9 @@ class PostgresConnection:
         if (layout := state[0].decode() or "unknown") != str(LAYOUT):
             raise other_layout(f'the PostgreSQL schema "{schema}"', layout, LAYOUT)
         lineage = [self._value_if_allowed(text, until) for text in history.LINEAGE]
+        if self.target.history.life not in (self.life, history.life_in(state)):
+            # This opening was overtaken. Its outdated view would look like a restored backup.
+            raise Unavailable(f"PostgreSQL at {self.where} has changed while a connection was being opened")
         self.life = self.target.history.meet(self._place, state, lineage)
         if exists == b"t" and current != b"t":
             self.query(extension(schema), until)
@@ -242,21 +255,15 @@ class PostgresConnection:
         try:
             pg.send_query(text.encode())
             results: list[Any] = []
-            while True:
-                while pg.flush():
-                    self._wait_until_ready(pg.socket, until, writes=True)
-                while pg.is_busy():
-                    self._wait_until_ready(pg.socket, until)
-                    pg.consume_input()
-                result = pg.get_result()
-                if result is None:
-                    return results
+            while (result := self._next_result(until)) is not None:
                 if result.status == ERROR:
                     error = self.error_of(result)
-                    while (result := pg.get_result()) is not None and pg.status == pq.ConnStatus.OK:
-                        pass
+                    with contextlib.suppress(psycopg.Error):  # the server closes the connection after a fatal error
+                        while pg.status == pq.ConnStatus.OK and self._next_result(until) is not None:
+                            pass
                     raise error
                 results.append(result)
+            return results
         except TimeoutError as error:
             raise_interruption(error)
             self._system.cancel(pg, self._system.monotonic() + self._cancel_s)
@@ -266,6 +273,15 @@ class PostgresConnection:
         except (psycopg.Error, OSError) as error:
             raise_interruption(error)
             raise errors.not_connected(str(error), self.where, 0.0) from None
+
+    def _next_result(self, until: float) -> Any:
+        pg = self.pg
+        while pg.flush():
+            self._wait_until_ready(pg.socket, until, writes=True)
+        while pg.is_busy():  # or `get_result` would wait with the GIL, and without a timeout
+            self._wait_until_ready(pg.socket, until)
+            pg.consume_input()
+        return pg.get_result()
 
     def _wait_until_ready(self, socket: int, until: float, writes: bool = False) -> None:
         if not self._system.ready_sockets(until, socket, writes=[socket] if writes else ()):

@@ -81,12 +81,16 @@ def read_only(where: str, text: str) -> Unavailable:
     )
 
 
+def refuses_login(text: str) -> bool:
+    """Return whether libpq's message says that the user or the password is wrong."""
+    refusals = ("authentication failed", "no password supplied", "no pg_hba.conf entry")
+    return any(words in text for words in refusals) or ("role" in text and "does not exist" in text)
+
+
 def not_connected(text: str, where: str, tried_s: float) -> HoldfastError:
     """Return the exception for libpq's message ``text`` about a failed attempt to connect."""
     text = " ".join(text.split())
-    if any(words in text for words in ("authentication failed", "no password supplied", "no pg_hba.conf entry")) or (
-        "role" in text and "does not exist" in text
-    ):
+    if refuses_login(text):
         return Misuse(
             f"PostgreSQL at {where} refused the user or password: {text}; give them in the URL "
             "(postgresql://user:password@host/database), PGPASSWORD or ~/.pgpass"

@@ -39,6 +39,12 @@ class _Primary(NamedTuple):
     recovered: bytes  # when the statistics were reset, as each crash does; only known if commits are asynchronous
 
 
+def life_in(state: list[bytes]) -> bytes:
+    """Return the server's life in a result of `STATE`."""
+    _, life, *_ = state
+    return life
+
+
 def _differ(new: bytes, last: bytes) -> bool:
     return bool(new and last) and new != last
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
+from ..._transport.opener import Opener
 from ..._transport.operations import run, unwrap
 from ..._util.clock import SHORTEST_TIMEOUT_S
 from ..._util.interruptions import raise_interruption
@@ -52,13 +53,19 @@ class PostgresLink(PostgresLinkBase):
 
     def _start(self) -> None:
         super()._start()
+        self._opener: Opener[PostgresConnection] = self._system.opener(self._target.where)
         self._pool = PostgresPool(self._target, self._connect, self._system)
         borrow = self._pool.borrow_to_listen if self._target.listens_with_calls else None
         self._signals = SignalSource(self._target, self._system, self.inbox, self._probe, borrow)
         self._turns = self.reading = TurnWaits(self._pool, self._system)
 
     def _connect(self, timeout_s: float) -> PostgresConnection:
-        connection = connect_for_calls(self._target, self._system, self._system.monotonic() + timeout_s)
+        target = self._target
+        connect = partial(connect_for_calls, target, self._system)
+        # A first lock may be taken during an import. In another thread, the application's function would wait for ever
+        # if it imported the same module.
+        stays_in_thread = target.credentials is None and not target.history.continuity.is_reached
+        connection = connect(timeout_s) if stays_in_thread else self._opener.open(connect, timeout_s)
         self._signals.follow_calls()
         return connection
 
@@ -177,6 +184,7 @@ class PostgresLink(PostgresLinkBase):
 
     def close(self) -> None:
         self._pool.close()
+        self._opener.dismiss()
         self._signals.close()
         self._turns.close()
 
@@ -189,8 +197,9 @@ class PostgresLink(PostgresLinkBase):
         self._start()
 
 
-def connect_for_calls(target: Postgres, system: System, until: float, made: Any = None) -> PostgresConnection:
-    """Return a prepared connection by the time ``until``. ``made`` is a psycopg connection to take over."""
+def connect_for_calls(target: Postgres, system: System, timeout_s: float, made: Any = None) -> PostgresConnection:
+    """Return a prepared connection. ``made`` is a psycopg connection to take over."""
+    until = system.monotonic() + timeout_s
     if made is None and target.make is not None:
         if target.is_asynchronous:
             raise Misuse(

@@ -9,6 +9,7 @@ from typing import Any
 import psycopg
 
 from ... import model
+from ..._transport.opener import Opener
 from ..._util.clock import timeout_until
 from ..._util.messages import get_logger
 from ..._util.pauses import GrowingPause
@@ -75,7 +76,10 @@ class PostgresListener:
     With ``borrow``, it takes over a connection for calls, and makes the calls that come to it. Otherwise it opens one.
     """
 
-    def __init__(self, target: Postgres, system: System, inbox: str, borrow: Borrow | None = None) -> None:
+    def __init__(
+        self, target: Postgres, system: System, inbox: str, opener: Opener[PostgresConnection], borrow: Borrow | None
+    ) -> None:
+        self._opener = opener
         self._borrow = borrow
         self._relay: Relay | None = None
         self._system = system
@@ -90,6 +94,7 @@ class PostgresListener:
         # By channel, the address of its turnstile, or "" for the inbox.
         self._channels: dict[str, str] = {self.channel: ""}
         self._confirmed: set[str] = set()
+        self._confirm_s = CONNECT_S  # the timeout for a change of the channels
         self._changed = system.condition()
         self._notified = system.event()
         self._closing = system.event()
@@ -115,6 +120,8 @@ class PostgresListener:
         """Listen on a turnstile's channel. Raises `Unavailable` if the server does not confirm that in time."""
         with self._changed:
             self._channels[channel] = address
+            # If the connection has died in silence, the caller's next attempt has to find a new one.
+            self._confirm_s = min(CONNECT_S, max(timeout_s, CONNECT_S / 2))
         self._wake.wake()
         with self._changed:
             if not self._changed.wait_for(lambda: channel in self._confirmed, timeout_s):
@@ -178,8 +185,9 @@ class PostgresListener:
                 "holdfast cannot receive PostgreSQL notifications through an async connection function: also "
                 "pass the server's URL as listen_url=, or connect with a URL, a pool or a non-async function"
             )
-        made = make(target)
-        connection = PostgresConnection(target, self._system, max(0.05, until - self._system.monotonic()), made)
+        connection = self._opener.open(
+            lambda timeout_s: PostgresConnection(target, self._system, timeout_s, make(target)), self._left_s(until)
+        )
         try:
             if self.target.ends_with_connection:
                 if connection.pooled:
@@ -283,7 +291,7 @@ class PostgresListener:
 
     def _follow_channels(self, connection: PostgresConnection) -> None:
         if not connection.closed:
-            self._update_channels(connection, self._system.monotonic() + CONNECT_S)
+            self._update_channels(connection, self._system.monotonic() + self._confirm_s)
 
     def _deliver(self, notification: Any) -> None:
         self._notified.set()

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from ..._util.messages import get_logger
 from ...errors import OutcomeUnknown, Unavailable
 from .connection import Call, PostgresConnection
+from .off_loop import off_loop
+from .system import System
 from .thread_selector import ThreadSelector
 
 log = get_logger("holdfast.postgres")
@@ -29,7 +30,8 @@ def subject_of(call: Call) -> bytes | None:
 class SharedPostgresConnection:
     """A connection that all tasks share. The result of a cancelled task's call is discarded when it arrives."""
 
-    def __init__(self, connection: PostgresConnection) -> None:
+    def __init__(self, connection: PostgresConnection, system: System) -> None:
+        self._system = system
         self.connection = connection
         self.loop = asyncio.get_running_loop()
         self._received_at = self.loop.time()
@@ -156,9 +158,8 @@ class SharedPostgresConnection:
             self._selector.remove_reader(self.connection.fileno)
             self._selector.remove_writer(self.connection.fileno)
             if self.connection.has_calls:  # cancelling them blocks
-                with contextlib.suppress(RuntimeError):  # the loop's threads have been shut down
-                    self._closing = self.loop.run_in_executor(None, self.connection.close)
-            if self._closing is None:
+                self._closing = off_loop(self._system, self.connection.close, self.loop)
+            else:
                 self.connection.close()
             self.on_end()
 

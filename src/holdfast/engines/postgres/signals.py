@@ -45,6 +45,7 @@ class SignalSource:
         self._target = target
         self._inbox = inbox
         self._probe = probe
+        self._opener = system.opener(target.listener.where)  # it outlives a listener that could not start in time
         # Take this only through `in_own_thread`: in the main thread, a signal handler could deadlock on it.
         self._lock = system.lock()
         self._listener: PostgresListener | None = None
@@ -84,7 +85,7 @@ class SignalSource:
 
     def _connected(self, timeout_s: float) -> PostgresListener:
         if self._listener is None:
-            listener = PostgresListener(self._target, self._system, self._inbox, self._borrow)
+            listener = PostgresListener(self._target, self._system, self._inbox, self._opener, self._borrow)
             try:
                 listener.on_disconnect = self._report_unsure_claims
                 listener.start(self._probe, timeout_s)
@@ -167,6 +168,7 @@ class SignalSource:
             self._listener.close()
         if self._poller is not None:
             self._poller.close()
+        self._opener.dismiss()
 
     def abandon(self) -> None:
         if self._listener is not None:

@@ -5,47 +5,19 @@ The simulator passes a `System` of its own, and so runs the links in virtual tim
 
 from __future__ import annotations
 
-import contextlib
 import secrets
-import socket
 import threading
 from collections.abc import Callable
 from typing import Any
 
-from ..._util import clock, descriptors
+from ..._transport.opener import Opener
+from ..._util import clock
 from ..._util.chance import chance
 from ..._util.contexts import BackgroundThread
 from ..._util.thread_queue import ThreadQueue
 from ..common import own_thread
 from . import connecting
-
-
-class WakeSocket:
-    """A socket that any thread can make readable, to wake a thread that waits for sockets."""
-
-    def __init__(self) -> None:
-        self._receiver, self._sender = socket.socketpair()
-        descriptors.watch_socket(self._receiver)
-        descriptors.watch_socket(self._sender)
-        self._receiver.setblocking(False)
-        self._sender.setblocking(False)
-        self.fileno = self._receiver.fileno()
-
-    @property
-    def is_closed(self) -> bool:
-        return self._receiver.fileno() < 0
-
-    def wake(self) -> None:
-        with contextlib.suppress(OSError):  # the socket's buffer is full, so the thread wakes anyway
-            self._sender.send(b"\0")
-
-    def clear(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            self._receiver.recv(4096)
-
-    def close(self) -> None:
-        self._receiver.close()
-        self._sender.close()
+from .wake_socket import WakeSocket
 
 
 class System:
@@ -67,6 +39,9 @@ class System:
     def thread(self, function: Callable[[], None], name: str) -> threading.Thread:
         """Return a daemon thread that has not been started."""
         return BackgroundThread(target=function, name=name, daemon=True)
+
+    def opener(self, where: str) -> Opener[Any]:
+        return Opener(f"PostgreSQL at {where}", now=self.monotonic, new_queue=self.queue, new_thread=self.thread)
 
     # These look their classes up at each call, since gevent may patch `threading` after this module was imported.
 

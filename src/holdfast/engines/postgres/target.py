@@ -6,23 +6,27 @@ The user supplies a URL, a psycopg pool whose settings are copied, or a function
 from __future__ import annotations
 
 import inspect
+import math
 import os
 import platform
 import re
 import secrets
 from collections.abc import Callable, Mapping
 from contextvars import Context, copy_context
+from functools import partial
 from typing import Any
 from urllib.parse import unquote
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from ..._transport.credentials import Credentials
 from ..._transport.urls import is_port, parse_options, resolve_aliases
 from ..._util.contexts import on_top_of
 from ..._util.wrappers import unwrapped
 from ...errors import Misuse, Unsupported, shown
 from .history import ServerHistory
+from .hosts import each_host
 
 SCHEMA = "holdfast"
 OPTIONS = ("schema", "listen_url", "ends_with_connection", "max_connections")
@@ -55,6 +59,12 @@ class Postgres:
     context = Context()
     """The variables that the function for connections may need, such as secrets. Background tasks have none."""
 
+    credentials: Credentials[dict[str, Any]] | None = None
+    """The settings from a URL, with its latest user and password."""
+
+    handshake_s = math.inf
+    """How long the last connection took to open, without the look-up of its name."""
+
     def __init__(
         self,
         source: Any,
@@ -65,6 +75,8 @@ class Postgres:
         max_connections: int | None = None,
     ) -> None:
         chosen = None if max_connections is None else str(max_connections)
+        url = source if isinstance(source, str) else ""
+        options: dict[str, str] = {}
         if isinstance(source, str):
             source, options = _split_options(resolve_aliases(source))
             schema = options.get("schema", schema)
@@ -84,14 +96,13 @@ class Postgres:
         self.schema = schema
         self.ends_with_connection = ends_with_connection
         self.make: Callable[[], Any] | None = None
-        self._conninfo: Callable[[], Mapping[str, Any]]
         if isinstance(source, str):
             given = parse_url(source)
-            self._conninfo = lambda: given
+            self.credentials = Credentials(url, partial(_settings_in, given))
         elif hasattr(source, "conninfo") and hasattr(source, "kwargs"):
             pool = unwrapped(source, "getconn")
             context = copy_context()  # a pool's settings may be functions of the application
-            self._conninfo = lambda: on_top_of(context).run(_settings_of_pool, pool)
+            self._settings_of_pool = lambda: on_top_of(context).run(_settings_of_pool, pool)
             given = {} if callable(source.conninfo) or callable(source.kwargs) else _settings_of_pool(source)
         elif isinstance(source, psycopg.Connection | psycopg.AsyncConnection):
             raise Misuse(
@@ -107,6 +118,8 @@ class Postgres:
         self.where = _where(given)
         self.identity = _identity(given, source) + f"#{schema}"
         self.listener = self if listen_url is None else Postgres(listen_url, schema=schema)
+        if "listen_url" in options:
+            self.listener.credentials = Credentials(url, partial(_listeners_settings_in, self.listener._conninfo()))
         self.listens_elsewhere = listen_url is not None
         # A call that times out closes its connection, which must not end the leases that are tied to the listener's.
         self.listens_with_calls = not self.listens_elsewhere and not ends_with_connection
@@ -121,6 +134,9 @@ class Postgres:
     def __getstate__(self) -> dict[str, Any]:
         """Leave the context out of a pickle or a copy, since Python cannot pickle one."""
         return {name: value for name, value in vars(self).items() if name != "context"}
+
+    def _conninfo(self) -> Mapping[str, Any]:
+        return self._settings_of_pool() if self.credentials is None else self.credentials.current
 
     @property
     def is_asynchronous(self) -> bool:
@@ -142,18 +158,28 @@ class Postgres:
         params = dict(self._conninfo())
         params.setdefault("fallback_application_name", "holdfast")
         params.pop("connect_timeout", None)  # each call has a timeout of its own
-        names = [name for name in ("host", "hostaddr", "port") if params.get(name)]
-        lists = {name: str(params[name]).split(",") for name in names}
-        count = max([1, *(len(lists[name]) for name in names if name != "port")])
-        if count > 1 and not os.environ.get("PGTARGETSESSIONATTRS"):
+        hosts = each_host(params)
+        if len(hosts) > 1 and not os.environ.get("PGTARGETSESSIONATTRS"):
             params.setdefault("target_session_attrs", "read-write")
         made: list[tuple[bool, int, bytes]] = []
-        for number in range(count):
-            for name, values in lists.items():
-                params[name] = values[number] if len(values) > 1 else values[0]
+        for number, host in enumerate(hosts):
+            params |= host
             place = params.get("host") or params.get("hostaddr"), params.get("port") or self.avoided[1]
             made.append((place == self.avoided, number, make_conninfo("", **params).encode()))
         return [conninfo for _, _, conninfo in sorted(made)]
+
+
+def _settings_in(first: Mapping[str, Any], url: str) -> dict[str, Any]:
+    """Return the settings in a URL, which may have other credentials than the ``first`` settings."""
+    params = parse_url(_split_options(resolve_aliases(url))[0])
+    names_database = params.get("dbname") or os.environ.get("PGDATABASE")
+    if params.get("user") != first.get("user") and not names_database:
+        raise Misuse("the URL names no database, so another user would mean another database: name it, and restart")
+    return params
+
+
+def _listeners_settings_in(first: Mapping[str, Any], url: str) -> dict[str, Any]:
+    return _settings_in(first, _split_options(resolve_aliases(url))[1]["listen_url"])
 
 
 def parse_url(url: str) -> dict[str, Any]:

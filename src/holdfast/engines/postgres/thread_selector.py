@@ -10,7 +10,7 @@ from collections.abc import Callable
 from ..._util.clock import monotonic
 from ..._util.contexts import BackgroundThread
 from .connecting import ready_sockets
-from .system import WakeSocket
+from .wake_socket import WakeSocket
 
 CHECK_S = 1.0
 """How often the thread checks whether the event loop was closed without closing the connection."""

@@ -385,8 +385,6 @@ def test_the_systems_authorities_can_vouch_for_the_server(
         read(with_tls.url)
     monkeypatch.setenv("SSL_CERT_FILE", str(with_tls.folder / "cert.pem"))
     read(with_tls.url)
-    connect = socket.create_connection
-    monkeypatch.setattr(socket, "create_connection", lambda _, timeout: connect(("127.0.0.1", with_tls.port), timeout))
     with pytest.raises(Unavailable, match="Hostname mismatch"):
         read(with_tls.url.replace("127.0.0.1", "localhost"))
 

@@ -17,6 +17,7 @@ from typing import Any
 import pymysql  # type: ignore[import-untyped]
 from pymysql.constants import CLIENT, CR, ER  # type: ignore[import-untyped]
 
+from ....._transport import dialing, names
 from ....._transport.connection_pool import IDLE_S
 from ....._util import descriptors
 from ....._util.clock import monotonic
@@ -61,10 +62,13 @@ REFUSED = (
     ER.BAD_DB_ERROR,
     ER.NO_DB_ERROR,
 )
+BAD_LOGIN = (ER.ACCESS_DENIED_ERROR, ER.DBACCESS_DENIED_ERROR, 1698, 1820, 1862, 3118, 4151)
+"""The errors of a wrong or expired password, and of an account that was dropped, locked or stripped of its rights."""
 
 
 class _PyMySqlConnection(pymysql.connections.Connection):  # type: ignore[misc]
     _wants_tls = False
+    address = ""
 
     def _create_ssl_ctx(self, sslp: Any) -> Any:
         if sslp:
@@ -88,17 +92,47 @@ def wants_tls(connection: Any) -> bool:
     return bool(getattr(connection, "_ssl_required", connection.ssl))
 
 
+def _connect_by_tcp(connection: Any, timeout_s: float) -> None:
+    """Give PyMySQL a socket, and log in. PyMySQL keeps the host's name, and checks the certificate against it."""
+    try:
+        with contextlib.ExitStack() as on_failure:
+            sock = on_failure.enter_context(dialing.connect(connection.host, connection.port, timeout_s))
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            connection.address = dialing.peer_of(sock)
+            on_failure.pop_all()
+    except OSError as error:
+        raise_interruption(error)
+        raise pymysql.err.OperationalError(CR.CR_CONN_HOST_ERROR, f"Can't connect to the server ({error})") from error
+    try:
+        connection.connect(sock)
+    except pymysql.err.MySQLError as error:
+        if number_of(error) not in REFUSED:
+            names.pass_over(connection.host, connection.address)
+        raise
+
+
+def refuses_login(error: HoldfastError) -> bool:
+    """Return whether other credentials might help against an error of opening a `MySqlConnection`."""
+    return isinstance(error.__cause__, pymysql.err.MySQLError) and number_of(error.__cause__) in BAD_LOGIN
+
+
 def _log_in(settings: dict[str, Any], timeout_s: float, flags: int) -> Any:
     def connect(password: bytes) -> Any:
         arguments: dict[str, Any] = dict.fromkeys(("connect_timeout", "read_timeout", "write_timeout"), timeout_s)
-        arguments |= settings | {"password": password}
-        return _PyMySqlConnection(**arguments, autocommit=None, charset="utf8mb4", client_flag=flags)
+        arguments |= settings | {"password": password, "defer_connect": True}
+        connection: Any = _PyMySqlConnection(**arguments, autocommit=None, charset="utf8mb4", client_flag=flags)
+        if connection.unix_socket:
+            connection.connect()
+        else:
+            _connect_by_tcp(connection, timeout_s)
+        return connection
 
     password = settings.get("password", b"")
     try:
         return connect(password.encode() if isinstance(password, str) else password)
     except pymysql.err.MySQLError as error:
-        is_latin_1 = isinstance(password, str) and "\x80" <= max(password) <= "\xff"
+        is_latin_1 = isinstance(password, str) and "\x80" <= max(password, default="") <= "\xff"
         if number_of(error) != ER.ACCESS_DENIED_ERROR or not is_latin_1:
             raise
     return connect(password.encode("latin-1"))  # PyMySQL's own encoding, for which the account may have been made
@@ -140,6 +174,8 @@ class MySqlConnection:
                 self.send(statement, (), timeout_s)
             found = dict(self.send(f"SHOW VARIABLES WHERE Variable_name IN {VARIABLES}", (), timeout_s)[1])
             self.is_read_only = found.get("read_only", "OFF") != "OFF"
+            if self.is_read_only:  # another address of the name may be the primary's
+                names.pass_over(self._connection.host, self._connection.address)
             self.is_cluster = False
             server_ids = found.get("server_id"), found.get("server_uuid")
             self.server = found.get("group_replication_group_name") or server_ids
@@ -216,6 +252,10 @@ class MySqlConnection:
         return f"MySQL at {self._where}: {error.args[-1] if error.args else type(error).__name__}"
 
     def is_fresh(self) -> bool:
+        """Answer the pool without I/O. The borrower asks `leads_to_primary`, since it knows how much time there is."""
+        return not self.closed
+
+    def leads_to_primary(self, timeout_s: float) -> bool:
         """Return whether the connection works and leads to a primary. This asks the server once in `IDLE_S`.
 
         A former primary goes on answering reads, and takes the writes of an administrator's account.
@@ -225,7 +265,7 @@ class MySqlConnection:
         try:
             if self.is_read_only:
                 return False
-            _, rows = self.send("SELECT @@read_only", (), self._check_s)
+            _, rows = self.send("SELECT @@read_only", (), min(self._check_s, timeout_s))
             if rows[0][0] not in (0, "OFF"):
                 self.is_read_only = True
                 return False

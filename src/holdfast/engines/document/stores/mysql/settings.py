@@ -2,14 +2,39 @@
 
 from __future__ import annotations
 
+import inspect
+from collections.abc import Callable
+from contextvars import copy_context
 from typing import Any
 
 from ....._transport.urls import BackendUrl, resolve_aliases
+from ....._util.contexts import on_top_of
+from ....._util.interruptions import raise_interruption
 from ....._util.wrappers import unwrapped
-from .....errors import Misuse, shown
+from .....errors import Misuse, Unavailable, shown
 from .connection import wants_tls
 
 OPTIONS = ("table", "unix_socket", "ssl_ca", "ssl_cert", "ssl_key")
+
+
+class PasswordFunction:
+    """The application's function that returns a password."""
+
+    def __init__(self, function: Callable[[], object]) -> None:
+        if not callable(function) or inspect.iscoroutinefunction(function):
+            raise Misuse("password= must be a function that returns the password, and not an async one")
+        self._function = function
+        self._context = copy_context()  # the function may need variables that background threads lack
+
+    def __call__(self) -> str | bytes:
+        try:
+            password = on_top_of(self._context).run(self._function)
+        except Exception as error:
+            raise_interruption(error)
+            raise Unavailable(f"the function for MySQL's password raised {type(error).__name__}: {error}") from error
+        if not isinstance(password, str | bytes):
+            raise Misuse(f"the function for MySQL's password returned {type(password).__name__}, not a string")
+        return password
 
 
 def settings_of(connection: Any) -> dict[str, Any]:

@@ -7,21 +7,25 @@ version. If several clients INSERT the same key, only one succeeds.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import pymysql  # type: ignore[import-untyped]
 from pymysql.constants import ER  # type: ignore[import-untyped]
 
+from ....._transport.credentials import Credentials
+from ....._transport.opener import Opener
 from ....._util.clock import monotonic
-from .....errors import Misuse, OutcomeUnknown, Unavailable, shown
+from ....._util.secret_url import hide_variables
+from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ....common.facts import ServerAccess
 from ...store import AdvisoryLocks, Document, DocumentStore
 from ..server_store import ServerStore, version_of
-from .connection import REFUSED, MySqlConnection, number_of
+from .connection import REFUSED, MySqlConnection, number_of, refuses_login
 from .named_locks import BatchedNamedLocks, NamedLocks, takes_batches
 from .pool import ShrinkingPool
-from .settings import parse_url, settings_of
+from .settings import PasswordFunction, parse_url, settings_of
 from .statements import READ, REPLACE
 from .switchover import Primaries
 
@@ -42,6 +46,9 @@ class MySqlStore(ServerStore):
     ``target`` is a URL like ``mysql://user:password@host:3306/database?table=holdfast``, or a PyMySQL
     connection. If you pass a connection, holdfast only copies its settings. It opens its own connections, which
     take no part in your transactions.
+
+    ``password`` is a function that returns the password for each new connection, such as a token that expires. It is
+    called in a background thread, also with asyncio. If it raises an exception, the attempt is retried as in an outage.
     """
 
     name = "mysql"
@@ -49,9 +56,15 @@ class MySqlStore(ServerStore):
     # A document must fit into the server's max_allowed_packet, which is at least 16 MiB by default.
     most_bytes = 8 << 20
 
-    def __init__(self, target: Any, table: str = "holdfast") -> None:
+    def __init__(
+        self, target: Any, table: str = "holdfast", *, password: Callable[[], str | bytes] | None = None
+    ) -> None:
         self._settings, self.table = (
             parse_url(target, table) if isinstance(target, str) else (settings_of(target), table)
+        )
+        self._password = None if password is None else PasswordFunction(password)
+        self._credentials = (
+            Credentials(target, lambda url: parse_url(url, table)[0]) if isinstance(target, str) else None
         )
         if not _TABLE.fullmatch(self.table):
             raise Misuse(f"table= must be a plain name (at most 64 letters, digits and _), not {shown(self.table)}")
@@ -64,14 +77,16 @@ class MySqlStore(ServerStore):
         self._where = str(socket or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}"))
         self._identity = f"mysql:{socket or f'{host}:{port}'}/{self._settings['database']}/{self.table}"
         if socket is None:
-            has_login = "password" in self._settings or "ssl_cert" in self._settings
+            has_login = password is not None or "password" in self._settings or "ssl_cert" in self._settings
             self.access = ServerAccess((host,), has_login, has_tls, is_checked)
-        self._pool = self._new_pool()
+        self._start_pool()
         self._is_cluster = False
         self._primaries = Primaries(self.continuity, self.table)
 
-    def _new_pool(self) -> ShrinkingPool:
-        return ShrinkingPool(self._connect, f"MySQL at {self.where}")
+    def _start_pool(self) -> None:
+        server = f"MySQL at {self.where}"
+        self._opener = Opener[MySqlConnection](server)
+        self._pool = ShrinkingPool(self._connect, server)
 
     def read(self, key: str, timeout_s: float) -> Document | None:
         rows = self._query(READ, (key,), timeout_s)
@@ -139,12 +154,12 @@ class MySqlStore(ServerStore):
             )
 
         def send_if_fresh(connection: MySqlConnection) -> tuple[int, Sequence[tuple[Any, ...]]] | None:
-            if connection.is_fresh():
+            if connection.leads_to_primary((until - monotonic()) / 2):
                 return send(connection)
             connection.close()
             return None
 
-        # The pool checks only connections that were idle. After a closed one, it opens a new one.
+        # After a closed connection, the pool drops its idle ones too, and opens a new one.
         result = self._pool.lend(send_if_fresh, timeout_s)
         return result or self._pool.lend(send, until - monotonic())
 
@@ -160,8 +175,24 @@ class MySqlStore(ServerStore):
                 f"can run: {command}"
             ) from error
 
+    @hide_variables
+    def _log_in(self, timeout_s: float, *, batches: bool = False) -> MySqlConnection:
+        """Open a connection with the latest credentials."""
+        open_with = partial(MySqlConnection, where=self.where, table=self.table, timeout_s=timeout_s, batches=batches)
+        credentials = self._credentials
+        settings = self._settings if credentials is None else credentials.current
+        if self._password is not None:
+            return open_with(settings | {"password": self._password()})
+        try:
+            return open_with(settings)
+        except HoldfastError as error:
+            if credentials is None or not refuses_login(error) or not credentials.refresh(settings):
+                raise
+        return open_with(credentials.current)
+
     def _connect(self, timeout_s: float, *, batches: bool = False) -> MySqlConnection:
-        connection = MySqlConnection(self._settings, self.where, self.table, timeout_s, batches=batches)
+        # A connection for batches must not reach the pool, and no caller waits for one.
+        connection = self._log_in(timeout_s, batches=True) if batches else self._opener.open(self._log_in, timeout_s)
         self._is_cluster |= connection.is_cluster
         self.continuity.is_reached = True
         connection.on_demoted = self._primaries.keep_demoted
@@ -191,10 +222,11 @@ class MySqlStore(ServerStore):
     def close(self) -> None:
         self._pool.close()
         self._primaries.close()
-        self._pool = self._new_pool()
+        self._opener.dismiss()
+        self._start_pool()
 
     def abandon(self) -> None:
         for connection in self._pool:
             connection.abandon()
         self._primaries.abandon()
-        self._pool = self._new_pool()
+        self._start_pool()

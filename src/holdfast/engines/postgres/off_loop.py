@@ -1,0 +1,42 @@
+"""Makes an event loop's blocking calls. The loop's own executor will not do, since the application may fill it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+from collections.abc import Callable
+from contextvars import copy_context
+from functools import partial
+from typing import TypeVar
+
+from .system import System
+
+T = TypeVar("T")
+
+
+def off_loop(
+    system: System, function: Callable[[], T], loop: asyncio.AbstractEventLoop | None = None
+) -> asyncio.Future[T]:
+    """Call ``function`` in a new thread, which goes on if the future is cancelled."""
+    future: asyncio.Future[T] = (loop or asyncio.get_running_loop()).create_future()
+    context = copy_context()
+
+    def settle(set_outcome: Callable[[], None]) -> None:
+        if not future.done():
+            set_outcome()
+
+    def call() -> None:
+        try:
+            set_outcome = partial(future.set_result, context.run(function))
+        except Exception as error:
+            set_outcome = partial(future.set_exception, error)
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            future.get_loop().call_soon_threadsafe(settle, set_outcome)
+
+    if not sys.is_finalizing():
+        with contextlib.suppress(RuntimeError):
+            system.thread(call, "holdfast-postgres-call").start()
+            return future
+    call()  # no thread can be started while the interpreter shuts down
+    return future
