@@ -121,7 +121,7 @@ def test_a_look_up_may_take_longer_than_an_attempt(named: Named, connect: Connec
     ping_until_it_works(connect(named.url, patience_s=0.5))
 
 
-@on("etcd", "kubernetes", "consul", "dynamodb")
+@on("etcd", "kubernetes", "consul", "minio")
 def test_a_pool_that_died_in_silence_costs_one_attempt(named: Named) -> None:
     engine = engine_for(named.url)
     with contextlib.closing(engine.blocking_link()) as link:
