@@ -26,7 +26,7 @@ REST_S = 1.0
 """The shortest pause between two runs, even if the first one failed or the server refuses its credentials."""
 
 
-class Credentials(NamedTuple):
+class ProgramCredentials(NamedTuple):
     """A token, or a certificate with its key."""
 
     token: str = ""
@@ -40,7 +40,7 @@ class LoginProgram:
     """
 
     def __init__(self, login: Mapping[str, Any], cluster: Mapping[str, Any]) -> None:
-        self.credentials = Credentials()
+        self.credentials = ProgramCredentials()
         self._command = [str(part) for part in (login["command"], *(login.get("args") or ()))]
         self._name = f"the login program {self._command[0]} of the kubeconfig"
         self._hint = " ".join(str(login.get("installHint") or "").split())
@@ -125,7 +125,7 @@ class LoginProgram:
         try:
             status = json.loads(output)["status"]
             certificate = status.get("clientCertificateData")
-            found = Credentials(
+            found = ProgramCredentials(
                 (status.get("token") or "").strip() if certificate else status["token"].strip(),
                 f"{certificate}\n{status['clientKeyData']}" if certificate else "",
             )
