@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+import shutil
 import socket
+import ssl
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 import redis
 import redis.asyncio
 
+from holdfast._transport.redis.connections import RedisConnection, open_connection
+from holdfast._transport.redis.target import target_at
 from holdfast.errors import Unavailable
 from holdfast.lab.servers import free_port
 from holdfast.lab.servers.redis import RedisServer
@@ -47,10 +53,26 @@ def lock_once(client: Any, timeout_s: float = 30.0) -> None:
     client.lock("job").acquire(timeout_s=timeout_s).release()
 
 
-def test_tls_checks_the_name_and_not_the_address(dns: NameServer, secure: str, connect: Connect) -> None:
+def test_tls_checks_the_name_and_not_the_address(dns: NameServer, secure: str, connect: Connect, api_name: str) -> None:
+    def open_once(url: str) -> object:
+        if api_name == "sync":
+            return RedisConnection(target_at(url, False), 30.0)
+        return asyncio.run(open_connection(target_at(url, True), 30.0))
+
     lock_once(connect(secure))
     with pytest.raises(Unavailable, match=r"not valid for 'other\.test'"):
-        lock_once(connect(secure.replace("db.test", "other.test")), 1.0)
+        open_once(secure.replace("db.test", "other.test"))
+
+
+@pytest.mark.parametrize("api_name", ["aio"])
+def test_certificates_are_not_loaded_on_the_event_loop(
+    dns: NameServer, secure: str, connect: Connect, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    threads: set[str] = set()
+    monkeypatch.setattr(ssl.SSLContext, "load_default_certs", lambda *_: threads.add(threading.current_thread().name))
+    address, _, certificate = secure.partition("=")
+    lock_once(connect(f"{address}={shutil.copy(certificate, tmp_path)}"))  # redis-py may keep a context for each file
+    assert threads == {"holdfast-tls"}
 
 
 def test_a_call_ends_while_the_name_server_hangs(dns: NameServer, secure: str, connect: Connect) -> None:

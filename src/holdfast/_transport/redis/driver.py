@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..._util.clock import monotonic, timeout_until
+from ..._util.contexts import BackgroundThread
 from ..._util.interruptions import raise_interruption
 from ...errors import HoldfastError, Misuse, Unavailable
 from .. import async_dialing, dialing, names
@@ -96,6 +97,8 @@ async def _open_writer(server: RedisTarget, login: Login, timeout_s: float, hand
     connection = _new_connection(server, login, dial, handshake_s)
     try:
         async with asyncio.timeout(handshake_s):
+            if server.encrypted:
+                await _load_certificates(connection)
             await connection.connect()
         if task.cancelling() > earlier_cancellations:
             # Before Python 3.12, redis-py may ignore a cancellation, because it uses wait_for().
@@ -107,6 +110,24 @@ async def _open_writer(server: RedisTarget, login: Login, timeout_s: float, hand
             raise
         raise dial.failed(error, server.where, started) from error
     return _take_writer(connection)
+
+
+async def _load_certificates(connection: Any) -> None:
+    """Have redis-py make its TLS context in a thread. On the loop, each retry would delay the news of a lost lease."""
+    loop = asyncio.get_running_loop()
+    loaded = asyncio.Event()
+
+    def load() -> None:
+        with contextlib.suppress(Exception):  # redis-py tries again as it connects, and reports the error then
+            connection.ssl_context.get()
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(loaded.set)
+
+    try:
+        BackgroundThread(target=load, name="holdfast-tls", daemon=True).start()
+    except RuntimeError:  # the process is at its limit of threads, or is exiting
+        return
+    await loaded.wait()
 
 
 def _take_writer(connection: Any) -> asyncio.StreamWriter:
