@@ -40,7 +40,7 @@ PYTEST   = $(BIN)/python -m pytest -n 5 $(NO_SKIPS) $(if $(IN_CI),--processor-ti
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-traced test-windows test-without-linux sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-rush bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
+.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-network test-traced test-windows test-without-linux sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-rush bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
 .NOTPARALLEL:
 
 help: ## show this list
@@ -87,6 +87,9 @@ test-clusters: $(VENV)/.ready-test ## put clusters of the newest and oldest serv
 	@for servers in build/servers/$(SERVERS)/; do \
 	  echo "$$servers"; sh tools/with_servers.sh "$$servers" $(PYTEST) tests/lab/clusters $(PYTEST_ARGS) || exit 1; \
 	done
+
+test-network: $(VENV)/.ready-test ## put all engines through dropped packets and failing DNS, in namespaces; needs root (PYTEST_ARGS='-m share')
+	@$(BIN)/python -m pytest $(NO_SKIPS) tests/network $(PYTEST_ARGS)
 
 test-without-linux: $(VENV)/.ready-test ## imitate macOS: run tests with Linux's features hidden, and check that each fallback ran
 	@$(BIN)/python -m tools.without_linux -n 5 -m "not slow" $(PYTEST_ARGS)

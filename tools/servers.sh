@@ -1,6 +1,6 @@
 #!/bin/sh
-# Install the servers, the browser and Wine for the tests. The tests start these themselves, so no system service is
-# started, now or at boot.
+# Install the servers, the browser, Wine and the network tools for the tests. The tests start these themselves, so no
+# system service is started, now or at boot.
 set -eu
 
 policy=/usr/sbin/policy-rc.d
@@ -32,6 +32,15 @@ consul                              consul
 if [ "$(uname -sm)" = "Linux x86_64" ]; then
     servers="$servers
 wine                                wine
+"
+fi
+# `make test-network` builds a network out of Linux's namespaces.
+if [ "$(uname -s)" = Linux ]; then
+    servers="$servers
+ip                                  iproute2
+/usr/*bin/nft                       nftables              nftables
+unshare                             util-linux
+openssl                             openssl
 "
 fi
 

@@ -24,6 +24,8 @@ class ByServer(LoadFileScheduling):
     """Gives all tests of a costly server to one worker, which starts it once, and the others file by file."""
 
     def _split_scope(self, nodeid: str) -> str:
+        if nodeid.startswith("tests/network/"):  # one rig runs all of these, on servers of its own
+            return "network"
         return costly_server(nodeid) or super()._split_scope(nodeid)
 
 

@@ -1,0 +1,270 @@
+"""The table of faults. Each function is a row: it causes one fault, and asserts what holdfast promises under it.
+
+Leases have their default length, since the resolver's and the drivers' timeouts do not shrink with a shorter one.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import time
+from collections.abc import Callable, Collection
+from typing import NamedTuple
+
+from tests.network.deployments import DEPLOYMENTS, NAME
+from tests.network.hosts import NAME_SERVER, SERVER, SPARE, Host
+from tests.network.scene import Program, Scene, wait_for
+
+TTL_S = 15.0
+AMPLE_S = 30.0
+"""The time limit of a call that has to succeed."""
+LIMIT_S = 2.0
+"""The time limit of a call that cannot succeed. The resolver gives up after 10 s."""
+OVERRUN_S = 1.5
+"""How long after its limit a call may return: it tries to withdraw its claim first."""
+STORE_START_S = 3.0
+"""How much longer the first call of a store may take, by the manual."""
+SURVIVED_OUTAGE_S = 17.0
+QUEUEING_S = 3.0
+"""The time that a successor gets to join the queue. If it needs longer, the case is only easier to pass."""
+
+SIGNS = {"hold": ["on_lost"], "lead": ["is_leader"], "join": ["on_revoked", "owned"], "work": ["cancellation"]}
+"""The orders that make a program a holder, and the signs by which it learns that it has to stop."""
+
+
+def connected(scene: Scene, **options: object) -> tuple[Host, Program]:
+    host = scene.host()
+    program = scene.program(host, **options)
+    program.use(timeout_s=AMPLE_S)
+    return host, program
+
+
+def cut_off_holder_is_told_first(scene: Scene, **options: object) -> None:
+    orders = ["hold", "lead"]
+    if scene.engine in WITH_PARTITIONS:
+        orders.append("join")
+    if scene.api == "aio":
+        orders.append("work")
+    signs = [sign for order in orders for sign in SIGNS[order]]
+    host, holder = connected(scene, **options)
+    for order in orders:
+        holder.begin(order)
+    for sign in signs:
+        holder.wait(f"start {sign}")
+    _, successor = connected(scene)
+    for order in orders:
+        successor.begin(order)
+    time.sleep(QUEUEING_S)
+    assert not any(holder.seen(f"stop {sign}") for sign in signs), "the holder stopped before the cut"
+    host.drop(SERVER, NAME_SERVER)
+    holder.begin("use", name="a", timeout_s=AMPLE_S)  # a request of its own hangs meanwhile
+    late = []
+    for sign in signs:
+        started = successor.wait(f"start {sign}")["at"]
+        stopped = holder.wait(f"stop {sign}")["at"]
+        if scene.is_late(started, stopped, holder):
+            late.append(f"{sign} {stopped - started:.2f} s")
+    assert not late, f"told after the next holder's start: {', '.join(late)}"
+
+
+def cut_off_holder_with_a_second_renewer_is_told_first(scene: Scene) -> None:
+    cut_off_holder_is_told_first(scene, renewer="process")
+
+
+def cut_off_command_stops_first(scene: Scene) -> None:
+    words = [scene.api, "job"]
+    if scene.api == "each":
+        (scene.folder / "items").write_text("item\n")
+        words += ["--input", str(scene.folder / "items"), "--partitions", "1"]
+    host = scene.host()
+    first = scene.command(host, *words)
+    wait_for(first, "the first command")
+    second = scene.command(scene.host(), *words)
+    time.sleep(QUEUEING_S)
+    assert not second(), "the second command started before the cut"
+    host.drop(SERVER, NAME_SERVER)
+    started = wait_for(second, "the second command")[0]
+    time.sleep(2)
+    stopped = first()[-1]
+    assert not scene.is_late(started, stopped), (
+        f"the command still worked {stopped - started:.2f} s after the next began"
+    )
+
+
+def waiter_survives_an_outage(scene: Scene) -> None:
+    _, holder = connected(scene)
+    holder.do("hold")
+    host, waiter = connected(scene)
+    waiting = waiter.begin("hold")
+    time.sleep(TTL_S / 3 - 0.7)  # the worst moment is just before a renewal
+    host.drop(SERVER, NAME_SERVER)
+    time.sleep(SURVIVED_OUTAGE_S)
+    host.restore(SERVER, NAME_SERVER)
+    holder.do("release")
+    waiter.finish(waiting)
+
+
+def hanging_dns_costs_no_lease(scene: Scene) -> None:
+    host, program = connected(scene)
+    if scene.engine == "cluster":  # only the name of a node that was used has a last answer
+        for name in "bcdefghijklm":
+            program.use(name, timeout_s=AMPLE_S)
+    program.do("hold")
+    host.drop(NAME_SERVER)
+    until = time.monotonic() + TTL_S + 1
+    while time.monotonic() < until:
+        program.use("aabb", timeout_s=8)  # several callers and waiters need further connections
+        time.sleep(2)
+    program.do("release")
+
+
+def dead_connection_costs_no_lease(scene: Scene) -> None:
+    host, program = connected(scene)
+    program.use("abcd", timeout_s=AMPLE_S)
+    program.do("hold")
+    host.forget_connections()
+    time.sleep(TTL_S + 1)
+    program.do("release")
+
+
+def dead_idle_connections_cost_no_error(scene: Scene) -> None:
+    host, program = connected(scene)
+    program.use("abcdefgh", timeout_s=AMPLE_S)  # fills a pool
+    time.sleep(2)
+    host.forget_connections()
+    program.use()
+
+
+def last_answer_serves_while_dns_hangs(scene: Scene) -> None:
+    host, program = connected(scene, patience_s=AMPLE_S)
+    host.drop(NAME_SERVER)
+    host.break_connections()
+    program.use()
+
+
+def last_answer_serves_while_dns_fails(scene: Scene) -> None:
+    host, program = connected(scene, patience_s=AMPLE_S)
+    host.dns.fails = True
+    host.break_connections()
+    program.use()
+
+
+def moved_name_is_followed(scene: Scene) -> None:
+    host, program = connected(scene, patience_s=AMPLE_S)
+    host.dns.addresses = (SPARE,)
+    host.dns.delay_s = 1  # so the old answer is at hand before the new one
+    host.drop(SERVER)
+    program.use()
+
+
+def slow_dns_is_waited_for(scene: Scene) -> None:
+    host = scene.host()
+    host.dns.delay_s = 3
+    scene.program(host, patience_s=AMPLE_S).use()
+
+
+def silent_first_address_is_passed_over(scene: Scene) -> None:
+    host = scene.host()
+    host.dns.addresses = (SPARE, SERVER)
+    host.drop(SPARE)
+    resolved = subprocess.check_output([*host.prefix, "getent", "ahosts", NAME], text=True)
+    assert resolved.split()[0] == SPARE, "the resolver has put the silent address last"
+    scene.program(host).use(timeout_s=AMPLE_S)
+
+
+def _fails_in_time(scene: Scene, program: Program, timeout_s: float | None = None, limit_s: float = LIMIT_S) -> None:
+    for label in [program.begin("use", name=name, timeout_s=timeout_s) for name in "abc"]:
+        end = program.wait(label)
+        assert end["error"].startswith(("Unavailable", "OutcomeUnknown")), f"the call ended with '{end['error']}'"
+        is_late = scene.is_late(end["began"], end["at"], program, allowed_s=limit_s + OVERRUN_S)
+        assert not is_late, f"a call with a limit of {limit_s} s took {end['at'] - end['began']:.1f} s"
+
+
+def timeout_holds_while_dns_hangs(scene: Scene) -> None:
+    host = scene.host()
+    host.drop(NAME_SERVER)
+    program = scene.program(host, patience_s=AMPLE_S)
+    _fails_in_time(scene, program, LIMIT_S)
+    host.restore(NAME_SERVER)
+    program.use()
+
+
+def patience_holds_while_dns_hangs(scene: Scene) -> None:
+    host = scene.host()
+    host.drop(NAME_SERVER)
+    program = scene.program(host, patience_s=LIMIT_S)
+    if scene.engine == "store":
+        _fails_in_time(scene, program, limit_s=LIMIT_S + STORE_START_S)
+    _fails_in_time(scene, program)
+
+
+def timeout_holds_when_cut_off(scene: Scene) -> None:
+    host, program = connected(scene)
+    host.drop(SERVER, NAME_SERVER)
+    _fails_in_time(scene, program, LIMIT_S)
+    _fails_in_time(scene, program, LIMIT_S)  # by now, without a connection
+
+
+def full_executor_delays_nothing(scene: Scene) -> None:
+    program = scene.program(scene.host(), patience_s=AMPLE_S)
+    program.do("fill_executor")
+    program.use("aab")
+
+
+def tls_checks_the_name(scene: Scene) -> None:
+    scene.program(scene.host(), scene.urls.tls, patience_s=AMPLE_S).use()
+    program = scene.program(scene.host(), scene.urls.uncertified)
+    error = program.wait(program.begin("use", name="a"))["error"]
+    # The text varies: the last of several attempts may have run out of time before it saw the certificate.
+    assert error.startswith("Unavailable"), f"with a name that is not certified, the call ended with '{error}'"
+
+
+class Row(NamedTuple):
+    fault: Callable[[Scene], None]
+    engines: Collection[str]
+    apis: tuple[str, ...] = ("sync", "aio")
+    share: Collection[str] = ("redis", "postgres", "etcd", "store")
+    """The engines on which CI runs this row for each push."""
+
+
+ALL = set(DEPLOYMENTS)
+WITH_LEASES = ALL - {"store"}
+WITH_PARTITIONS = WITH_LEASES - {"quorum"}
+WITH_OUR_DIALING = ALL - {"mongodb"}  # PyMongo looks names up and tries their addresses itself
+WITH_TLS = ALL - {"sentinel", "cluster"}  # they announce their own ports, which lead past the front for TLS
+
+# The longest come first, so that all end at about the same time.
+TABLE = (
+    Row(cut_off_holder_is_told_first, WITH_LEASES),
+    Row(cut_off_holder_with_a_second_renewer_is_told_first, {"redis", "postgres"}, share=()),
+    Row(cut_off_command_stops_first, WITH_LEASES, ("run", "lead")),
+    Row(cut_off_command_stops_first, WITH_PARTITIONS, ("each",)),
+    Row(waiter_survives_an_outage, WITH_LEASES, share={"redis"}),
+    Row(hanging_dns_costs_no_lease, WITH_LEASES & WITH_OUR_DIALING),
+    Row(dead_connection_costs_no_lease, WITH_LEASES, share={"redis"}),
+    Row(moved_name_is_followed, ALL),
+    Row(dead_idle_connections_cost_no_error, ALL),
+    Row(timeout_holds_while_dns_hangs, WITH_LEASES),
+    Row(timeout_holds_when_cut_off, WITH_LEASES, share=()),
+    Row(tls_checks_the_name, WITH_TLS),
+    Row(slow_dns_is_waited_for, ALL),
+    Row(patience_holds_while_dns_hangs, ALL),
+    Row(last_answer_serves_while_dns_hangs, WITH_OUR_DIALING),
+    Row(last_answer_serves_while_dns_fails, WITH_OUR_DIALING, share=()),
+    Row(silent_first_address_is_passed_over, WITH_OUR_DIALING),
+    Row(full_executor_delays_nothing, ALL, ("aio",)),
+)
+
+
+class Case(NamedTuple):
+    fault: Callable[[Scene], None]
+    engine: str
+    api: str
+    is_in_share: bool = False
+
+
+CASES = {
+    f"{row.fault.__name__}-{engine}-{api}": Case(row.fault, engine, api, engine in row.share)
+    for row in TABLE
+    for api in row.apis
+    for engine in sorted(row.engines)
+}
