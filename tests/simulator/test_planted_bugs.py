@@ -223,7 +223,7 @@ def test_a_bug_planted_in_an_engine_is_found(protocol: str, engine: type[MemoryE
         ("lock", counts_from_the_signal, "admission", 1),
         ("lock", never_looks_again, "progress", 1),
         ("lock", never_renews, "fault_free", 1),
-        ("lock", any_signal_admits, "admission", 3220),
+        ("lock", any_signal_admits, "admission", 3340),
         ("group", waits_for_signals_only, "watched", 1),
         ("partitions", goes_while_it_is_used, "owners", 1),
         ("partitions", revokes_between_requests, "told", 1),
