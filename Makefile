@@ -141,7 +141,7 @@ bench-placement: $(VENV)/.ready-bench ## compare hashing libraries, 15 minutes; 
 bench-fleet: $(VENV)/.ready-bench ## benchmark leaders, partitions and a sale, 12 minutes; writes docs/measured/fleet.md (ENGINE=redis, or BENCH_ARGS='--part sale')
 	@$(BIN)/python -m bench.fleet $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
 
-bench-rush: $(VENV)/.ready-bench ## overload a lock with up to 10,000 callers, 10 minutes; writes docs/measured/rush.md (ENGINE=redis, or BENCH_ARGS='--part trips')
+bench-rush: $(VENV)/.ready-bench ## overload a lock with up to 10,000 callers, 13 minutes; writes docs/measured/rush.md (ENGINE=redis, or BENCH_ARGS='--part trips')
 	@$(BIN)/python -m bench.rush $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
 
 bench-store: $(VENV)/.ready-bench ## compare the store with RedisCluster and HashClient as nodes fail and join, 7 minutes; writes docs/measured/store.md (BENCH_ARGS='--part deaths')

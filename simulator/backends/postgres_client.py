@@ -278,7 +278,7 @@ class SimulatedSystem(System):
     def thread(self, function: Callable[[], None], name: str) -> Any:
         return green_threads.Thread(self.threads, function)
 
-    def in_own_thread(self, function: Callable[[], T]) -> T:
+    def in_own_thread(self, function: Callable[[], T], timeout_s: float | None = None) -> T:
         done = self.queue()
 
         def call() -> None:
