@@ -81,13 +81,14 @@ def test_on_revoked_is_called_for_all_lost_partitions_at_once(api, monkeypatch):
         seen = {}
 
         def on_revoked(partition):
-            seen[partition] = partition in share.owned, share.owned[partition].state
+            seen[partition] = list(share.owned) == [partition], share.owned[partition].state
             return hf.ping()
 
         share = await go(hf.partitions("p", 3, TTL_S).join(on_revoked=on_revoked))
         await hang_member(engine, share, 3)
         await until(lambda: len(seen) == 3)
-        assert set(seen.values()) == {(False, "LOST")}
+        assert set(seen.values()) == {(True, "LOST")}
+        assert share.owned == {}
         engine.answers.set()
         await until(lambda: len(share.owned) == 3)
 
@@ -103,6 +104,8 @@ def test_the_events_report_a_lost_partition(api):
         await hang_member(engine, share, 1)
         event = await go(read(events))
         assert (event.kind, event.lease.state) == ("REVOKED", "LOST")
+        assert share.owned.get(0) is event.lease
+        assert await asyncio.to_thread(lambda: share.owned) == {}
 
     run(api, scenario)
 
@@ -160,3 +163,68 @@ def test_a_block_is_cancelled_in_the_middle_of_a_request(where):
         asyncio.run(main())
     else:
         trio.run(main)
+
+
+async def miss_the_cancellation():
+    """Return once the block is cancelled, as a task does that was ready to run at that moment."""
+    while trio.current_effective_deadline() > trio.current_time():
+        with trio.CancelScope(shield=True):
+            await trio.sleep(0.01)
+
+
+def test_a_trio_block_begins_no_request_after_its_loss_but_cleans_up():
+    engine = HangingEngine()
+    steps = []
+
+    async def work(hf):
+        async with hf.lock("x", ttl_s=TTL_S):
+            engine.answers.clear()
+            await miss_the_cancellation()
+            engine.answers.set()
+            try:
+                await hf.ping()
+                steps.append("worked on")
+            finally:
+                await hf.ping()
+                steps.append("cleaned up")
+
+    async def main():
+        async with aio.Client(engine) as hf:
+            with pytest.raises(LeaseLost):
+                await work(hf)
+
+    trio.run(main)
+    assert steps == ["cleaned up"]
+
+
+def test_a_lock_inside_a_lost_trio_block_is_released():
+    engine = HangingEngine()
+
+    async def work(hf):
+        async with hf.lock("x", ttl_s=TTL_S), hf.lock("inner", ttl_s=600):
+            engine.answers.clear()
+            await miss_the_cancellation()
+            engine.answers.set()
+
+    async def main():
+        async with aio.Client(engine) as hf, aio.Client(engine) as other:
+            with pytest.raises(LeaseLost):
+                await work(hf)
+            assert await other.lock("inner").acquire(timeout_s=10)
+
+    trio.run(main)
+
+
+def test_a_trio_member_leaves_though_on_revoked_outlasts_the_ttl():
+    async def on_revoked(_):
+        await trio.sleep(1.3 * TTL_S)
+
+    async def main():
+        async with aio.Client(HangingEngine()) as hf:
+            share = await hf.partitions("p", 1, TTL_S).join(on_revoked=on_revoked)
+            assert await share.wait_change(30)
+            with trio.fail_after(15):
+                await share.leave()
+            assert share.owned == {}
+
+    trio.run(main)

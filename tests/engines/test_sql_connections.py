@@ -223,6 +223,19 @@ def test_a_function_that_gives_no_password_is_misuse(account: Account, password:
         MySqlStore(account.url(), password=password).read("x", 30)
 
 
+@on_mysql
+def test_the_first_token_is_fetched_in_the_thread_that_may_be_importing(account: Account) -> None:
+    threads: list[threading.Thread] = []
+
+    def token() -> str:
+        threads.append(threading.current_thread())
+        return account.password
+
+    with holdfast.connect(MySqlStore(account.url(), password=token)) as client:
+        locks(client)
+    assert threads[0] is threading.current_thread()
+
+
 # -- host names. The name is localhost, so that not even a driver's own look-up would leave this machine.
 
 

@@ -134,3 +134,20 @@ def test_a_forked_child_does_not_wait_for_its_parents_look_up(dns: NameServer) -
     if (child := os.fork()) == 0:
         os._exit(names.begin("db.test") is inherited)
     assert os.waitpid(child, 0)[1] == 0
+
+
+@pytest.mark.parametrize(
+    ("stale_s", "has_failed", "waits"), [(-1, False, True), (-1, True, False), (3600, False, False)]
+)
+def test_a_stale_answer_waits_longer_for_a_healthy_name_server(
+    dns: NameServer, monkeypatch: pytest.MonkeyPatch, stale_s: float, has_failed: bool, waits: bool
+) -> None:
+    names.addresses("db.test", 60)
+    if has_failed:
+        dns.records["db.test"] = socket.gaierror(socket.EAI_AGAIN, "try again")
+        names.addresses("db.test", 60)
+    monkeypatch.setattr(names, "FRESH_WAIT_S", 0.0)
+    monkeypatch.setattr(names, "STALE_WAIT_S", 3600.0)
+    monkeypatch.setattr(names, "STALE_S", stale_s)
+    dns.hang()
+    assert names.begin("db.test").wait_s(60) == (30 if waits else 0)

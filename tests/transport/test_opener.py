@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 import threading
 from collections.abc import Iterator
 
@@ -69,9 +70,12 @@ def test_a_slow_opening_serves_the_next_caller(opener: Opener[Connection], slow:
     assert not slow.closed.is_set()
 
 
-def test_a_slow_refusal_reaches_the_next_caller(opener: Opener[Connection], slow: Connection) -> None:
-    slow.error = Misuse("wrong password")
-    with pytest.raises(Misuse, match="wrong password"):
+@pytest.mark.parametrize("kind", [Misuse, ssl.SSLCertVerificationError])
+def test_a_slow_refusal_reaches_the_next_caller(
+    opener: Opener[Connection], slow: Connection, kind: type[Exception]
+) -> None:
+    slow.error = kind("refused")
+    with pytest.raises(kind, match="refused"):
         open_while_it_ends(opener, slow)
 
 
@@ -103,3 +107,18 @@ def test_openings_that_hang_are_limited(
     eventually(lambda: opener._running)
     with pytest.raises(Unavailable, match="have not ended"):
         opener.open(Connection().connect, 30)
+
+
+@pytest.mark.parametrize("kind", [Unavailable, TimeoutError, ConnectionResetError, ssl.SSLEOFError])
+def test_an_earlier_error_of_the_network_fails_no_new_attempt(
+    opener: Opener[Connection], slow: Connection, kind: type[Exception]
+) -> None:
+    slow.error = kind("cut")
+    healthy = Connection()
+
+    def connect(timeout_s: float) -> Connection:
+        slow.answers.set()
+        healthy.answers.wait(0.1)  # so that the error comes first
+        return healthy
+
+    assert opener.open(connect, 30) is healthy

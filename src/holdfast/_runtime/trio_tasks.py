@@ -10,6 +10,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import inspect
+import sys
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import Context, copy_context
 from typing import Any, TypeVar, cast
@@ -63,26 +64,38 @@ class TrioMailbox:
 
 
 class _RequestCanceller:
-    """Cancels a block whose lease is lost, also while its tasks wait for requests under these ``shields``."""
+    """Cancels a block whose lease is lost, also while its tasks wait for requests under these ``shields``.
+
+    From then until the block's end, it is among the ``fired``.
+    """
 
     def __init__(
-        self, block: BlockCanceller | ScopeCanceller, shields: dict[trio.lowlevel.Task, trio.CancelScope]
+        self,
+        block: BlockCanceller | ScopeCanceller,
+        shields: dict[trio.lowlevel.Task, trio.CancelScope],
+        fired: set[_RequestCanceller],
     ) -> None:
         self._block = block
         self._shields = shields
+        self._fired = fired
         self._task: trio.lowlevel.Task | None = trio.lowlevel.current_task()
+
+    def covers(self, task: trio.lowlevel.Task) -> bool:
+        """Return whether ``task`` is the block's task, or descends from it."""
+        while task is not self._task and task.parent_nursery is not None:
+            task = task.parent_nursery.parent_task
+        return task is self._task
 
     def fire(self) -> None:
         self._block.fire()
-        tasks = [] if self._task is None else [self._task]
-        while tasks:
-            task = tasks.pop()
-            if task in self._shields:
-                self._shields[task].shield = False
-            tasks += [child for nursery in task.child_nurseries for child in nursery.child_tasks]
+        if self._task is not None:
+            self._fired.add(self)
+        for task in filter(self.covers, self._shields):
+            self._shields[task].shield = False
 
     def disarm(self, error: BaseException | None) -> bool:
         self._task = None
+        self._fired.discard(self)
         return self._block.disarm(error)
 
 
@@ -102,6 +115,7 @@ class TrioRuntime(SystemRuntime):
         self._has_stopped = False
         self._canceller_type = canceller_type()
         self._shields: dict[trio.lowlevel.Task, trio.CancelScope] = {}  # of the tasks that wait for a request
+        self._fired: set[_RequestCanceller] = set()
         self.on_cancelled: Callable[[object], object] = id
         """What to call before the connections are closed, which ends the leases on some engines."""
         self.spawn(self._keep_open(), "holdfast-link")
@@ -110,16 +124,21 @@ class TrioRuntime(SystemRuntime):
     lock = staticmethod(trio.Lock)
 
     def block_canceller(self) -> _RequestCanceller:
-        return _RequestCanceller(self._canceller_type(), self._shields)
+        return _RequestCanceller(self._canceller_type(), self._shields, self._fired)
 
     async def sleep(self, delay_s: float) -> None:
         await trio.sleep(max(0.0, delay_s))
+
+    def _must_stop(self, task: trio.lowlevel.Task) -> bool:
+        """Return whether the running ``task`` still works in a block whose lease is lost."""
+        is_cleaning_up = sys.exception() is not None
+        return not is_cleaning_up and any(canceller.covers(task) for canceller in self._fired.copy())
 
     async def _in_thread(self, function: Callable[..., T], *args: Any, is_batch: bool = False) -> T:
         task = trio.lowlevel.current_task()
         threads = self._batch_threads if is_batch else self._threads
         # The call may be a release, which must happen even if the task was cancelled.
-        with trio.CancelScope(shield=True) as shield:
+        with trio.CancelScope(shield=not self._must_stop(task)) as shield:
             try:
                 self._shields[task] = shield
                 return await trio.to_thread.run_sync(function, *args, limiter=threads, abandon_on_cancel=True)
@@ -152,8 +171,24 @@ class TrioRuntime(SystemRuntime):
         await self._in_thread(self.link.unwatch, turnstile)
 
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
+        """Run ``cleanup`` as a task of its own, and wait for it. After ``timeout_s``, it goes on in the background."""
+        protection = trio.CancelScope(shield=True)
+        done = trio.Event()
+
+        async def whole() -> None:
+            try:
+                with protection:
+                    await cleanup
+            finally:
+                done.set()
+
         with trio.CancelScope(shield=True, deadline=trio.current_time() + timeout_s):
-            await cleanup
+            if self._has_stopped:  # trio may take no more tasks
+                await cleanup
+            else:
+                self._start(whole(), "holdfast-cleanup", copy_context())
+                await done.wait()
+        protection.shield = False  # or it could hold up the end of `trio.run` for ever
 
     def spawn(
         self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None

@@ -10,17 +10,21 @@ import contextlib
 import encodings.idna  # noqa: F401  # else the first look-up of a host imports it: see `Engine.blocking_link`  # pyright: ignore[reportUnusedImport]
 import itertools
 import socket
-import sys
 from collections.abc import Callable, Sequence
 
 from .._util import forks
 from .._util.clock import monotonic
-from .._util.contexts import BackgroundThread
-from .._util.interruptions import raise_interruption
+from .._util.contexts import try_start_thread
 from .._util.thread_queue import ThreadQueue
 
 FRESH_WAIT_S = 0.25
 """If a name has a last good answer, that serves once a look-up has taken this long."""
+
+STALE_S = 60.0
+"""An answer of this age is stale: the name may well have moved since."""
+
+STALE_WAIT_S = 2.0
+"""Replaces `FRESH_WAIT_S` for a stale answer, unless the previous look-up has failed."""
 
 PREFERRED_S = 30.0
 """How long a preference lasts. After that the resolver's order counts again, which may spread clients over servers."""
@@ -41,6 +45,7 @@ class _Name:
     def __init__(self, host: str) -> None:
         self.host = host
         self.addresses: Sequence[str] = ()
+        self.answered_at: float | None = None  # None unless the previous look-up has succeeded
         self.preferred = ""
         self.preferred_until = 0.0
         self.look_up: LookUp | None = None
@@ -55,26 +60,26 @@ class LookUp:
     def __init__(self, name: _Name) -> None:
         self._name = name
         self._began = monotonic()
+        answered_at = name.answered_at
+        is_stale = answered_at is not None and self._began - answered_at > STALE_S
+        self._awaited_until = self._began + (STALE_WAIT_S if is_stale else FRESH_WAIT_S)
         self._error: OSError | None = None
         self.is_done = False
         self.on_done: set[Callable[[], object]] = set()
         """The look-up's thread calls these. Whoever adds one has to read ``is_done`` afterwards."""
 
     def start(self) -> None:
-        if not sys.is_finalizing():  # Python 3.11 would then wait for ever for the thread to begin
-            try:
-                BackgroundThread(target=self.run, name="holdfast-look-up", daemon=True).start()
-                return
-            except RuntimeError as error:  # no thread can be started, as in a subinterpreter or while Python exits
-                raise_interruption(error)
-        self.run()
+        if not try_start_thread(self.run, "holdfast-look-up"):
+            self.run()
 
     def run(self) -> None:
         name = self._name
         try:
             found = socket.getaddrinfo(name.host, None, 0, socket.SOCK_STREAM)
             name.addresses = _by_turns([_text_of(address) for *_, address in found])
+            name.answered_at = monotonic()
         except OSError as error:
+            name.answered_at = None
             self._error = error
             if isinstance(error, socket.gaierror) and error.errno in _NO_SUCH_NAME:
                 name.addresses = ()
@@ -91,7 +96,7 @@ class LookUp:
             return 0.0
         if not self._name.addresses:
             return timeout_s
-        return max(0.0, min(timeout_s / 2, self._began + FRESH_WAIT_S - monotonic()))
+        return max(0.0, min(timeout_s / 2, self._awaited_until - monotonic()))
 
     def wait(self, timeout_s: float) -> list[str]:
         """Block for at most `wait_s`, and return the `result`."""

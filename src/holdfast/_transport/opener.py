@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import sys
-import threading
 from collections import deque
 from collections.abc import Callable
 from contextvars import copy_context
 from typing import Generic, Protocol, TypeVar
 
 from .._util.clock import monotonic
-from .._util.contexts import BackgroundThread
-from .._util.interruptions import raise_interruption
+from .._util.contexts import NewThread, daemon_thread, try_start_thread
 from .._util.thread_queue import ThreadQueue
 from ..errors import Unavailable
 
@@ -36,8 +33,14 @@ class Closable(Protocol):
 C = TypeVar("C", bound=Closable)
 
 
-def _new_thread(function: Callable[[], None], name: str) -> threading.Thread:
-    return BackgroundThread(target=function, name=name, daemon=True)
+def is_refusal(error: Exception | None) -> bool:
+    """Return whether an earlier opening's error holds for a later one too, as a refused password or certificate does.
+
+    An error of the network does not, since the network may have healed.
+    """
+    if isinstance(error, OSError):  # which includes `Unavailable`
+        return isinstance(error, ValueError)  # a certificate's error is both, and `ssl` is costly to import
+    return error is not None
 
 
 class _Opening(Generic[C]):
@@ -87,7 +90,7 @@ class Opener(Generic[C]):
         *,
         now: Callable[[], float] = monotonic,
         new_queue: Callable[[], ThreadQueue[None]] = ThreadQueue,
-        new_thread: Callable[[Callable[[], None], str], threading.Thread] = _new_thread,
+        new_thread: NewThread = daemon_thread,
     ) -> None:
         self._server = server
         self._now = now
@@ -126,8 +129,6 @@ class Opener(Generic[C]):
 
     def _start(self, opening: _Opening[C], connect: Callable[[float], C], timeout_s: float) -> bool:
         """Run an opening with the caller's context variables. Return False if no thread can be started."""
-        if sys.is_finalizing():  # Python 3.11 would wait for ever for the thread to begin
-            return False
         if len(self._running) >= MOST_THREADS:
             raise Unavailable(f"no connection to {self._server}: {MOST_THREADS} attempts to connect have not ended")
         context = copy_context()
@@ -139,12 +140,7 @@ class Opener(Generic[C]):
             finally:
                 self._running.discard(opening)
 
-        try:
-            self._new_thread(lambda: opening.run(connect_counted, timeout_s), "holdfast-opening").start()
-        except RuntimeError as error:
-            raise_interruption(error)
-            return False
-        return True
+        return try_start_thread(lambda: opening.run(connect_counted, timeout_s), "holdfast-opening", self._new_thread)
 
     def _wait(self, awaited: list[_Opening[C]], timeout_s: float) -> C:
         own = awaited[0]
@@ -154,8 +150,7 @@ class Opener(Generic[C]):
                 if (connection := opening.take()) is not None:
                     return connection
             for opening in awaited:
-                # An earlier opening's timeout says nothing about this one, but a refused password does.
-                if opening.error is not None and (opening is own or not isinstance(opening.error, Unavailable)):
+                if opening.error is not None and (opening is own or is_refusal(opening.error)):
                     raise opening.error
             tried_s = self._now() - began
             if tried_s >= timeout_s:

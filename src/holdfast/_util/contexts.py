@@ -7,10 +7,13 @@ the work for one lease runs in the context of the code that has acquired it.
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Callable, Sequence
 from contextvars import Context, ContextVar, copy_context
 from typing import Any, ParamSpec, TypeVar
+
+from .interruptions import raise_interruption
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -53,3 +56,23 @@ class BackgroundThread(threading.Thread):
     def start(self) -> None:
         # Tracers patch `start` to pass on the current trace. A free-threaded Python passes on the whole context.
         in_empty_context(super().start)
+
+
+NewThread = Callable[[Callable[[], None], str], threading.Thread]
+
+
+def daemon_thread(function: Callable[[], None], name: str) -> threading.Thread:
+    """Return a background thread that has not been started."""
+    return BackgroundThread(target=function, name=name, daemon=True)
+
+
+def try_start_thread(function: Callable[[], None], name: str, new_thread: NewThread = daemon_thread) -> bool:
+    """Run ``function`` in a new thread. Return False if none can be started, so that the caller does the work."""
+    if sys.is_finalizing():  # Python 3.11 would wait for ever for the thread to begin
+        return False
+    try:
+        new_thread(function, name).start()
+    except RuntimeError as error:  # at the limit of threads, in a subinterpreter, or while Python exits
+        raise_interruption(error)
+        return False
+    return True

@@ -85,6 +85,8 @@ class _FileUrlLoader:
     __call__ = staticmethod(SecretUrl.from_file)
 
     def __reduce__(self) -> tuple[Any, ...]:
+        # The fallback must exist in every release, so it is a built-in. Called with the URL and the path, this one
+        # returns the URL. A lambda cannot be pickled.
         first_argument = "{0}".format
         return getattr, (SecretUrl, "from_file", first_argument)
 

@@ -209,7 +209,8 @@ class Share(StaysInProcess):
     @property
     def owned(self) -> Mapping[int, PartitionLease]:
         """A mapping from the number of each partition that this process currently owns to
-        its lease on that partition. A partition is no longer listed once its lease has ended.
+        its lease on that partition. A partition is no longer listed once its lease has ended, except to the code that
+        handles its own ``on_revoked`` or ``REVOKED`` event.
         """
         return self._share.owned
 
@@ -247,7 +248,9 @@ class Share(StaysInProcess):
     def leave(self) -> None:
         """Stop being a member, and give up all partitions that this process owns.
 
-        If you passed an ``on_revoked`` callback to `Partitions.join`, this waits until all its calls have returned.
+        If you passed an ``on_revoked`` callback to `Partitions.join`, this waits until all its calls have returned,
+        but for at most ``revoke_timeout_s``. If an ``on_assigned`` outlasts that timeout, its ``on_revoked`` may be
+        called after this has returned.
         """
         drive(self._share.leave())
 

@@ -72,7 +72,7 @@ def test_certificates_are_not_loaded_on_the_event_loop(
     monkeypatch.setattr(ssl.SSLContext, "load_default_certs", lambda *_: threads.add(threading.current_thread().name))
     address, _, certificate = secure.partition("=")
     lock_once(connect(f"{address}={shutil.copy(certificate, tmp_path)}"))  # redis-py may keep a context for each file
-    assert threads == {"holdfast-tls"}
+    assert threads == {"holdfast-call"}
 
 
 def test_a_call_ends_while_the_name_server_hangs(dns: NameServer, secure: str, connect: Connect) -> None:
@@ -128,13 +128,20 @@ def test_a_class_that_opens_its_own_socket_keeps_the_time_limit_and_needs_no_loo
     dns: NameServer, redis_session: RedisServer, connect: Connect
 ) -> None:
     is_up = threading.Event()
+    sockets: list[socket.socket] = []
 
     class Tunnel(redis.Connection):
         def _connect(self) -> socket.socket:
             is_up.wait()
-            return socket.create_connection(("127.0.0.1", redis_session.port), 30)
+            sockets.append(socket.create_connection(("127.0.0.1", redis_session.port), 30))
+            return sockets[-1]
 
     client = connect(redis.Redis.from_url(f"redis://far.test:{redis_session.port}", connection_class=Tunnel))
+    is_up.set()
+    lock_once(client)  # the first connection is opened in the caller's thread, where no time limit can end it
+    is_up.clear()
+    for sock in sockets:
+        sock.shutdown(socket.SHUT_RDWR)
     try:
         with pytest.raises(Unavailable, match="did not answer"):
             lock_once(client, 0.3)

@@ -11,7 +11,9 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+import redis
 
+import holdfast
 from holdfast._transport.redis import silence
 from holdfast._transport.redis.connections import open_connection
 from holdfast._transport.redis.nodes import async_connections, connections
@@ -145,3 +147,25 @@ def test_closing_does_not_wait_for_a_server_that_reads_nothing(proxies: list[Tcp
         assert isinstance(await asyncio.wait_for(reply, AMPLE_S), OutcomeUnknown)
 
     asyncio.run(close_with_unsent_data())
+
+
+@pytest.mark.parametrize("hook", ["credential_provider", "connection_class"])
+def test_the_applications_code_first_runs_in_the_thread_that_may_be_importing(
+    proxies: list[TcpProxy], hook: str
+) -> None:
+    threads: list[threading.Thread] = []
+
+    class Provider(redis.CredentialProvider):
+        def get_credentials(self) -> tuple[str, str]:
+            threads.append(threading.current_thread())
+            return "default", "any"
+
+    class Connection(redis.Connection):
+        def __init__(self, **options: Any) -> None:
+            threads.append(threading.current_thread())
+            super().__init__(**options)
+
+    options: dict[str, Any] = {hook: Provider() if hook == "credential_provider" else Connection}
+    with holdfast.connect(redis.Redis.from_url(proxies[0].url, **options)) as client:
+        client.ping()
+        assert set(threads) == {threading.current_thread()}

@@ -11,7 +11,7 @@ import math
 
 from ..._util.clock import monotonic
 from ..._util.secret_url import hide_variables
-from ..opener import KEEP_S, LONGEST_S
+from ..opener import KEEP_S, LONGEST_S, is_refusal
 from .connections import SharedRedisConnection, open_connection
 from .protocol import connection_error
 from .target import RedisTarget
@@ -75,6 +75,8 @@ class AsyncOpener:
         patient = earlier or own
         try:
             while (connection := patient.take() or own.take()) is None:
+                if patient.error is not None and is_refusal(patient.error):
+                    raise patient.error
                 if own.task.done() or monotonic() >= until:
                     raise own.error or connection_error(TimeoutError("timed out"), server.where, timeout_s)
                 running = [task for task in (patient.task, own.task) if not task.done()]

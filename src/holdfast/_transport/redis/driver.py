@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..._util.clock import monotonic, timeout_until
-from ..._util.contexts import BackgroundThread
 from ..._util.interruptions import raise_interruption
 from ...errors import HoldfastError, Misuse, Unavailable
 from .. import async_dialing, dialing, names
+from ..off_loop import off_loop
 from . import silence
 from .protocol import connection_error
 from .target import Login, RedisTarget
@@ -114,20 +114,8 @@ async def _open_writer(server: RedisTarget, login: Login, timeout_s: float, hand
 
 async def _load_certificates(connection: Any) -> None:
     """Have redis-py make its TLS context in a thread. On the loop, each retry would delay the news of a lost lease."""
-    loop = asyncio.get_running_loop()
-    loaded = asyncio.Event()
-
-    def load() -> None:
-        with contextlib.suppress(Exception):  # redis-py tries again as it connects, and reports the error then
-            connection.ssl_context.get()
-        with contextlib.suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(loaded.set)
-
-    try:
-        BackgroundThread(target=load, name="holdfast-tls", daemon=True).start()
-    except RuntimeError:  # the process is at its limit of threads, or is exiting
-        return
-    await loaded.wait()
+    with contextlib.suppress(Exception):  # redis-py tries again as it connects, and reports the error then
+        await off_loop(connection.ssl_context.get)
 
 
 def _take_writer(connection: Any) -> asyncio.StreamWriter:
@@ -166,16 +154,13 @@ def _dial(connection: Any, base: Any) -> Any:
         return base._connect(connection)
     dial: _Dial = connection.holdfast_dial
     dial.host = connection.host
-    until = monotonic() + dial.timeout_s
     try:
-        addresses = names.addresses(dial.host, dial.timeout_s)
-    except TimeoutError as error:
+        sock = dialing.connect(dial.host, connection.port, dial.timeout_s)
+    except names.LookUpTimeoutError as error:
         # redis-py drops the text of a timeout, and `silence` would blame the server.
         raise ConnectionError(str(error)) from error
-    sock, dial.address = dialing.connect_to_any(addresses, connection.port, until - monotonic())
     try:
-        if dial.address != addresses[0]:
-            names.prefer(dial.host, dial.address)
+        dial.address = dialing.peer_of(sock)
         _set_options(sock, connection)
         sock.settimeout(connection.socket_timeout)
     except BaseException:

@@ -66,6 +66,13 @@ class RedisTarget:
         return any(kind.__module__.startswith("fakeredis.") for kind in _classes(self.connection_class))
 
     @property
+    def runs_application_code(self) -> bool:
+        """Whether connecting calls a credential provider, a function or a connection class of the application."""
+        library = self.connection_class.__module__.partition(".")[0]
+        has_hook = any(self.options.get(name) for name in ("credential_provider", "redis_connect_func"))
+        return has_hook or library not in ("redis", "valkey", "holdfast")
+
+    @property
     def login(self) -> Login:
         if self.credentials is not None:
             return self.credentials.current

@@ -12,7 +12,7 @@ from __future__ import annotations
 import inspect
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
 from ... import model
@@ -35,6 +35,9 @@ The ``on_revoked`` of a lost lease starts beyond this limit, since the next owne
 
 SLOW_S = 1.0
 """After this long, a callback no longer counts towards `MAX_RUNNING`, or those that hang would block all others."""
+
+_revoking: ContextVar[HeldPartition[Any] | None] = ContextVar("holdfast_revoking", default=None)
+"""The ownership whose ``on_revoked`` runs in this context."""
 
 
 class PartitionEvent(NamedTuple, Generic[L]):
@@ -108,6 +111,13 @@ class PartitionCallbacks(Generic[L]):
                 held.partition,
                 self._name,
             )
+
+    def revoking(self) -> HeldPartition[L] | None:
+        """Return the ownership whose ``on_revoked`` or REVOKED event the calling code handles, if any."""
+        handles_event = self._current is not None and self._reader is self._runtime.strand()
+        held = self._current if handles_event else _revoking.get()
+        # A task that a callback has started keeps the variable, and a callback may look at another member's share.
+        return held if held is not None and held in self._open.get(held.partition, ()) else None
 
     def note_end(self, held: HeldPartition[L]) -> None:
         """Have the application told that a lease has ended. Any thread may call this."""
@@ -212,7 +222,9 @@ class PartitionCallbacks(Generic[L]):
         """Return whether no further callback has to be started or awaited."""
         if held.phase == "new":  # nobody is told to start on what may be another member's by now
             return held.is_forced or bool(held.claim_state.ended)
-        if held.phase == "leaving":  # an `on_revoked` that has timed out must not keep the partition idle for ever
+        if held.phase == "leaving":
+            # An `on_revoked` that has timed out must not keep the partition idle for ever. One that was told late has
+            # had no time yet: unless it is awaited, it would stop the work that the next `on_assigned` starts.
             return held.is_forced and not held.is_told_late
         if self._on_revoked is not None:
             return False
@@ -256,6 +268,7 @@ class PartitionCallbacks(Generic[L]):
                 result = self._on_assigned(held.partition, held.lease)
             else:
                 assert self._on_revoked is not None
+                _revoking.set(held)
                 result = self._on_revoked(held.partition)
             if inspect.isawaitable(result):
                 await result
@@ -267,6 +280,8 @@ class PartitionCallbacks(Generic[L]):
                 held.partition,
             )
         finally:
+            if _revoking.get() is held:  # the simulator's tasks share one context
+                _revoking.set(None)
             self._finished.append(held)
             self._wake()
 

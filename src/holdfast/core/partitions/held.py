@@ -52,11 +52,12 @@ class HeldPartition(Generic[L]):
 class OwnedLeases(dict[int, L]):
     """The leases that have not ended, by partition.
 
-    A lease that has ended is not listed. But ``owned[partition]`` finds it until the application has handled its end,
-    since ``on_revoked`` gets only the number, and may look up the lease by it.
+    ``on_revoked`` gets only the number, and may look up the lease by it. So the ownership that the caller is
+    ``revoking`` is listed even if it has ended. Other code finds an ended lease only by ``owned[partition]``, until the
+    application has handled its end.
     """
 
-    def __init__(self, partitions: Iterable[HeldPartition[L]], now: float) -> None:
+    def __init__(self, partitions: Iterable[HeldPartition[L]], now: float, revoking: HeldPartition[L] | None) -> None:
         super().__init__()
         self._ended: dict[int, L] = {}
         for held in partitions:
@@ -64,6 +65,8 @@ class OwnedLeases(dict[int, L]):
                 self[held.partition] = held.lease
             elif held.phase != "done":
                 self._ended[held.partition] = held.lease
+        if revoking is not None:
+            self[revoking.partition] = revoking.lease
 
     def __missing__(self, partition: int) -> L:
         return self._ended[partition]

@@ -84,7 +84,7 @@ class ShareBase(Generic[L]):
     @property
     def owned(self) -> Mapping[int, L]:
         """The leases of the owned partitions, by number."""
-        return OwnedLeases(list(self._held.values()), self.session.runtime.now())
+        return OwnedLeases(list(self._held.values()), self.session.runtime.now(), self._callbacks.revoking())
 
     @property
     def member_id(self) -> str:
@@ -143,7 +143,8 @@ class ShareBase(Generic[L]):
     async def leave(self) -> None:
         """Give up all partitions and leave the group.
 
-        Return once all calls of ``on_revoked`` have returned or timed out.
+        Return once all calls of ``on_revoked`` have returned or timed out. If an ``on_assigned`` outlasts the timeout,
+        its ``on_revoked`` may come after this has returned.
         """
         if self.session.renewer.closing:  # the client is closed, or this is a forked child, which owns nothing
             return

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import queue
-import sys
 from collections.abc import Callable
 from typing import TypeVar
 
-from ..._util.contexts import BackgroundThread
+from ..._util.contexts import try_start_thread
 from ..._util.thread_queue import ThreadQueue
 
 T = TypeVar("T")
@@ -22,8 +21,6 @@ def in_own_thread(function: Callable[[], T], timeout_s: float | None = None) -> 
 
     If the caller is interrupted, or gets `Overdue` after ``timeout_s``, the function still runs to completion.
     """
-    if sys.is_finalizing():  # Python 3.11 would wait for ever for the thread to begin
-        return function()
     # In the main thread, a handler could wait for ever for a mutex that `function` holds.
     done: ThreadQueue[tuple[T | None, BaseException | None]] = ThreadQueue()
 
@@ -33,9 +30,7 @@ def in_own_thread(function: Callable[[], T], timeout_s: float | None = None) -> 
         except BaseException as error:
             done.put((None, error))
 
-    try:
-        BackgroundThread(target=call, name="holdfast-opening", daemon=True).start()
-    except RuntimeError:  # no thread can be started while the interpreter shuts down
+    if not try_start_thread(call, "holdfast-opening"):
         return function()
     try:
         result, error = done.get(timeout_s)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import math
 
-from ..._transport.opener import LONGEST_S
+from ..._transport.opener import KEEP_S, LONGEST_S
+from ..._util.clock import monotonic
 from .connection import SharedEtcdConnection, connect
 from .members import ClusterMembers
 
@@ -18,6 +20,7 @@ class MemberOpener:
         self._members = members
         self._member = member
         self._long: Opening | None = None
+        self._opened_at = -math.inf
 
     async def open(self, timeout_s: float) -> SharedEtcdConnection:
         """Return a new connection. Raises `Unavailable`."""
@@ -26,14 +29,20 @@ class MemberOpener:
         long = self._long
         if long is not None and (connection := _opened_by(long)):
             self._long = None
-            return connection
+            if monotonic() < self._opened_at + KEEP_S:
+                return connection
+            connection.close()  # a firewall may have dropped it in silence
         if long is None or long.done():
             own = long = self._long = self._begin(timeout_s, LONGEST_S)
         else:  # it may be lost rather than slow
             own = self._begin(timeout_s, timeout_s)
+        until = monotonic() + timeout_s
         winner = None
         try:
-            done, _ = await asyncio.wait({own, long}, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({own, long}, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+            if long.done() and not _opened_by(long):  # an earlier opening's failure says nothing about this one
+                await asyncio.wait({own}, timeout=until - monotonic())
+            done = [opening for opening in (long, own) if opening.done()]
             winner = next(filter(_opened_by, done), None)
             if winner is None:
                 errors = [opening.exception() for opening in done if not opening.cancelled()]
@@ -46,8 +55,12 @@ class MemberOpener:
                     _drop(opening)
 
     def _begin(self, timeout_s: float, handshake_s: float) -> Opening:
-        attempt = connect(self._members, self._member, timeout_s, handshake_s)
-        opening = asyncio.create_task(attempt, name="holdfast-etcd-connect")
+        async def attempt() -> SharedEtcdConnection:
+            connection = await connect(self._members, self._member, timeout_s, handshake_s)
+            self._opened_at = monotonic()
+            return connection
+
+        opening = asyncio.create_task(attempt(), name="holdfast-etcd-connect")
         opening.add_done_callback(_opened_by)  # asyncio logs an exception that nobody has read
         return opening
 

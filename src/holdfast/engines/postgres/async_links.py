@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from typing import TypeVar
 
 from ..._runtime.threads import refuse_subinterpreter
+from ..._transport.off_loop import off_loop
 from ..._transport.operations import run_async, unwrap
 from ..._util.clock import SHORTEST_TIMEOUT_S
 from ..._util.contexts import in_empty_context
@@ -20,7 +21,6 @@ from .cleanup import TIMEOUT_S
 from .connection import Call, abandon
 from .links import PostgresLinkBase
 from .loop_listener import LoopListener
-from .off_loop import off_loop
 from .replies import ATTEMPTS
 from .schema import NOTIFY
 from .shared_connection import SharedPostgresConnection
@@ -126,7 +126,7 @@ class AsyncPostgresLink(PostgresLinkBase):
         """Run ``connect`` in a thread."""
         until = self._system.monotonic() + timeout_s
         async with self._alone(timeout_s):
-            return await off_loop(self._system, functools.partial(connect, self._left_s(until)))
+            return await off_loop(functools.partial(connect, self._left_s(until)), self._system.thread)
 
     @contextlib.asynccontextmanager
     async def _alone(self, timeout_s: float) -> AsyncGenerator[None]:
@@ -150,7 +150,9 @@ class AsyncPostgresLink(PostgresLinkBase):
         if self._listener.shared is not None:
             await self._listener.add(channel, turnstile.address, timeout_s)
         else:
-            await off_loop(self._system, functools.partial(self._signals.watch, channel, turnstile.address, timeout_s))
+            await off_loop(
+                functools.partial(self._signals.watch, channel, turnstile.address, timeout_s), self._system.thread
+            )
 
     async def unwatch(self, turnstile: Turnstile) -> None:
         channel = self._channel_of(turnstile)
@@ -183,7 +185,7 @@ class AsyncPostgresLink(PostgresLinkBase):
         if self._cleaning is not None:
             self._cleaning.cancel()
         self._pool.stop_opening()
-        await off_loop(self._system, self._signals.close)
+        await off_loop(self._signals.close, self._system.thread)
         await self._pool.close()
 
     def abandon(self) -> None:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from functools import partial
 
+from ..._transport.off_loop import off_loop
 from ..._transport.opener import LONGEST_S, Opener
 from ..._util.contexts import in_empty_context
 from ..._util.messages import get_logger
@@ -16,7 +17,6 @@ from .connecting import make_async
 from .connection import Call, PostgresConnection
 from .growth import Growth
 from .links import connect_for_calls
-from .off_loop import off_loop
 from .shared_connection import SharedPostgresConnection, subject_of
 from .system import System
 from .target import Postgres
@@ -133,7 +133,7 @@ class AsyncPostgresPool:
             return connection
 
         # If this task is cancelled, the thread goes on, and ends by its own timeout.
-        connection = await off_loop(self._system, connect)
+        connection = await off_loop(connect, self._system.thread)
         for shared in self.connections:
             if shared.connection.life != connection.life:
                 shared.fail(shared.connection.unknown_outcome("the server or the schema has changed"))

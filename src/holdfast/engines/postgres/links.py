@@ -64,7 +64,7 @@ class PostgresLink(PostgresLinkBase):
         connect = partial(connect_for_calls, target, self._system)
         # A first lock may be taken during an import. In another thread, the application's function would wait for ever
         # if it imported the same module.
-        stays_in_thread = target.credentials is None and not target.history.continuity.is_reached
+        stays_in_thread = target.runs_application_code and not target.history.continuity.is_reached
         connection = connect(timeout_s) if stays_in_thread else self._opener.open(connect, timeout_s)
         self._signals.follow_calls()
         return connection

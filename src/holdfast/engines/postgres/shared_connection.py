@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from ..._transport.off_loop import off_loop
 from ..._util.messages import get_logger
 from ...errors import OutcomeUnknown, Unavailable
 from .connection import Call, PostgresConnection
-from .off_loop import off_loop
 from .system import System
 from .thread_selector import ThreadSelector
 
@@ -158,7 +158,7 @@ class SharedPostgresConnection:
             self._selector.remove_reader(self.connection.fileno)
             self._selector.remove_writer(self.connection.fileno)
             if self.connection.has_calls:  # cancelling them blocks
-                self._closing = off_loop(self._system, self.connection.close, self.loop)
+                self._closing = off_loop(self.connection.close, self._system.thread, self.loop)
             else:
                 self.connection.close()
             self.on_end()

@@ -139,6 +139,11 @@ class Postgres:
         return self._settings_of_pool() if self.credentials is None else self.credentials.current
 
     @property
+    def runs_application_code(self) -> bool:
+        """Whether connecting may call a function of the application. Only a URL is certain to bring none."""
+        return self.credentials is None
+
+    @property
     def is_asynchronous(self) -> bool:
         return self.make is not None and inspect.iscoroutinefunction(self.make)
 

@@ -177,6 +177,7 @@ class RedisLink(ServerLink["RedisLink", Subscriber[str]]):
     def _start(self) -> None:
         super()._start()
         self._openers = Openers[RedisConnection]()
+        self._reached: set[str] = set()  # the addresses at which the application's code has led to a connection
         self._pool = self._new_pool()
         self._subscriber_lock = threading.Lock()
 
@@ -205,6 +206,13 @@ class RedisLink(ServerLink["RedisLink", Subscriber[str]]):
         return self._dial(self._server, timeout_s)
 
     def _dial(self, server: RedisTarget, timeout_s: float) -> RedisConnection:
+        # A first lock may be taken during an import. In another thread, the application's code would wait for ever if
+        # it imported the same module.
+        stays_in_thread = server.runs_application_code and server.where not in self._reached
+        if stays_in_thread:
+            connection = RedisConnection(server, timeout_s)
+            self._reached.add(server.where)
+            return connection
         return self._openers.open(RedisConnection, server, timeout_s)
 
     def _inquire(self, queries: Generator[Query, Any, T], until: float, own: RedisConnection | None = None) -> T:

@@ -182,10 +182,12 @@ class MongoStore(ServerStore):
             log.warning("could not create a TTL index, so MongoDB will not delete old documents: %s", error)
 
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch:
-        return MongoWatch(lambda: self._documents(opens=False), report)
+        return MongoWatch(self._documents, report)
 
     def _call(self, work: Callable[[Any], T], timeout_s: float, *, writes: bool = False) -> T:
         """Return ``work(collection)``. It runs in a thread, since PyMongo looks names up without a timeout."""
+        # A new call reopens a closed store. Its thread must not, since that may outlive the caller and `close`.
+        self._is_closed = False
         until = monotonic() + timeout_s
         context = copy_context()
         try:
@@ -226,7 +228,7 @@ class MongoStore(ServerStore):
             return
         try:
             with contextlib.suppress(PyMongoError, HoldfastError), pymongo.timeout(CONNECT_S):
-                call_without_new_trace(lambda: self._documents(opens=False).database.command("ping"))
+                call_without_new_trace(lambda: self._documents().database.command("ping"))
         finally:
             self._connecting.release()
 
@@ -247,13 +249,12 @@ class MongoStore(ServerStore):
         self._client = None
         return client
 
-    def _documents(self, *, opens: bool = True) -> Any:
+    def _documents(self) -> Any:
         """Return the collection, and connect first if necessary."""
         with self._mutex:
             if self._client is None:
-                if self._is_closed and not opens:
+                if self._is_closed:
                     raise Unavailable("the connections to MongoDB were closed")
-                self._is_closed = False
                 url = self._url.lower()
                 unset: dict[str, Any] = {name: ms for name, ms in DEFAULTS.items() if f"{name.lower()}=" not in url}
                 self._client = pymongo.MongoClient(self._url, socketTimeoutMS=SILENCE_MS, appname="holdfast", **unset)

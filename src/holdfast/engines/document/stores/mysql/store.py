@@ -47,8 +47,9 @@ class MySqlStore(ServerStore):
     connection. If you pass a connection, holdfast only copies its settings. It opens its own connections, which
     take no part in your transactions.
 
-    ``password`` is a function that returns the password for each new connection, such as a token that expires. It is
-    called in a background thread, also with asyncio. If it raises an exception, the attempt is retried as in an outage.
+    ``password`` is a function that returns the password for each new connection, such as a token that expires. It may
+    be called in any thread, but not on an event loop. If it raises an exception, the attempt is retried as in an
+    outage.
     """
 
     name = "mysql"
@@ -191,8 +192,14 @@ class MySqlStore(ServerStore):
         return open_with(credentials.current)
 
     def _connect(self, timeout_s: float, *, batches: bool = False) -> MySqlConnection:
+        # A first lock may be taken during an import. In another thread, the application's function would wait for ever
+        # if it imported the same module.
+        stays_in_thread = self._password is not None and not self.continuity.is_reached
         # A connection for batches must not reach the pool, and no caller waits for one.
-        connection = self._log_in(timeout_s, batches=True) if batches else self._opener.open(self._log_in, timeout_s)
+        if batches or stays_in_thread:
+            connection = self._log_in(timeout_s, batches=batches)
+        else:
+            connection = self._opener.open(self._log_in, timeout_s)
         self._is_cluster |= connection.is_cluster
         self.continuity.is_reached = True
         connection.on_demoted = self._primaries.keep_demoted

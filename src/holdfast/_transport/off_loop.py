@@ -4,19 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import sys
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
 from typing import TypeVar
 
-from .system import System
+from .._util.contexts import NewThread, daemon_thread, try_start_thread
 
 T = TypeVar("T")
 
 
 def off_loop(
-    system: System, function: Callable[[], T], loop: asyncio.AbstractEventLoop | None = None
+    function: Callable[[], T], new_thread: NewThread = daemon_thread, loop: asyncio.AbstractEventLoop | None = None
 ) -> asyncio.Future[T]:
     """Call ``function`` in a new thread, which goes on if the future is cancelled."""
     future: asyncio.Future[T] = (loop or asyncio.get_running_loop()).create_future()
@@ -34,9 +33,6 @@ def off_loop(
         with contextlib.suppress(RuntimeError):  # the loop is closed
             future.get_loop().call_soon_threadsafe(settle, set_outcome)
 
-    if not sys.is_finalizing():
-        with contextlib.suppress(RuntimeError):
-            system.thread(call, "holdfast-postgres-call").start()
-            return future
-    call()  # no thread can be started while the interpreter shuts down
+    if not try_start_thread(call, "holdfast-call", new_thread):
+        call()
     return future

@@ -1,0 +1,62 @@
+"""What a handshake that has outlived its caller means to the next caller on an event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from holdfast._transport.redis import async_opener as redis_opener
+from holdfast.engines.etcd import async_opener as etcd_opener
+from holdfast.errors import Misuse, Unavailable
+
+
+def handshakes() -> tuple[Any, asyncio.Future[Any], asyncio.Future[Any]]:
+    """Return a function that connects, and the futures that decide its first two calls."""
+    first, second = outcomes = [asyncio.Future[Any]() for _ in range(2)]
+
+    async def connect(*_: object) -> Any:
+        return await outcomes.pop(0)
+
+    return connect, first, second
+
+
+def test_a_slow_refusal_of_redis_reaches_the_next_caller(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        connect, first, _ = handshakes()
+        monkeypatch.setattr(redis_opener, "open_connection", connect)
+        opener = redis_opener.AsyncOpener()
+        server = Mock()
+        with pytest.raises(Unavailable):
+            await opener.open(server, 0.01)
+        first.set_exception(Misuse("wrong password"))
+        with pytest.raises(Misuse, match="wrong password"):
+            await opener.open(server, 5)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("earlier", ["fresh", "old", "failed"])
+def test_etcd_uses_an_earlier_opening_only_if_it_is_fresh(monkeypatch: pytest.MonkeyPatch, earlier: str) -> None:
+    late = Mock(closed=False)
+    new = Mock(closed=False)
+    monkeypatch.setattr(etcd_opener, "KEEP_S", 0 if earlier == "old" else 3600)
+
+    async def main() -> object:
+        connect, first, second = handshakes()
+        monkeypatch.setattr(etcd_opener, "connect", connect)
+        opener = etcd_opener.MemberOpener(Mock(connect_error=Mock(return_value=Unavailable("timed out"))), 0)
+        with pytest.raises(Unavailable):
+            await opener.open(0.01)
+        if earlier == "failed":
+            first.set_exception(Unavailable("cut"))
+        else:
+            first.set_result(late)
+            await asyncio.sleep(0)
+        asyncio.get_running_loop().call_later(0.05, second.set_result, new)
+        return await opener.open(30)
+
+    assert asyncio.run(main()) is (late if earlier == "fresh" else new)
+    assert late.close.called == (earlier == "old")
