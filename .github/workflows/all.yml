@@ -21,7 +21,9 @@ jobs:
           - { target: test-lowest, python: "3.11" }
           - { target: test-servers, python: "3.13" }
           - { target: sim, python: "3.13" }
-    container: python:${{ matrix.python }}-bookworm
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --privileged # tests/network makes network and mount namespaces
     steps:
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
       - name: What tools/servers.sh needs for programs that Debian lacks

@@ -18,7 +18,9 @@ jobs:
       fail-fast: false
       matrix:
         python: ["3.11", "3.13"]
-    container: python:${{ matrix.python }}-bookworm
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --privileged # tests/network makes network and mount namespaces
     steps:
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
       - name: What tools/servers.sh needs for programs that Debian lacks

@@ -13,7 +13,9 @@ jobs:
   release-check:
     runs-on: ubuntu-latest
     timeout-minutes: 120
-    container: python:3.11-bookworm
+    container:
+      image: python:3.11-bookworm
+      options: --privileged # tests/network makes network and mount namespaces
     steps:
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
       - name: What tools/servers.sh needs for programs that Debian lacks

@@ -350,3 +350,20 @@ def test_a_waiter_that_gets_its_lock_is_not_renewed_behind_the_other_waiters(mon
         await first.release()
 
     run(scenario)
+
+
+def test_a_block_that_waits_for_a_second_lock_is_cancelled_before_its_lease_can_pass_on() -> None:
+    async def scenario(server: SlowServer, client: aio.Client) -> None:
+        async with server.connect() as other, other.lock("inner", ttl_s=600):
+            with contextlib.suppress(holdfast.LeaseLost):
+                async with client.lock("outer", ttl_s=TTL_S, cancel_on_lost=True):
+                    server.hangs = CROWD
+                    began = client.session.runtime.now()
+                    try:
+                        await client.lock("inner").acquire(timeout_s=60)
+                    finally:
+                        stopped = client.session.runtime.now()
+                        server.hangs = 0
+        assert TTL_S / 2 < stopped - began < TTL_S
+
+    run(scenario)

@@ -20,7 +20,7 @@ from ..contract import AsyncLink, Deliver, Request
 from ..errors import Misuse
 from ..model import NEVER_S, Signal, Turnstile
 from . import strands
-from .interface import Mailbox, SystemRuntime
+from .interface import LEASE_LOST, Mailbox, SystemRuntime
 
 T = TypeVar("T")
 
@@ -106,7 +106,7 @@ class BlockCanceller:
         """Cancel the task, unless its block has already ended."""
         if self._armed and not self._task.get_loop().is_closed():
             self._fired = True
-            self._task.cancel("the lease was lost")
+            self._task.cancel(LEASE_LOST)
 
     def disarm(self, error: BaseException | None) -> bool:
         """End the block, which raised ``error`` or None. Return whether that is a cancellation only by the

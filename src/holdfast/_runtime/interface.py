@@ -16,6 +16,9 @@ from .strands import Strand, running
 
 T = TypeVar("T")
 
+LEASE_LOST = "the lease was lost"
+"""The message with which an asyncio task is cancelled when the lease of its block is lost."""
+
 
 class Mailbox(Protocol):
     """A queue of signals for one waiting thread or task."""

@@ -49,11 +49,24 @@ def connect_to_any(addresses: list[str], port: int, timeout_s: float) -> tuple[s
     until = monotonic() + timeout_s
     if len(addresses) == 1:
         address = addresses[0]
-        connected = socket.create_connection((address, port), _left_s(until))
+        connected = _connect_to(address, port, _left_s(until))
     else:
         connected, address = _race(addresses, port, until)
     connected.settimeout(_left_s(until))
     return connected, address
+
+
+def _connect_to(address: str, port: int, timeout_s: float) -> socket.socket:
+    # `socket.create_connection` asks the resolver even for a numeric address. Under gevent, that waits for a thread of
+    # a pool which the application's own hanging look-ups may have filled.
+    connected = socket.socket(names.family_of(address), socket.SOCK_STREAM)
+    try:
+        connected.settimeout(timeout_s)
+        connected.connect(socket_address(address, port))
+    except BaseException:
+        connected.close()
+        raise
+    return connected
 
 
 def peer_of(sock: socket.socket) -> str:

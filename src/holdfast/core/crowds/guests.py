@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from enum import Enum, auto
 
+from ..._runtime.interface import LEASE_LOST
 from ...errors import HoldfastError, Unavailable
 from ...model import NEVER_S
 from .. import own_waits
@@ -252,6 +253,9 @@ async def is_only_crowded(session: Session, claim_state: ClaimState) -> bool:
 
 async def withdraw(session: Session, claim_state: ClaimState, error: BaseException) -> None:
     """Withdraw the claim of a caller that has failed or given up. Under overload, a timeout does not wait for that."""
+    if error.args == (LEASE_LOST,):  # an outer block has to stop now, and the engine may be out of reach
+        session.renewer.drop(claim_state)
+        return
     runtime = session.runtime
     lobby = session.lobbies.get(claim_state.turnstile.address)
     if lobby is None or (runtime.now() >= max(lobby.overload.until, session.congestion.until) and not lobby.places):

@@ -102,7 +102,9 @@ class Postgres:
         elif hasattr(source, "conninfo") and hasattr(source, "kwargs"):
             pool = unwrapped(source, "getconn")
             context = copy_context()  # a pool's settings may be functions of the application
-            self._settings_of_pool = lambda: on_top_of(context).run(_settings_of_pool, pool)
+            self._settings_of_pool: Callable[[], dict[str, Any]] = lambda: on_top_of(context).run(
+                _settings_of_pool, pool
+            )
             given = {} if callable(source.conninfo) or callable(source.kwargs) else _settings_of_pool(source)
         elif isinstance(source, psycopg.Connection | psycopg.AsyncConnection):
             raise Misuse(
