@@ -7,11 +7,14 @@ import contextlib
 import http.client
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from holdfast import aio
+from holdfast.core.crowds import usher
 from holdfast.engines.sqlite import database
 from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.lab.servers.postgres import PostgresServer
@@ -76,7 +79,7 @@ async def herd(
 
     With ``rest_s``, the costs are read only after the server has had no request for that long.
     """
-    async with aio.connect(url, patience_s=30) as client:
+    async with aio.connect(url, patience_s=30) as client, _as_many_clients(client):
         await client.session.listen()  # now, so that no waiter has to check its claim again because signals begin later
         herd = Herd(client, ttl_s)
         first = await herd.lock.acquire()
@@ -89,6 +92,14 @@ async def herd(
         after = await _at_rest(read, rest_s)
         await herd.scatter()
     return _each(before, between, sample), _each(between, after, sample)
+
+
+@contextlib.asynccontextmanager
+async def _as_many_clients(client: aio.Client) -> AsyncIterator[None]:
+    """Let the tasks stand for waiters in as many processes: each has a claim, and none surveys the queue."""
+    client.session.long_queue = sys.maxsize
+    with mock.patch.object(usher, "SURVEYED_FROM", sys.maxsize):
+        yield
 
 
 async def _at_rest(read: Read, rest_s: float) -> Costs:

@@ -88,11 +88,13 @@ class Opener(Generic[C]):
         self,
         server: str,
         *,
+        may_outlive: bool = True,
         now: Callable[[], float] = monotonic,
         new_queue: Callable[[], ThreadQueue[None]] = ThreadQueue,
         new_thread: NewThread = daemon_thread,
     ) -> None:
         self._server = server
+        self._may_outlive = may_outlive
         self._now = now
         self._new_queue = new_queue
         self._new_thread = new_thread
@@ -104,7 +106,7 @@ class Opener(Generic[C]):
         own = _Opening[C](self._new_queue(), self._new_queue())
         awaited = [own]
         long = self._long
-        is_long = long is None or long.is_over
+        is_long = self._may_outlive and (long is None or long.is_over)
         try:
             if long is not None and not is_long and not long.has_caller:
                 awaited.append(long)

@@ -39,7 +39,7 @@ class AsyncPostgresPool:
         self._system = system
         self._growth = Growth(target, system)
         self._connector = Connector[SharedPostgresConnection]("PostgreSQL")
-        self._opener: Opener[PostgresConnection] = system.opener(target.where)
+        self._opener: Opener[PostgresConnection] = system.opener(target.where, target.max_connections)
         self.connections: list[SharedPostgresConnection] = []
         """The oldest comes first. It receives the signals, and is never closed as a spare."""
         self._opening_s = 0.0  # how long it took to open the first connection

@@ -53,7 +53,7 @@ class PostgresLink(PostgresLinkBase):
 
     def _start(self) -> None:
         super()._start()
-        self._opener: Opener[PostgresConnection] = self._system.opener(self._target.where)
+        self._opener: Opener[PostgresConnection] = self._system.opener(self._target.where, self._target.max_connections)
         self._pool = PostgresPool(self._target, self._connect, self._system)
         borrow = self._pool.borrow_to_listen if self._target.listens_with_calls else None
         self._signals = SignalSource(self._target, self._system, self.inbox, self._probe, borrow)

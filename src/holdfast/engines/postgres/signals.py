@@ -45,7 +45,8 @@ class SignalSource:
         self._target = target
         self._inbox = inbox
         self._probe = probe
-        self._opener = system.opener(target.listener.where)  # it outlives a listener that could not start in time
+        # The opener outlives a listener that could not start in time.
+        self._opener = system.opener(target.listener.where, target.max_connections)
         # Take this only through `in_own_thread`: in the main thread, a signal handler could deadlock on it.
         self._lock = system.lock()
         self._listener: PostgresListener | None = None

@@ -19,6 +19,9 @@ from ..common import own_thread
 from . import connecting
 from .wake_socket import WakeSocket
 
+ROOMY = 9
+"""A handshake that outlives its attempt is one connection more. A lower ``max_connections`` has no room for it."""
+
 
 class System:
     """The real operating system."""
@@ -40,8 +43,15 @@ class System:
         """Return a daemon thread that has not been started."""
         return BackgroundThread(target=function, name=name, daemon=True)
 
-    def opener(self, where: str) -> Opener[Any]:
-        return Opener(f"PostgreSQL at {where}", now=self.monotonic, new_queue=self.queue, new_thread=self.thread)
+    def opener(self, where: str, max_connections: int) -> Opener[Any]:
+        may_outlive = max_connections >= ROOMY
+        return Opener(
+            f"PostgreSQL at {where}",
+            may_outlive=may_outlive,
+            now=self.monotonic,
+            new_queue=self.queue,
+            new_thread=self.thread,
+        )
 
     # These look their classes up at each call, since gevent may patch `threading` after this module was imported.
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from holdfast.engines.document.links import call_backend
-from holdfast.engines.document.steps import Call, Sleep
+from holdfast.engines.document.steps import Call, Sleep, Wait
 from holdfast.engines.document.stores.kubernetes import KubernetesStore, lease
 from holdfast.engines.document.stores.kubernetes.api import ApiReply
 from holdfast.errors import OutcomeUnknown, Unavailable
@@ -99,6 +99,9 @@ def ours(world: World) -> Process:
                 step = steps.send(reply)
                 if isinstance(step, Call):
                     reply = yield from world.send(lambda step=step: call_backend(store, step))
+                elif isinstance(step, Wait):  # this client has no other request that could end the pause
+                    yield step.timeout_s
+                    reply = False
                 else:
                     assert isinstance(step, Sleep)
                     reply = yield step.pause_s
