@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 import holdfast
+from holdfast._transport import dialing
 from holdfast._util.interruptions import raise_interruption
 from holdfast._util.secret_url import hide_variables
 from holdfast.errors import Unavailable
@@ -95,10 +96,8 @@ def test_a_limit_ends_a_celery_task_that_is_being_sent_again(strike: Callable[..
 def test_a_limit_ends_an_acquire_that_is_connecting(
     strike: Callable[[], None], redis_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    import redis
-
-    connect = redis.Connection._connect
-    monkeypatch.setattr(redis.Connection, "_connect", lambda self: strike() or connect(self))
+    connect = dialing.connect
+    monkeypatch.setattr(dialing, "connect", lambda *where: strike() or connect(*where))
     with holdfast.connect(redis_url) as hf:
         with pytest.raises(Limit):
             hf.lock("x").acquire()
