@@ -117,7 +117,9 @@ class _HostRace:
         self._login = self._credentials.current if self._credentials else {}
         self._started = monotonic()
         self._until = until
-        self._untried = deque(_Host(one, name_to_look_up(conninfo_to_dict(one.decode()))) for one in target.attempts())
+        self._untried = deque(
+            _Host(conninfo, name_to_look_up(conninfo_to_dict(conninfo.decode()))) for conninfo in target.attempts()
+        )
         self._refused: deque[_Host] = deque()
         self._next_at = self._started
         self._resolving: list[_Resolving] = []
@@ -165,7 +167,8 @@ class _HostRace:
     def _collect_addresses(self) -> None:
         """Have the addresses of each name tried next, once its look-up has ended or has taken too long."""
         now = monotonic()
-        for resolving in [one for one in self._resolving if one.look_up.is_done or now >= one.until]:
+        due = [resolving for resolving in self._resolving if resolving.look_up.is_done or now >= resolving.until]
+        for resolving in due:
             self._stop_awaiting(resolving)
             host = resolving.host
             try:
