@@ -199,7 +199,7 @@ dist: $(VENV)/.ready-check ## build the source package, and a wheel from it, in 
 	@rm -rf dist
 	@$(BIN)/python -m build --outdir dist .
 
-release-check: $(VENV)/.ready-test ## all that a release needs, on one commit, in at most 90 minutes; writes docs/project/evidence.md (RELEASE_ARGS=--help)
+release-check: servers $(VENV)/.ready-test ## all that a release needs, on one commit, in at most 90 minutes; writes docs/project/evidence.md (RELEASE_ARGS=--help)
 	@$(BIN)/python -m tools.release_check $(RELEASE_ARGS)
 
 evidence: $(VENV)/.ready-test $(VENV)/.ready-bench ## go on with the long run of twelve hours: test-all, storms, clusters, soak, mutants; saves the results in evidence/ (EVIDENCE_ARGS=--help)
