@@ -104,7 +104,7 @@ class Queue:
                 if lobby is not None and is_busy:
                     lobby.answers.note_answer(session.runtime.now(), is_taken=True)
                 elif lobby is not None:
-                    lobby.note_failure(session.runtime.now(), claim_state, error)
+                    lobby.note_failure(session.runtime.now(), claim_state, error, had_timeout=deadline < NEVER_S)
                 is_late = session.runtime.now() >= deadline
                 if is_late and (is_busy or await guests.is_only_crowded(session, claim_state)):
                     raise timeout_of(session, claim_state) from error
@@ -355,7 +355,7 @@ def pause_error(session: Session, turnstile: Turnstile, ttl_s: float, ending: st
 def refusal_of(session: Session, turnstile: Turnstile, ttl_s: float) -> AcquireTimeout:
     """Return the error for a lock that was not free at once."""
     error = pause_error(session, turnstile, ttl_s)
-    return error or AcquireTimeout(f"{turnstile.address} is taken by another holder ({_how_to_see(turnstile)})")
+    return error or AcquireTimeout(f"{turnstile.address} is taken by another holder{_how_to_see(turnstile)}")
 
 
 def timeout_of(session: Session, claim_state: ClaimState) -> AcquireTimeout:
@@ -363,10 +363,17 @@ def timeout_of(session: Session, claim_state: ClaimState) -> AcquireTimeout:
     turnstile = claim_state.turnstile
     ending = "; this client has left the lock's queue"
     error = pause_error(session, turnstile, claim_state.claim.ttl_s, ending) if claim_state.terms.guards else None
-    return error or AcquireTimeout(f"{turnstile.address} was not free in time ({_how_to_see(turnstile)})")
+    return error or AcquireTimeout(f"{turnstile.address} was not free in time{_how_to_see(turnstile)}")
 
 
 def _how_to_see(turnstile: Turnstile) -> str:
     """Return advice in place of the holder's name, which would cost each caller of a crowd another request."""
-    method = "election.leader()" if turnstile.kind == "election" else "lock.holders()"
-    return f"{method} or `holdfast status` shows who has it"
+    call = {
+        # The caller may have no object with `holders`: sets of locks, `once` and decorators take such locks too.
+        "lock": f"hf.lock({turnstile.name!r}).holders()",
+        "rwlock": "rwlock.write().holders()",
+        "semaphore": "semaphore.holders()",
+        "election": "election.leader()",
+    }.get(turnstile.kind)
+    # The other kinds are internal locks, such as that of a store's map. No call and no command shows their holders.
+    return f" ({call} or `holdfast status` shows who has it)" if call else ""
