@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import socket
 import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from holdfast import Unavailable
+from holdfast import ShardedStore, Unavailable, aio
 from holdfast.routing import outcomes
 from tests.support.apis import Api, go, held
 from tests.support.name_server import NameServer
@@ -91,7 +93,29 @@ def test_a_server_that_is_down_gives_one_cause_and_a_short_traceback(fail: Fail,
     assert printed.count("above exception") == 1
     assert str(error).count("tried") == 1
     assert " connecting to " not in str(error), "redis-py's text repeats the address"
+    assert "Connect call failed" not in str(error), "asyncio's text does not say why"
     assert "127.0.0.1" in str(error)
+
+
+@pytest.mark.parametrize("kind", [ShardedStore, aio.ShardedStore], ids=["blocking", "asyncio"])
+@pytest.mark.parametrize("call", ["get key", "delete key", "incr key", "keys", "count", "clear"])
+def test_a_store_whose_server_is_down_gives_a_short_traceback(kind: Any, call: str) -> None:
+    method, *arguments = call.split()
+
+    async def error_at(address: str) -> Unavailable:
+        async with held(kind([f"redis://{address}"], replicas=1, write=1, read=1, within_s=0.1)) as store:
+            with pytest.raises(Unavailable) as raised:
+                await go(getattr(store, method)(*arguments))
+        return raised.value
+
+    with socket.socket() as port:
+        port.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{port.getsockname()[1]}"
+        error = asyncio.run(error_at(address))
+    printed = "".join(traceback.format_exception(error))
+    assert printed.count('  File "') <= MOST_FRAMES
+    assert printed.count("above exception") <= 1
+    assert str(error).count(f"node {address}") <= 1
 
 
 @each_engine

@@ -135,3 +135,10 @@ def _wait(selector: selectors.BaseSelector, until: float) -> tuple[socket.socket
     if code := racer.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
         raise OSError(code, os.strerror(code))
     return racer, key.data
+
+
+def hidden_reason(error: BaseException) -> str:
+    """Return why a connection failed, if asyncio has put the address in place of that reason. Otherwise return ""."""
+    if isinstance(error, OSError) and error.errno and str(error.strerror).startswith("Connect call failed"):
+        return os.strerror(error.errno)
+    return ""

@@ -17,6 +17,7 @@ from ... import model
 from ..._util import forks
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from ...model import Signal, UnfitServer
+from ..dialing import hidden_reason
 from ..tls import reason
 from .script import Script
 
@@ -457,5 +458,5 @@ def connection_error(error: BaseException, where: str) -> HoldfastError:
     cause = error.__context__
     if isinstance(cause, OSError) and " connecting to " in text:
         # redis-py repeats the address, and may put the cause's text where it expects a number, or the reverse.
-        text = cause.strerror or str(cause) or text
+        text = hidden_reason(cause) or cause.strerror or str(cause) or text
     return Unavailable(f"no connection to Redis at {where}: {reason(text)}")

@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any, Protocol
 
+from ..._transport.dialing import hidden_reason
 from ..._transport.names import LookUpTimeoutError
 from ..._transport.opener import Opener
 from ..._transport.tls import reason
@@ -144,7 +145,7 @@ class ClusterMembers:
         if isinstance(error, ssl.SSLError):
             return Unavailable(f"the TLS connection to etcd at {name} failed: {error.reason or error}")
         is_silent = isinstance(error, TimeoutError) and not isinstance(error, LookUpTimeoutError)
-        why = "no answer in time" if is_silent else str(error) or type(error).__name__
+        why = "no answer in time" if is_silent else hidden_reason(error) or str(error) or type(error).__name__
         return Unavailable(f"no connection to etcd at {name}: {why}")
 
 

@@ -109,7 +109,7 @@ class KeyScan:
                 raise Unavailable(
                     f"store {map.name!r}: cannot list all keys, because too few nodes answer; of the nodes "
                     f"needed, {why or 'none is ready'}"
-                )
+                ) from None  # the message has the reason of each node
             for name in names:
                 chosen[name].add(partition)
         self._reads += [(name, chosen[name]) for name in able if name in chosen]

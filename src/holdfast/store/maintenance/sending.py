@@ -64,7 +64,8 @@ def checked(name: str, answer: Any) -> Sequence[Any]:
     belongs to another store. A read with ``most_bytes`` may raise `ReplyTooLarge`.
     """
     if isinstance(answer, Exception):
-        raise Unavailable(f"a request failed on node {name}: {answer}") from answer
+        reason = str(answer).removeprefix(f"node {name}: ")
+        raise Unavailable(f"a request failed on node {name}: {reason}") from answer
     for reply in answer:
         if not isinstance(reply, NodeRefusal):
             continue
