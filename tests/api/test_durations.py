@@ -114,3 +114,12 @@ def test_the_locks_for_redis_py_keep_seconds() -> None:
     for kind, client in ((compat.RedisLock, redis.Redis), (compat.AsyncRedisLock, redis.asyncio.Redis)):
         lock = kind(client(host="127.0.0.1", port=0), "job", 3 * SECOND, SECOND, blocking_timeout=2 * SECOND)
         assert (lock.timeout, lock.sleep, lock.blocking_timeout) == (3, 1, 2)
+
+
+@pytest.mark.parametrize("option", ["ttl_s", "timeout_s"])
+def test_a_duration_given_as_a_string_is_answered_with_the_right_types(api: Api, option: str) -> None:
+    async def scenario(hf: Any) -> None:
+        with pytest.raises(Misuse, match="pass a number or a timedelta"):
+            hf.lock("job", **{option: "5"})
+
+    api.run(scenario)

@@ -214,6 +214,13 @@ def test_patterns_and_timeouts_have_the_forms_of_django_redis(cache: Any) -> Non
     assert cache.ttl("ab") == pytest.approx(86_400, abs=600)
 
 
+def test_the_default_timeout_may_be_a_timedelta() -> None:
+    cache = ShardedCache(f"memory://day{next(numbers)}", {"TIMEOUT": timedelta(days=1), "OPTIONS": {"within_s": 30.0}})
+    with cache.store:
+        cache.set("key", 1)
+        assert cache.ttl("key") == pytest.approx(86_400, abs=600)
+
+
 def test_no_scan_of_all_keys_begins_while_the_servers_are_down(cache: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     def check_quorums(*_: object) -> None:
         raise holdfast.Unavailable("no server answers")

@@ -230,7 +230,7 @@ def check_ttl(engine: Capabilities, ttl_s: float, option: str = "ttl_s") -> None
     if not is_number(ttl_s) or not engine.min_ttl_s <= ttl_s <= 86_400 * 366:
         raise Misuse(
             f"{option} must be {engine.min_ttl_s:g} seconds or more on {engine.engine} (and at most a year), not "
-            f"{shown(ttl_s)}"
+            f"{shown(ttl_s)}{_advice_for_text(ttl_s)}"
         )
 
 
@@ -240,7 +240,12 @@ def check_timeout(timeout_s: float | None) -> None:
         message = f"timeout_s must be 0 seconds or more, or None to wait for ever, not {shown(timeout_s)}"
         if isinstance(timeout_s, bool):  # other libraries' acquire() takes `blocking` first
             message += "; a lock's acquire() waits, and its try_acquire() does not"
-        raise Misuse(message)
+        raise Misuse(message + _advice_for_text(timeout_s))
+
+
+def _advice_for_text(duration: object) -> str:
+    """Return advice for a duration such as "5" from an environment variable, which looks as if it were in range."""
+    return "; pass a number or a timedelta, not a string" if isinstance(duration, str) else ""
 
 
 def check_extension(seconds: float) -> None:

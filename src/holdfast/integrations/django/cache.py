@@ -65,6 +65,9 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
     @hide_variables
     def __init__(self, location: Any, params: dict[str, Any]) -> None:
         super().__init__(params)  # pyright: ignore[reportCallIssue]
+        timeout = params.get("timeout", params.get("TIMEOUT"))
+        if isinstance(timeout, timedelta):  # Django silently replaces it by 300 seconds
+            self.default_timeout = in_seconds(timeout)
         self._nodes = re.split("[;,]", location) if isinstance(location, str) else location
         self._options: dict[str, Any] = {"fail_fast": True, **params.get("OPTIONS", {})}
         self._settings = repr((self._nodes, self._options))
