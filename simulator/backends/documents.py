@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, ClassVar
 
+from holdfast.continuity import Continuity
 from holdfast.engines.document import anchors, observed_queues, timing
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.names import key_of
@@ -151,7 +152,9 @@ class Documents(Backend):
         skew_s = Random(f"{world.plan.seed}:{host}:skew").choice((0.0, SKEW_S))
         wire = Wire(world.scheduler, process, clock, random, self.server, routes, skew_s, world.host_steps[host])
         machine = machines_of(world.plan).format(host=host, inbox=inbox)
-        return DocumentEngine(self.server.store), DocumentLink(wire, inbox, machine)
+        engine = DocumentEngine(self.server.store)
+        engine.continuity = Continuity(clock.now)  # the store's own would be shared by all hosts, whose clocks differ
+        return engine, DocumentLink(wire, inbox, machine, engine.continuity.note_progress)
 
     def verdicts(self) -> list[Verdict]:
         newcomer = [documents_newcomer.check(self.server)] if self.server.features.clock else []

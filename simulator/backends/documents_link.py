@@ -164,12 +164,18 @@ class Watch(DocumentWatch):
 class DocumentLink:
     """The link of one simulated client process."""
 
-    def __init__(self, wire: Wire, inbox: str, machine: str) -> None:
+    def __init__(self, wire: Wire, inbox: str, machine: str, note_progress: Callable[[float], None]) -> None:
         self.inbox = inbox
         self._wire = wire
         clock, features = wire.clock, wire.server.features
         environment = Environment(
-            clock.now, clock.wall, wire.random.random, machine, wire.server.new_id, waits=features.waits
+            clock=clock.now,
+            wall=clock.wall,
+            random=wire.random.random,
+            machine=machine,
+            new_id=wire.server.new_id,
+            waits=features.waits,
+            note_progress=note_progress,
         )
         self._operations = operations = LinkOperations(environment, "", inbox, fail)
         if features.watches:

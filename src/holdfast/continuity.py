@@ -99,6 +99,8 @@ class Continuity:
         self.board: LossBoard | None = None
         self.heard_at = -math.inf
         """When the last request was sent that has got a reply."""
+        self.progress_at = -math.inf
+        """When an operation last made progress, on an engine whose operations go on while their steps are answered."""
         self.has_claims = False
         """Whether this client has ever had a claim."""
         self.noticed_at = -math.inf
@@ -128,6 +130,10 @@ class Continuity:
         self._change_followers.add(method)
 
     # -- What engines report
+
+    def note_progress(self, at: float) -> None:
+        """Note that a step of an operation was answered at that time, or that its pause after a conflict ends then."""
+        self.progress_at = max(self.progress_at, at)
 
     def saw(self, life: Hashable, age_s: float = 0.0, *, part: Hashable = None, covers: Covers | None = None) -> None:
         """Record the *life* of the server that decides: any value that changes whenever claims may have been lost.

@@ -590,3 +590,14 @@ def test_an_usher_that_is_refused_a_turn_sends_nothing_and_pauses_before_it_asks
     stage.acquire()
     stage.until(1)
     assert stage.times("enter") == [2 * usher.RETRY_S]
+
+
+@pytest.mark.parametrize(("had_timeout", "gives_up_at"), [(True, 8), (False, 5)])
+def test_a_guests_patience_counts_from_the_last_progress_until_a_patient_request_fails(stage, had_timeout, gives_up_at):
+    lobby = overloaded(stage)
+    lobby.answers.note_failure(stage.time, Unavailable("away"), had_timeout=had_timeout)
+    lobby.vacancy.clear()  # an usher's requests would decide the matter
+    task = stage.acquire()
+    stage.until(3)
+    stage.continuity.note_progress(stage.time)
+    assert stage.finish(task).outcome == (Unavailable, gives_up_at)

@@ -149,6 +149,10 @@ def _next_wake(session: Session, lobby: Lobby, guest: Guest, now: float) -> floa
     would_be_queued = guest.arrived_at < silent_since
     asks_since = silent_since + guest.claim_state.claim.ttl_s if would_be_queued else guest.arrived_at
     if now < guest.deadline:
+        # On a slow backend, the caller's own enter would outlast the patience for as long as its steps are answered.
+        # Progress counts only until such a request has failed, since a backend may answer reads and refuse all writes.
+        if not answers.has_lost_patience:
+            asks_since = max(asks_since, session.patience.continuity.progress_at)
         patience_ends_at = session.patience.ends_at(asks_since, guest.deadline)
         if now < patience_ends_at:
             return min(patience_ends_at, now + session.patience_s)

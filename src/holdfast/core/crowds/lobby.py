@@ -132,9 +132,9 @@ class Lobby:
         if self.inside and claim_state in self.callers:  # a guest may now be sent on
             self.wake_usher()
 
-    def note_failure(self, now: float, claim_state: ClaimState, error: Unavailable) -> None:
+    def note_failure(self, now: float, claim_state: ClaimState, error: Unavailable, *, had_timeout: bool) -> None:
         """Take in that a caller's own request has failed, after which the usher asks for the guests."""
-        self.answers.note_failure(self.answers.awaited.pop(claim_state, now), error)
+        self.answers.note_failure(self.answers.awaited.pop(claim_state, now), error, had_timeout=had_timeout)
         self.wake_usher()
 
     def may_ask(self, enters: pacer.Pacer) -> bool:

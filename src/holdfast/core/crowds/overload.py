@@ -82,15 +82,20 @@ class Answers:
         """Whether the last answer has shown that a further claim would have to wait."""
         self.failure: Unavailable | None = None
         """The error of the last request, if that has failed."""
+        self.has_lost_patience = False
+        """Whether a request has failed since the last answer, although no caller's timeout could cut it short."""
         self._failing_since = NEVER_S
 
     def note_answer(self, now: float, *, is_taken: bool) -> None:
         self.is_taken = is_taken
         self.last_at = now
         self.failure = None
+        self.has_lost_patience = False
         self._failing_since = NEVER_S
 
-    def note_failure(self, asked_at: float, error: Unavailable) -> None:
+    def note_failure(self, asked_at: float, error: Unavailable, *, had_timeout: bool = False) -> None:
+        if not had_timeout:
+            self.has_lost_patience = True
         self._failing_since = min(self._failing_since, asked_at)
         self.failure = error
 

@@ -60,6 +60,7 @@ class Pacer:
         self._waiting: deque[_Waiting] = deque()
         self._answered_at = -NEVER_S
         self._answered_began = -NEVER_S  # when the latest turn began that was answered
+        self._has_lost_patience = False  # whether a turn has used up the patience in vain since then
         self._is_held_back = False
         self._is_closed = False
 
@@ -116,6 +117,9 @@ class Pacer:
         # While the engine answers the others a turn is near, and is worth up to `TURN_S` more than the timeout.
         wanted = give_up_at if self._is_held_back else max(give_up_at, silent_since + TURN_S)
         latest = max(give_up_at, arrived) + TURN_S
+        if not self._is_held_back and not self._has_lost_patience:
+            # A slow backend answers the steps of the requests ahead long before it has finished any of them.
+            silent_since = max(silent_since, self._patience.continuity.progress_at)
         return self._patience.ends_at(silent_since, min(wanted, latest))
 
     def give_back(self, key: object, answered: bool) -> None:
@@ -123,6 +127,10 @@ class Pacer:
         began, number = self._turns.pop(key, _NO_TURN)
         if answered and number > self._answered_number:
             self._answered_number = number
+        if answered:
+            self._has_lost_patience = False
+        elif began > -NEVER_S and self._runtime.now() >= began + self._patience.seconds:
+            self._has_lost_patience = True
         if self._waiting:
             if answered:
                 self._answered_at = self._runtime.now()

@@ -84,6 +84,8 @@ class Environment(NamedTuple):
     waits: bool = False
     """Whether clients block in `DocumentStore.wait`. They prefer `DocumentStore.watch` if there is both."""
     continuity: Continuity | None = None
+    note_progress: Callable[[float], None] = lambda at: None
+    """See `Continuity.note_progress`."""
 
 
 class _Attempts(Generic[S, T]):
@@ -137,7 +139,9 @@ class Documents:
         self.timing = Timing(environment.clock, environment.wall, environment.machine)
         self.continuity = environment.continuity or Continuity(environment.clock)
         self.floor = TokenFloor(environment.new_id, environment.wall, self.continuity)
-        self.requests = Requests(environment.clock, environment.random, environment.write_every_s)
+        self.requests = Requests(
+            environment.clock, environment.random, environment.write_every_s, environment.note_progress
+        )
         self.ask = self.requests.ask
         self._environment = environment
         self._clock = environment.clock
@@ -295,7 +299,9 @@ class Documents:
         if conflicts > STARVED_AFTER:
             pause_s = min(pause_s, STARVED_READS * read_s * self._random())
         until.extend(1 + pause_s / until.timeout_s)
-        return until.pause(pause_s)
+        slow_pause = until.pause(pause_s)
+        self._environment.note_progress(until.expected_at)
+        return slow_pause
 
     def _send(self, signals: Sequence[tuple[str | None, Signal]], until: Deadline) -> Steps[None]:
         """Write signals to the inboxes of their clients, if the backend has inboxes. Errors are ignored."""

@@ -90,6 +90,7 @@ class DocumentLink:
             write_every_s=self._backend.write_every_s,
             waits=self._backend.waits and self._following.watch is None,
             continuity=self._backend.continuity,
+            note_progress=self._backend.continuity.note_progress,
         )
         self.operations = LinkOperations(environment, self._namespace, self.inbox, _log_unexpected)
         self._calling: set[int] = set()

@@ -84,7 +84,13 @@ def pause_of(refusal: Throttled) -> float:
 class Requests:
     """One client's requests to a backend."""
 
-    def __init__(self, clock: Callable[[], float], random: Callable[[], float], write_every_s: float) -> None:
+    def __init__(
+        self,
+        clock: Callable[[], float],
+        random: Callable[[], float],
+        write_every_s: float,
+        note_progress: Callable[[float], None] = lambda at: None,
+    ) -> None:
         self.read_s = 0.001
         """How long a read takes on average."""
         self.unanswered_at = -NEVER_S
@@ -93,6 +99,7 @@ class Requests:
         """How long the last write took that was answered."""
         self._clock = clock
         self._random = random
+        self._note_progress = note_progress
         self._write_every_s = write_every_s
         self._pauses: dict[tuple[str, ...], tuple[float, str]] = {}  # by method and key: until when, and why
 
@@ -151,6 +158,7 @@ class Requests:
             self.read_s += (self._clock() - began - self.read_s) / 8
         if not until.is_failing:
             until.extend()
+            self._note_progress(self._clock())
         return reply
 
     def _hold_back(self, kind: tuple[str, ...], pause_s: float, why: str) -> None:
