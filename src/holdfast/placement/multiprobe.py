@@ -83,7 +83,7 @@ class ProbePoints:
 class MultiProbe(Placement):
     """Assigns keys to nodes by multi-probe consistent hashing, which is suited for thousands of nodes.
 
-    It needs little memory, and adding or removing a node is fast. No node gets more than about 1.1 times the mean
+    It needs little memory, and adding or removing a node is fast. No node gets much more than the mean
     share, but some get far less. Each lookup makes ``probes`` searches. Weights are not supported.
     """
 
