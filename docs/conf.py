@@ -40,6 +40,7 @@ html_theme = "furo"
 html_title = "holdfast"
 html_show_sphinx = False
 html_copy_source = False
+html_domain_indices = False
 html_static_path = ["site.css"]
 html_css_files = ["site.css"]
 html_search_scorer = str(DOCS / "search-scorer.js")
@@ -80,6 +81,12 @@ def list_pages(app: Sphinx, name: str, source: list[str]) -> None:
             )
 
 
+def declare_language(app: Sphinx, name: str, template: str, context: dict[str, object], tree: object) -> None:
+    """Mark the Chinese pages as such, since browsers choose fonts by the language, and screen readers a voice."""
+    if name == "README.zh" or name.startswith("docs/zh/"):
+        context["language"] = "zh-CN"
+
+
 def open_with_readme(app: Sphinx, failure: Exception | None) -> None:
     if app.builder.name == "html" and failure is None:
         shutil.copy(Path(app.outdir) / f"{root_doc}.html", Path(app.outdir) / "index.html")
@@ -87,4 +94,5 @@ def open_with_readme(app: Sphinx, failure: Exception | None) -> None:
 
 def setup(app: Sphinx) -> None:
     app.connect("source-read", list_pages)
+    app.connect("html-page-context", declare_language)
     app.connect("build-finished", open_with_readme)

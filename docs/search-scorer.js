@@ -2,14 +2,23 @@
 var Scorer = {
   objNameMatch: 20,
   objPartialMatch: 6,
-  objPrio: {},
+  objPrio: { 0: -1 }, // A module comes after the names in it.
   objPrioDefault: 0,
   title: 15,
   partialTitle: 7,
   term: 5,
   partialTerm: 2,
-  // Among equals, the blocking API comes before its twins and substitutes, and the manual before the changelog.
   score: ([page, title, , , score]) => {
+    const query = new URLSearchParams(location.search).get("q") ?? "";
+    // Sphinx treats words of under three characters as optional, so "Redis 锁" finds every page on Redis.
+    const { docnames, terms, titleterms } = Search._index;
+    const onPage = (word) => [terms[word], titleterms[word]].flat().includes(docnames.indexOf(page));
+    const chineseWords = splitQuery(query).filter((word) => /\p{Script=Han}/u.test(word));
+    if (!chineseWords.every(onPage)) return score - Scorer.objNameMatch;
+    // Sphinx ranks by the best single word, so every `release` would match `Lease.release` equally well.
+    const dotted = (text) => `.${splitQuery(text.toLowerCase()).join(".")}`;
+    if (dotted(title).endsWith(dotted(query))) score += 1;
+    // Among equals, the blocking API comes before its twins and substitutes, and the manual before the changelog.
     const secondary = ["CHANGELOG", "docs/reference/compat"].includes(page) || title.startsWith("holdfast.aio.");
     return secondary ? score - 0.5 : score;
   },

@@ -20,6 +20,7 @@ class EnglishAndChinese(SearchEnglish):
     js_splitter_code = r"""
 var splitQuery = (query) => {
   const pairs = (run) => Array.from(run.slice(1), (second, index) => run[index] + second).join(" ");
+  query = query.replace(/\bhf\./g, "client."); // The manual calls its client hf, so people search for hf.lock.
   return query.replace(/HAN+/g, (run) => ` ${pairs(run) || run} `).match(/[\p{L}\p{N}_]+/gu) || [];
 };
 """.replace("HAN", HAN)

@@ -14,14 +14,16 @@ from urllib.parse import quote
 import pytest
 
 from tests.support import ROOT
+from tests.support.selection import costly_server
 from tools import browser, public_names
-from tools.reference import pages
+from tools.reference import extension, pages
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Build the site. `ByServer` gives this file to one worker, as long as no test's id names a server."""
     folder = tmp_path_factory.mktemp("site")
     command = [sys.executable, "-m", "sphinx", "-q", "-W", "--keep-going", "-c", "docs", ".", str(folder)]
     done = subprocess.run(command, check=False, cwd=ROOT, capture_output=True, text=True)
@@ -43,6 +45,11 @@ def text_of(markup: str) -> str:
     return html.unescape(re.sub(r"<[^>]*>", "", markup))
 
 
+def test_no_second_worker_builds_the_site(request: pytest.FixtureRequest) -> None:
+    tests = [item.nodeid for item in request.session.items if item.path == request.path]
+    assert list(filter(costly_server, tests)) == []
+
+
 def test_every_public_name_and_member_has_an_anchor_and_is_in_the_inventory(site: Path, reference: str) -> None:
     listed = pages.definitions()
     wanted = set(public_names.paths())
@@ -50,7 +57,9 @@ def test_every_public_name_and_member_has_an_anchor_and_is_in_the_inventory(site
         if isinstance(found.node, ast.ClassDef):
             wanted |= {f"{path}.{name}" for name in pages.shown_members(found, listed)}
     *_header, packed = (site / "objects.inv").read_bytes().split(b"\n", 4)
-    assert wanted <= set(re.findall(r"^(\S+) py:", zlib.decompress(packed).decode(), re.MULTILINE))
+    inventory = set(re.findall(r"^(\S+) py:", zlib.decompress(packed).decode(), re.MULTILINE))
+    assert wanted | {"holdfast", "holdfast.aio"} <= inventory
+    assert "holdfast.sync.lock.Lock" in inventory  # the path that autodoc looks up for a user's annotation
     assert wanted == set(re.findall(r'id="(holdfast\.[\w.]+)"', reference))
 
 
@@ -74,6 +83,29 @@ def test_the_options_of_locks_stand_beside_the_call(reference: str) -> None:
     assert "max_hold_s: end the lease" in text_of(entry(reference, "holdfast.Client.lock"))
 
 
+def test_a_set_of_locks_lists_only_the_options_that_it_accepts(reference: str) -> None:
+    text = text_of(entry(reference, "holdfast.Client.locks"))
+    assert "max_hold_s: end the lease" in text
+    assert "sticky:" not in text
+
+
+def test_signatures_leave_out_what_only_type_checkers_need(reference: str) -> None:
+    assert re.findall(r"Skipping[A-Z]\w+|: Never|\[\[P\]", text_of(reference)) == []
+    signature = text_of(entry(reference, "holdfast.Client.lock").partition("</dt>")[0])
+    assert "".join(signature.split()).startswith("lock(name:str,**options:Unpack[LockOptions]")
+    assert "→ Callable[P, R]" in text_of(entry(reference, "holdfast.Lock.__call__"))
+
+
+def test_types_without_a_section_and_short_paths_are_links(reference: str) -> None:
+    unlinked = re.sub(r"<a .*?</a>", "", reference)
+    assert [name for name in [*extension.DESCRIBED_BY, "compat.RedisLock"] if f">{name}<" in unlinked] == []
+
+
+def test_each_page_declares_its_language(site: Path) -> None:
+    for page, language in {"README.zh": "zh-CN", "docs/zh/locks": "zh-CN", "docs/locks": "en"}.items():
+        assert re.findall(r'<html [^>]*lang="(.*?)"', (site / f"{page}.html").read_text("utf-8")) == [language]
+
+
 def test_an_example_in_a_docstring_is_code(reference: str) -> None:
     assert "<pre>" in entry(reference, "holdfast.integrations.starlette.lifespan")
     assert "<blockquote>" not in reference
@@ -94,6 +126,11 @@ def test_the_search_finds_a_method_first_and_finds_chinese_words(site: Path) -> 
         pytest.skip(str(missing))
     first_results = {
         "try_acquire": "docs/reference/locks.html#holdfast.Lock.try_acquire",
+        "lease.release()": "docs/reference/leases.html#holdfast.Lease.release",
+        "hf.lock": "docs/reference/clients.html#holdfast.Client.lock",
+        "holdfast.Client": "docs/reference/clients.html#holdfast.Client",
+        "holdfast run": "docs/reference/",
+        "Redis忙等待": "docs/zh/high-availability.html",
         "高可用": "docs/zh/high-availability.html",
         "容错": "docs/zh/high-availability.html",
     }

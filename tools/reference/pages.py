@@ -39,6 +39,9 @@ DECLARED_ONLY = {
 }
 """Attributes that holdfast declares only for type checkers, so that autodoc cannot describe them."""
 
+ENTRY_POINTS = ("holdfast.connect", "holdfast.aio.connect")
+"""A link to the package of either API leads to its function here."""
+
 GENERATED = "<!-- Written from the source by `make reference`. -->"
 ASYNCIO = "## asyncio and trio\n\nWith these names, write `async with` for `with`, and `async for` for `for`."
 
@@ -68,6 +71,8 @@ def directive(marked_path: str, listed: list[Definition]) -> str:
     """Return autodoc's directive for a public name. ``listed`` is the result of `definitions`."""
     described = definition(marked_path)
     path = marked_path.replace("*", "()")  # an empty signature hides the constructor's
+    if path in ENTRY_POINTS:
+        return f".. py:module:: {path.rpartition('.')[0]}\n\n.. autofunction:: {path}"
     if isinstance(described.node, Function):
         return f".. autofunction:: {path}"
     if not isinstance(described.node, ast.ClassDef):
