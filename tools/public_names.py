@@ -130,8 +130,8 @@ PAGES: dict[Page, list[Names]] = {
         within("placement", "NginxRing UhashRing PymemcacheRendezvous KafkaPartitioner RedisSlots"),
     ],
     Page("routing", "Routing"): [
-        top("routing.router", "Router*"),
-        top("routing.outcomes", "RouteOutcome*"),
+        top("routing.router", "Router"),
+        top("routing.outcomes", "RouteOutcome"),
         top("routing.router", "RouteTry* current_try"),
         top("routing.group_ring", "GroupRing*"),
         aio("aio.router", "Router"),
