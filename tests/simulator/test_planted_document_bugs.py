@@ -2,25 +2,30 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterable
 from typing import Any
 
 import pytest
 
+from holdfast.core import rate_limit
 from holdfast.core.renewal.releases import BackgroundReleases
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.document import anchors, client, contents, stamps, timing
 from holdfast.engines.document.observed_queues import ObservedQueues
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.document.token_floor import TokenFloor
+from holdfast.errors import RateLimited
 from holdfast.model import NEVER_S
 from simulator import scheduler
 from simulator.backends import documents
 from simulator.backends.documents import features_of, machines_of
 from simulator.backends.documents_server import Features
+from simulator.host import Host
 from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
+from simulator.workloads.rate_limits import RateLimit
 
 SEEDS = 20_000
 """Of these seeds, only those run that have what a bug needs."""
@@ -189,17 +194,30 @@ def test_a_release_that_starves_in_a_slow_store_is_found() -> None:
     assert_is_found(cuts_releases_off, "agreement", (plan for plan in plans if documents.slowness_of(plan).write_s))
 
 
-@pytest.mark.slow
-def test_a_waiter_that_is_not_told_to_ask_again_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It takes few, long waits on a store that rings nobody, and short pauses after conflicts. It still shows in only
-    one run of some three hundred.
+async def gives_up_before_a_permit_expires(_: RateLimit, host: Host) -> bool:
+    """Three hosts call a limit of one call a minute. The first waiter gives up a second before the permit expires.
+
+    The second waiter has only just entered. Unless it is told, it asks again at its renewal, a third of a minute later.
+    That is longer than the pause between two comparisons of the checker.
     """
-    monkeypatch.setattr("holdfast.engines.document.documents.SLOW_REQUESTS", 0)
+    calls_at, timeout_s = ((10.0, None), (67.0, 2.0), (68.0, None))[host.index]
+    rules = rate_limit.rules(host.session.engine.capabilities, "x", 1, 60.0)
+    await host.runtime.sleep(calls_at)
+    with contextlib.suppress(RateLimited):
+        await rate_limit.wait(host.session, rules, timeout_s)
+    return True
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_waiter_that_is_not_told_to_ask_again_is_found(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+    """The calls follow a script, since any further call would admit the waiter. No inbox brings it a signal."""
+    monkeypatch.setattr(RateLimit, "round", gives_up_before_a_permit_expires)
+    # A client that stays open looks at the queue some seconds after it has left, which would admit the waiter too.
+    monkeypatch.setattr(RateLimit, "closes", 1.0)
     monkeypatch.setattr(documents, "FEATURES", (Features(timing.EXACT, waits=False, watches=True),))
-    calm = plan_of("rate@documents", 1).but(
-        hosts=2, tasks=2, rounds=3, ttl_s=60.0, least_ttl_s=30.0, work_s=60.0, think_s=0.0, idle_until=0.0,
-        patience_s=5.0, base_s=0.001, has_slow_messages=True, tame=True, rates=(1.0049, 1.0049, 1.0), faults=(),
-        constants=(),
+    monkeypatch.setattr(documents, "SLOW_WRITE_S", 0.0)
+    calm = plan_of("rate@documents", seed).but(
+        hosts=3, tasks=1, rounds=1, ttl_s=60.0, least_ttl_s=60.0, think_s=0.0, idle_until=0.0, patience_s=5.0,
+        base_s=0.001, has_slow_messages=False, tame=True, rates=(1.0,) * 4, faults=(), constants=(),
     )  # fmt: skip
-    plans = (calm.but(seed=seed) for seed in range(2000))
-    assert_is_found(never_hastens, "agreement", (plan for plan in plans if plan.permits == (2, 2)))
+    assert_is_found(never_hastens, "agreement", [calm])
