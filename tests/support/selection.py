@@ -26,6 +26,8 @@ class ByServer(LoadFileScheduling):
     def _split_scope(self, nodeid: str) -> str:
         if nodeid.startswith("tests/network/"):  # one rig runs all of these, on servers of its own
             return "network"
+        if nodeid.startswith("tests/releases/test_programs.py"):  # each release takes minutes, on servers of its own
+            return nodeid
         return costly_server(nodeid) or super()._split_scope(nodeid)
 
 
