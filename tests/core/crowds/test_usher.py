@@ -592,12 +592,35 @@ def test_an_usher_that_is_refused_a_turn_sends_nothing_and_pauses_before_it_asks
     assert stage.times("enter") == [2 * usher.RETRY_S]
 
 
-@pytest.mark.parametrize(("had_timeout", "gives_up_at"), [(True, 8), (False, 5)])
-def test_a_guests_patience_counts_from_the_last_progress_until_a_patient_request_fails(stage, had_timeout, gives_up_at):
+@pytest.mark.parametrize(("was_cut_short", "gives_up_at"), [(True, 8), (False, 5)])
+def test_a_guests_patience_counts_from_the_last_progress_until_a_request_fails(stage, was_cut_short, gives_up_at):
     lobby = overloaded(stage)
-    lobby.answers.note_failure(stage.time, Unavailable("away"), had_timeout=had_timeout)
+    lobby.answers.note_failure(stage.time, Unavailable("away"), was_cut_short=was_cut_short)
     lobby.vacancy.clear()  # an usher's requests would decide the matter
     task = stage.acquire()
     stage.until(3)
     stage.continuity.note_progress(stage.time)
     assert stage.finish(task).outcome == (Unavailable, gives_up_at)
+
+
+def test_a_guest_that_sleeps_past_a_failure_reports_the_outage_at_its_deadline(stage):
+    lobby = overloaded(stage, is_taken=False)
+    lobby.answers.note_failure(stage.time, Unavailable("away"), was_cut_short=True)
+    lobby.vacancy.clear()  # an usher's requests would decide the matter
+    task = stage.acquire(timeout_s=7)
+    stage.until(4)
+    stage.continuity.note_progress(stage.time)
+    stage.until(6)
+    lobby.answers.note_failure(stage.time, Unavailable("away"))
+    # The engine still answers reads, so the client looks merely congested.
+    stage.continuity.heard_at = stage.time
+    stage.session.congestion.until = stage.time + 60
+    assert stage.finish(task).outcome == (Unavailable, 7)
+
+
+@pytest.mark.parametrize(("timeout_s", "has_lost_patience"), [(2, False), (30, True), (None, True)])
+def test_a_failed_request_ends_the_patience_unless_its_timeout_cut_it_short(stage, timeout_s, has_lost_patience):
+    lobby = overloaded(stage, until=0, is_taken=False)
+    stage.down = True
+    assert stage.finish(stage.acquire(timeout_s=timeout_s)).outcome[0] is Unavailable
+    assert lobby.answers.has_lost_patience == has_lost_patience

@@ -150,7 +150,8 @@ def _next_wake(session: Session, lobby: Lobby, guest: Guest, now: float) -> floa
     asks_since = silent_since + guest.claim_state.claim.ttl_s if would_be_queued else guest.arrived_at
     if now < guest.deadline:
         # On a slow backend, the caller's own enter would outlast the patience for as long as its steps are answered.
-        # Progress counts only until such a request has failed, since a backend may answer reads and refuse all writes.
+        # But a backend may answer reads and refuse all writes. So progress counts only until a request for this lock
+        # has used up its patience.
         if not answers.has_lost_patience:
             asks_since = max(asks_since, session.patience.continuity.progress_at)
         patience_ends_at = session.patience.ends_at(asks_since, guest.deadline)
@@ -158,6 +159,9 @@ def _next_wake(session: Session, lobby: Lobby, guest: Guest, now: float) -> floa
             return min(patience_ends_at, now + session.patience_s)
         raise _outage(session, lobby, now - silent_since)
 
+    # Progress may have let the guest sleep until its deadline, past the failure that ended its patience.
+    if answers.has_lost_patience and session.patience.ends_at(asks_since, guest.deadline) < guest.deadline:
+        raise _outage(session, lobby, now - silent_since)
     if _is_only_congested(session, now):
         return None
     if answers.is_taken and now < max(asks_since, silent_since + _silence_allowed_s(session, lobby, now)):

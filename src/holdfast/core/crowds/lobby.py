@@ -132,9 +132,9 @@ class Lobby:
         if self.inside and claim_state in self.callers:  # a guest may now be sent on
             self.wake_usher()
 
-    def note_failure(self, now: float, claim_state: ClaimState, error: Unavailable, *, had_timeout: bool) -> None:
+    def note_failure(self, now: float, claim_state: ClaimState, error: Unavailable, *, was_cut_short: bool) -> None:
         """Take in that a caller's own request has failed, after which the usher asks for the guests."""
-        self.answers.note_failure(self.answers.awaited.pop(claim_state, now), error, had_timeout=had_timeout)
+        self.answers.note_failure(self.answers.awaited.pop(claim_state, now), error, was_cut_short=was_cut_short)
         self.wake_usher()
 
     def may_ask(self, enters: pacer.Pacer) -> bool:

@@ -83,7 +83,7 @@ class Answers:
         self.failure: Unavailable | None = None
         """The error of the last request, if that has failed."""
         self.has_lost_patience = False
-        """Whether a request has failed since the last answer, although no caller's timeout could cut it short."""
+        """Whether a request has failed since the last answer, although no caller's timeout cut it short."""
         self._failing_since = NEVER_S
 
     def note_answer(self, now: float, *, is_taken: bool) -> None:
@@ -93,8 +93,8 @@ class Answers:
         self.has_lost_patience = False
         self._failing_since = NEVER_S
 
-    def note_failure(self, asked_at: float, error: Unavailable, *, had_timeout: bool = False) -> None:
-        if not had_timeout:
+    def note_failure(self, asked_at: float, error: Unavailable, *, was_cut_short: bool = False) -> None:
+        if not was_cut_short:
             self.has_lost_patience = True
         self._failing_since = min(self._failing_since, asked_at)
         self.failure = error

@@ -101,11 +101,11 @@ class Queue:
                 # a timeout would make callers skip work that nobody does.
                 cause = error.__cause__
                 is_busy = isinstance(cause, LostRaces) and (cause.found_taken or claim_state.footprint.waited)
+                is_late = session.runtime.now() >= deadline
                 if lobby is not None and is_busy:
                     lobby.answers.note_answer(session.runtime.now(), is_taken=True)
                 elif lobby is not None:
-                    lobby.note_failure(session.runtime.now(), claim_state, error, had_timeout=deadline < NEVER_S)
-                is_late = session.runtime.now() >= deadline
+                    lobby.note_failure(session.runtime.now(), claim_state, error, was_cut_short=is_late)
                 if is_late and (is_busy or await guests.is_only_crowded(session, claim_state)):
                     raise timeout_of(session, claim_state) from error
                 if not is_busy:
@@ -375,5 +375,5 @@ def _how_to_see(turnstile: Turnstile) -> str:
         "semaphore": "semaphore.holders()",
         "election": "election.leader()",
     }.get(turnstile.kind)
-    # The other kinds are internal locks, such as that of a store's map. No call and no command shows their holders.
+    # No call shows the holders of the other kinds, such as the lock of a store's map.
     return f" ({call} or `holdfast status` shows who has it)" if call else ""

@@ -60,7 +60,7 @@ class Pacer:
         self._waiting: deque[_Waiting] = deque()
         self._answered_at = -NEVER_S
         self._answered_began = -NEVER_S  # when the latest turn began that was answered
-        self._has_lost_patience = False  # whether a turn has used up the patience in vain since then
+        self._has_lost_patience = False  # whether a turn has used up the patience since the last answer
         self._is_held_back = False
         self._is_closed = False
 
