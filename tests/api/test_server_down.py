@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from holdfast import ShardedStore, Unavailable, aio
+from holdfast import OutcomeUnknown, ShardedStore, Unavailable, aio
 from holdfast.routing import outcomes
 from tests.support.apis import Api, go, held
 from tests.support.name_server import NameServer
@@ -101,10 +101,12 @@ def test_a_server_that_is_down_gives_one_cause_and_a_short_traceback(fail: Fail,
 @pytest.mark.parametrize("call", ["get key", "delete key", "incr key", "keys", "count", "clear"])
 def test_a_store_whose_server_is_down_gives_a_short_traceback(kind: Any, call: str) -> None:
     method, *arguments = call.split()
+    # If its time ends during an attempt, a write cannot tell that it was never sent.
+    expected = (Unavailable, OutcomeUnknown) if method in ("delete", "incr", "clear") else Unavailable
 
-    async def error_at(address: str) -> Unavailable:
+    async def error_at(address: str) -> Exception:
         async with held(kind([f"redis://{address}"], replicas=1, write=1, read=1, within_s=0.1)) as store:
-            with pytest.raises(Unavailable) as raised:
+            with pytest.raises(expected) as raised:
                 await go(getattr(store, method)(*arguments))
         return raised.value
 

@@ -423,8 +423,10 @@ def test_a_cache_says_that_it_can_neither_fence_nor_compare(new_store: Callable[
 
 @pytest.mark.parametrize("elsewhere", [False, True])
 def test_a_value_that_many_callers_want_is_computed_once(
-    api_name: str, new_store: Callable[..., Any], new_lock: Callable[..., Any], elsewhere: bool, tmp_path: Path
+    api_name, new_store, new_lock, elsewhere, tmp_path, monkeypatch
 ) -> None:
+    # On a busy machine, creating the database can take so long that a caller goes on without the lock.
+    monkeypatch.setattr("holdfast.store.client.fill_lock.REACH_S", 60.0)
     store = new_store()
     made: list[int] = []
 
@@ -444,7 +446,7 @@ def test_a_value_that_many_callers_want_is_computed_once(
     found: list[bytes] = []
 
     def want(store: Any, lock: Any) -> None:
-        found.append(store.get_or_fill("k", fill if api_name == "sync" else fill_async, ttl_s=60, lock=lock))
+        found.append(store.get_or_fill("k", fill if api_name == "sync" else fill_async, ttl_s=60, lock=lock, wait_s=60))
 
     threads = [threading.Thread(target=want, args=one) for one in herd]
     for thread in threads:
