@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import faulthandler
 import gc
+import itertools
 import re
 import sys
 import tempfile
@@ -21,6 +22,7 @@ from holdfast._insides import other_stacks
 from holdfast.engines.memory import MemoryEngine
 from holdfast.lab.servers import eventually
 from tests.support.client_control import is_any_held
+from tests.support.interruption_points import SignalAt
 
 
 class TimeLimit(BaseException):
@@ -166,3 +168,21 @@ def test_a_time_limit_ends_a_wait(hf: sync.Client, options: dict[str, Any]) -> N
 
 def is_asleep(thread: threading.Thread) -> bool:
     return other_stacks.top_frames()[thread.ident or 0].f_code.co_name in ("get", "sleep")
+
+
+@pytest.mark.parametrize("reentrant", [False, True])
+def test_a_time_limit_before_a_block_has_begun_leaves_its_lease_held(hf: sync.Client, reentrant: bool) -> None:
+    def end_time() -> None:
+        raise TimeLimit
+
+    for place in itertools.count():
+        lease = hf.lock(f"x{place}", reentrant=reentrant).acquire()
+        try:
+            with SignalAt(place, end_time) as interruption, lease:
+                sys.setprofile(None)  # the entry has no further place
+                break
+        except TimeLimit:
+            pass
+        assert lease.is_held, interruption.where
+        lease.release()
+    assert place > 10

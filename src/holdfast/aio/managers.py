@@ -58,8 +58,10 @@ class Released(ABC):
 
     async def __aenter__(self) -> Self:
         block = blocks.entering(self)
-        block.begin(self, self)
         self._begin(block)
+        # This comes last. Python also drops the exit of an interrupted entry, and a block that had begun would take
+        # that for its end, and release what the caller still holds.
+        block.begin(self, self)
         return self
 
     @block_exit
