@@ -81,6 +81,13 @@ class Ledger:
     def _is_inside(self, hold: Hold) -> bool:
         return not hold.releases and self._state(hold) in ("HELD", "UNSURE")
 
+    def _has_joined_in_handler(self, new: Hold, old: Hold) -> bool:
+        """Return whether a handler shares the lease of ``old``, as it can just after a release has been called."""
+        if not new.in_handler or new.lease is None or old.lease is None:
+            return False
+        with self._scheduler.quiet():
+            return bool(new.lease.token == old.lease.token)
+
     def enter(self, new: Hold) -> None:
         """Record an acquisition, and check that there was room for it."""
         self._scheduler.note(new.who, f"holds {new.use.name!r} as v{new.variable}")
@@ -99,7 +106,7 @@ class Ledger:
             others = [one for one in others if one not in own]
             # The work may share a lease that it held during this call, and the shared lease ends when that one does.
             for one in own:
-                if one.let_go_at > new.asked_at:
+                if one.let_go_at > new.asked_at or self._has_joined_in_handler(new, one):
                     new.ends_at, new.asked_at = min(new.ends_at, one.ends_at), min(new.asked_at, one.asked_at)
         if self._is_inside(new):
             inside = [one for one in others if self._is_inside(one)]
