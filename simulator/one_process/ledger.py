@@ -85,6 +85,8 @@ class Ledger:
         """Return whether a handler shares the lease of ``old``, as it can just after a release has been called."""
         if not new.in_handler or new.lease is None or old.lease is None:
             return False
+        if new.use.has("sticky") or old.use.has("sticky"):  # such a lease has no token
+            return False
         with self._scheduler.quiet():
             return bool(new.lease.token == old.lease.token)
 
