@@ -13,6 +13,7 @@ import pytest
 from holdfast import LeaseLost, Misuse, StaleToken, aio, sync
 from holdfast._runtime.threads import drive
 from holdfast.core.partitions import callbacks
+from holdfast.core.partitions.held import HeldPartition
 from holdfast.core.partitions.membership import MemberInfo, member_turnstile, partition_turnstile
 from holdfast.core.partitions.share import ShareBase
 from holdfast.engines.memory import MemoryEngine
@@ -505,3 +506,19 @@ def test_a_partition_lost_at_its_admission_is_claimed_again_and_not_assigned() -
     runtime.renewer_at(*range(5, 20, 5))
     alone.run(20.0)
     assert len(alone.assigned) == 1
+
+
+@pytest.mark.parametrize("has_callbacks", [True, False], ids=["callbacks", "events"])
+def test_a_lease_may_end_just_before_its_partition_is_added(stage, has_callbacks: bool) -> None:
+    told = []
+    tell = (lambda *arguments: told.append(arguments)) if has_callbacks else None
+    member = callbacks.PartitionCallbacks(stage, "p", tell, tell, wake=lambda: None)
+    revoker = stage.start(member.run())
+    held = HeldPartition(6, stage.hold(), None, member.note_end)
+    held.claim_state.watchers.append(held)
+    stage.release(held.claim_state)
+    stage.until(1)  # the revoker hears of the end first
+    member.add(held)
+    member.close()
+    assert stage.finish(revoker).error is None
+    assert (held.phase, told) == ("done", [])

@@ -117,7 +117,11 @@ class PartitionCallbacks(Generic[L]):
         handles_event = self._current is not None and self._reader is self._runtime.strand()
         held = self._current if handles_event else _revoking.get()
         # A task that a callback has started keeps the variable, and a callback may look at another member's share.
-        return held if held is not None and held in self._open.get(held.partition, ()) else None
+        return held if held is not None and self._is_open(held) else None
+
+    def _is_open(self, held: HeldPartition[L]) -> bool:
+        """Return whether an ownership has been added, and is not yet done."""
+        return held in self._open.get(held.partition, ())
 
     def note_end(self, held: HeldPartition[L]) -> None:
         """Have the application told that a lease has ended. Any thread may call this."""
@@ -154,6 +158,9 @@ class PartitionCallbacks(Generic[L]):
                 self._finish(self._finished.popleft())
             while self._changed:
                 held = self._changed.popleft()
+                # Another thread can report an end even before `add`, which then finds that end by itself.
+                if not self._is_open(held):
+                    continue
                 if self._on_assigned is None and self._on_revoked is None:
                     self._advance_events(held)
                 else:
@@ -183,8 +190,6 @@ class PartitionCallbacks(Generic[L]):
 
     def _advance_events(self, held: HeldPartition[L]) -> None:
         """Put a partition's due events into the stream, if anybody reads one."""
-        if held.phase == "done":
-            return
         # An application that leaves from inside its loop over `events()` cannot read any more of them.
         if self._stream is None or self._reader_left:
             if self._must_stop(held):
@@ -206,8 +211,6 @@ class PartitionCallbacks(Generic[L]):
 
     def _advance_callbacks(self, held: HeldPartition[L]) -> None:
         """Queue a partition's next callback, if that is due."""
-        if held.phase == "done":
-            return
         if held.phase == "new" and self._on_assigned is None:
             held.phase = "owned"
         is_first = self._open[held.partition][0] is held
