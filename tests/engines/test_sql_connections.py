@@ -241,8 +241,12 @@ def test_the_first_token_is_fetched_in_the_thread_that_may_be_importing(account:
 
 def test_a_call_ends_while_dns_hangs(account: Account, dns: NameServer, connect: Connect) -> None:
     dns.hang()
-    with pytest.raises(Unavailable):
-        connect(account.url("localhost")).lock("x").acquire(timeout_s=0.3)
+    # On a busy machine, a call's time may be over before its look-up has begun.
+    for _ in range(30):
+        with pytest.raises(Unavailable):
+            connect(account.url("localhost")).lock("x").acquire(timeout_s=0.3)
+        if dns.asked:
+            break
     assert dns.asked == ["localhost"]
 
 

@@ -78,8 +78,12 @@ def test_certificates_are_not_loaded_on_the_event_loop(
 def test_a_call_ends_while_the_name_server_hangs(dns: NameServer, secure: str, connect: Connect) -> None:
     dns.hang()
     client = connect(secure)
-    with pytest.raises(Unavailable, match=r"db\.test"):
-        lock_once(client, 0.3)
+    # On a busy machine, a call's time may be over before its look-up has begun.
+    for _ in range(30):
+        with pytest.raises(Unavailable, match=r"db\.test"):
+            lock_once(client, 0.3)
+        if dns.asked:
+            break
     assert dns.asked == ["db.test"]
     dns.answer()
     lock_once(client)
