@@ -7,8 +7,11 @@ import os
 import signal
 import sqlite3
 import subprocess
+import time
+from pathlib import Path
 from typing import Any
 
+from holdfast.engines.sqlite.file_locks import TRANSACTION, FileBusy, FileLocks, while_busy
 from holdfast.lab.servers import eventually
 
 
@@ -21,10 +24,23 @@ def pause(process: subprocess.Popen[Any], url: str) -> None:
     while True:
         process.send_signal(signal.SIGSTOP)
         wait_stopped(process)
-        if not url.startswith("sqlite://"):
-            return
-        witness = sqlite3.connect(url.removeprefix("sqlite://").partition("?")[0], timeout=0.5)
-        with contextlib.closing(witness), contextlib.suppress(sqlite3.OperationalError):
-            witness.execute("BEGIN IMMEDIATE")
+        if not url.startswith("sqlite://") or _is_writable(Path(url.removeprefix("sqlite://").partition("?")[0])):
             return
         process.send_signal(signal.SIGCONT)
+        time.sleep(0.01)  # lets it end its transaction
+
+
+def _is_writable(path: Path) -> bool:
+    """Try both locks of a transaction. A client takes holdfast's before SQLite's, and releases it later."""
+    with contextlib.closing(sqlite3.connect(path, timeout=0.5)) as witness:
+        try:
+            locks = FileLocks.on(path)
+            try:
+                while_busy(lambda _: locks.take(TRANSACTION, witness), 0.5)
+                witness.execute("BEGIN IMMEDIATE")
+                witness.rollback()
+            finally:
+                locks.release(TRANSACTION, witness)
+        except (FileBusy, sqlite3.OperationalError):
+            return False
+    return True
