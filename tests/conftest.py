@@ -28,6 +28,7 @@ from tests.support.document_stores import *  # noqa: F403
 from tests.support.selection import ByServer, leave_out_repetitions
 
 pytest_plugins = [
+    "tests.support.early_failures",
     "tests.support.failure_reports",
     "tests.support.groups",
     "tests.support.processor_time",
