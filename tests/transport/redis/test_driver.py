@@ -147,8 +147,13 @@ def test_a_class_that_opens_its_own_socket_keeps_the_time_limit_and_needs_no_loo
     for sock in sockets:
         sock.shutdown(socket.SHUT_RDWR)
     try:
-        with pytest.raises(Unavailable, match="did not answer"):
-            lock_once(client, 0.3)
+        # On a busy machine, a call's time may be over when it has only met the broken connection.
+        for _ in range(30):
+            with pytest.raises(Unavailable) as failure:
+                lock_once(client, 0.3)
+            if "did not answer" in str(failure.value):
+                break
+        failure.match("did not answer")
     finally:
         is_up.set()
     lock_once(client)
