@@ -121,6 +121,20 @@ def test_a_look_up_may_take_longer_than_an_attempt(named: Named, connect: Connec
     ping_until_it_works(connect(named.url, patience_s=0.5))
 
 
+@on("mongodb")
+def test_a_retry_gets_the_connection_that_was_opened_for_it(named: Named) -> None:
+    """A ping in the background that borrows it each time leaves each retry with a look-up of its own."""
+    named.dns.delay_s = 1.0
+    named.proxy.slow(0.03)
+    with contextlib.closing(engine_for(named.url).store) as store:  # type: ignore[attr-defined]
+        for _ in range(20):
+            with contextlib.suppress(Unavailable):
+                assert store.rough_time(0.5) is not None
+                return
+            threading.Event().wait(0.01)  # the background comes first
+    pytest.fail("no retry has found an open connection")
+
+
 @on("etcd", "kubernetes", "consul", "minio")
 def test_a_pool_that_died_in_silence_costs_one_attempt(named: Named) -> None:
     engine = engine_for(named.url)

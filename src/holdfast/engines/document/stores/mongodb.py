@@ -6,6 +6,7 @@ Writes and reads go by what a majority of the replica set has on disk, so that a
 from __future__ import annotations
 
 import contextlib
+import math
 import re
 import socket
 import threading
@@ -125,6 +126,7 @@ class MongoStore(ServerStore):
         self._reads = CallGate()
         self._writes = CallGate()
         self._connecting = threading.Lock()
+        self._connected_at = -math.inf  # when `_connect_slowly` last succeeded
 
     def read(self, key: str, timeout_s: float) -> Document | None:
         def find(documents: Any) -> Document | None:
@@ -190,12 +192,13 @@ class MongoStore(ServerStore):
         """Return ``work(collection)``. It runs in a thread, since PyMongo looks names up without a timeout."""
         # A new call reopens a closed store. Its thread must not, since that may outlive the caller and `close`.
         self._is_closed = False
-        until = monotonic() + timeout_s
+        began = monotonic()
+        until = began + timeout_s
         context = copy_context()
         try:
-            return in_own_thread(lambda: context.run(self._attempt, work, until, writes), timeout_s + GRACE_S)
+            return in_own_thread(lambda: context.run(self._attempt, work, began, until, writes), timeout_s + GRACE_S)
         except Overdue:
-            self._timed_out(writes)
+            self._timed_out(began, writes)
             kind = OutcomeUnknown if writes else Unavailable
             silence = f"MongoDB at {self._where} did not answer in time, or its name server did not"
             raise kind(self._why_unreachable() or silence) from None
@@ -209,7 +212,7 @@ class MongoStore(ServerStore):
         reasons = [_reason_of(server) for server in servers if server.error]
         return f"no connection to MongoDB: {'; '.join(reasons)}" if reasons else ""
 
-    def _attempt(self, work: Callable[[Any], T], until: float, writes: bool) -> T:
+    def _attempt(self, work: Callable[[Any], T], began: float, until: float, writes: bool) -> T:
         gate = self._writes if writes else self._reads
         used = SecretUrl(self._url)
         try:
@@ -217,7 +220,7 @@ class MongoStore(ServerStore):
                 result = work(self._documents())
         except PyMongoError as error:
             if isinstance(error, NetworkTimeout):
-                self._timed_out(writes)
+                self._timed_out(began, writes)
             if (client := self._client) is not None and client.topology_description.has_known_servers:
                 self.continuity.is_reached = True  # members answer, though none may be the primary
             failure = _converted(error, writes)
@@ -231,8 +234,11 @@ class MongoStore(ServerStore):
         gate.answered()
         return result
 
-    def _timed_out(self, writes: bool) -> None:
+    def _timed_out(self, began: float, writes: bool) -> None:
         (self._writes if writes else self._reads).timed_out()
+        if self._connected_at >= began:
+            # A connection came too late for this call. Another ping would borrow it just when the retry needs it.
+            return
         with contextlib.suppress(RuntimeError):  # no thread can be started while Python exits
             BackgroundThread(target=self._connect_slowly, name="holdfast-mongodb-connect", daemon=True).start()
 
@@ -243,6 +249,7 @@ class MongoStore(ServerStore):
         try:
             with contextlib.suppress(PyMongoError, HoldfastError), pymongo.timeout(CONNECT_S):
                 call_without_new_trace(lambda: self._documents().database.command("ping"))
+                self._connected_at = monotonic()
         finally:
             self._connecting.release()
 
