@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+import holdfast
 from holdfast import Unavailable
 from holdfast.engines import engine_for
 from holdfast.engines.common.facts import read_facts
@@ -117,8 +118,13 @@ def test_the_second_address_is_used_if_the_server_at_the_first_hangs(named: Name
 
 @on_clients(*ALL)
 def test_a_look_up_may_take_longer_than_an_attempt(named: Named, connect: Connect) -> None:
+    # The first use of an empty store writes several times, which a busy disk cannot do within such short attempts.
+    with holdfast.connect(named.url, patience_s=60.0) as first:
+        first.ping()
+    named.dns.forget()
     named.dns.delay_s = 0.6
     ping_until_it_works(connect(named.url, patience_s=0.5))
+    assert "localhost" in named.dns.asked
 
 
 @on("mongodb")

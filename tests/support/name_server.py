@@ -24,7 +24,13 @@ class NameServer:
         self._answers.set()
         self._real = socket.getaddrinfo
         monkeypatch.setattr(socket, "getaddrinfo", self._look_up)
-        monkeypatch.setattr("holdfast._transport.names._names", {})
+        self._monkeypatch = monkeypatch
+        self.forget()
+
+    def forget(self) -> None:
+        """Forget all look-ups so far, and make holdfast forget their answers."""
+        self.asked.clear()
+        self._monkeypatch.setattr("holdfast._transport.names._names", {})
 
     def hang(self) -> None:
         self._answers.clear()
