@@ -67,6 +67,27 @@ def test_while_writes_hang_only_a_few_calls_open_a_connection(client: Any, monke
     assert store.write("y", "text", None, 60), "one answer opens the gate for all"
 
 
+@pytest.mark.parametrize(
+    ("timeout_s", "times_left_s"),
+    [(0.375, [0.375, None, None, 0.375]), (0.625, [0.625, None] * 2), (2, [2] + [1.5] * 3)],
+)
+def test_a_probe_has_time_for_an_answer(
+    timeout_s: float, times_left_s: list[float | None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Calls follow each other at once, in virtual time. None stands for one that was held back."""
+    waits_s: list[float] = []
+    gate = gates.CallGate()
+    monkeypatch.setattr(gates, "monotonic", lambda: sum(waits_s))
+    monkeypatch.setattr(gate._changed, "wait", waits_s.append)
+    gate.timed_out()
+
+    def call() -> float | None:
+        with contextlib.suppress(holdfast.Unavailable):
+            return gate.wait(timeout_s)
+
+    assert [call() for _ in times_left_s] == times_left_s
+
+
 @pytest.mark.slow
 def test_the_first_read_after_an_election_waits_for_a_majority(tmp_path: Path) -> None:
     """A new primary may show less than the old one had confirmed, which would look like a loss of data."""

@@ -14,6 +14,9 @@ from ....errors import Unavailable
 PROBE_EVERY_S = 0.5
 """How often one call is let through to find out whether the server answers again."""
 
+LEAST_PROBE_S = 0.5
+"""How much time a call must have left, after it has waited, to be that one."""
+
 
 class CallGate:
     """Lets all calls through, except between one that has timed out and the next that is answered."""
@@ -28,14 +31,20 @@ class CallGate:
         if not self._is_hung:
             return timeout_s
         until = monotonic() + timeout_s
+        has_waited = False
         with self._changed:
             while (now := monotonic()) < until:
                 if not self._is_hung:
                     return until - now
-                if now >= self._probe_at:
+                # A probe with a scrap of time fails on a healthy server too, and PyMongo closes its connection.
+                # Retries in step with the probes would then keep the gate shut for ever.
+                may_probe = not has_waited or until - now >= LEAST_PROBE_S
+                if may_probe and now >= self._probe_at:
                     self._probe_at = now + PROBE_EVERY_S
                     return until - now
-                self._changed.wait(min(until, self._probe_at) - now)
+                wake_at = min(until, self._probe_at) if may_probe else until
+                self._changed.wait(wake_at - now)
+                has_waited = True
         raise Unavailable("MongoDB has not answered the previous requests in time, so this one was not sent")
 
     def timed_out(self) -> None:
