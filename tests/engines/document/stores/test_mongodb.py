@@ -88,6 +88,25 @@ def test_a_probe_has_time_for_an_answer(
     assert [call() for _ in times_left_s] == times_left_s
 
 
+def test_a_creation_reports_no_conflict_that_lacks_a_majority(tmp_path: Path) -> None:
+    """The conflict may be with its own first attempt. If no read shows that, the first use refuses a good server."""
+
+    class WithFailPoints(servers.MongoServer):
+        def argv(self) -> list[str]:
+            return [*super().argv(), "--setParameter", "enableTestCommands=1"]
+
+    no_majority = {"failCommands": ["update"], "writeConcernError": {"code": 50, "errmsg": "no majority in time"}}
+    with WithFailPoints(tmp_path) as server, pymongo.MongoClient(server.url) as own:
+        store = stores.MongoStore(own)
+        own.admin.command("configureFailPoint", "failCommand", mode="alwaysOn", data=no_majority)
+        for _ in range(2):
+            with pytest.raises(holdfast.OutcomeUnknown, match="no majority"):
+                store.write("x", "text", None, 60)
+        own.admin.command("configureFailPoint", "failCommand", mode="off")
+        assert store.write("x", "other text", None, 60) is None
+        assert store.read("x", 60).text == "text"
+
+
 @pytest.mark.slow
 def test_the_first_read_after_an_election_waits_for_a_majority(tmp_path: Path) -> None:
     """A new primary may show less than the old one had confirmed, which would look like a loss of data."""

@@ -157,7 +157,9 @@ class MongoStore(ServerStore):
             try:
                 done = documents.update_one(same, [{"$set": fields}], upsert=version is None)
             except DuplicateKeyError:
-                return None
+                # This error hides a failed wait for the majority, without which reads may not show the document yet.
+                # An update that matches nothing waits again, and does report a failure.
+                done = documents.update_one(same, [{"$set": fields}])
             return new if done.matched_count or done.upserted_id is not None else None
 
         return self._call(update, timeout_s, writes=True)
