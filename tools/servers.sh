@@ -34,6 +34,11 @@ if [ "$(uname -sm)" = "Linux x86_64" ]; then
     servers="$servers
 wine                                wine
 "
+    # Debian packages Wine's preloader separately. Without it, a process fails to start (error 1359) whenever Linux
+    # happens to put its heap at an address that Windows reserves.
+    [ ! -e /etc/debian_version ] || servers="$servers
+/usr/lib/wine/wine*-preloader       wine64-preloader
+"
 fi
 # `make test-network` builds a network out of Linux's namespaces.
 if [ "$(uname -s)" = Linux ]; then
