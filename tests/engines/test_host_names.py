@@ -129,7 +129,7 @@ def test_a_look_up_may_take_longer_than_an_attempt(named: Named, connect: Connec
 
 @on("mongodb")
 def test_a_retry_gets_the_connection_that_was_opened_for_it(named: Named) -> None:
-    """A ping in the background that borrows it each time leaves each retry with a look-up of its own."""
+    """If a ping in the background borrowed it each time, each retry would need a look-up of its own."""
     named.dns.delay_s = 1.0
     named.proxy.slow(0.03)
     with contextlib.closing(engine_for(named.url).store) as store:  # type: ignore[attr-defined]

@@ -89,7 +89,7 @@ def test_a_probe_has_time_for_an_answer(
 
 
 def test_a_creation_reports_no_conflict_that_lacks_a_majority(tmp_path: Path) -> None:
-    """The conflict may be with its own first attempt. If no read shows that, the first use refuses a good server."""
+    """The conflict may be with its own first attempt. If no read shows that, `check_backend` refuses the server."""
 
     class WithFailPoints(servers.MongoServer):
         def argv(self) -> list[str]:

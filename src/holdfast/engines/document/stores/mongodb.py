@@ -157,7 +157,7 @@ class MongoStore(ServerStore):
             try:
                 done = documents.update_one(same, [{"$set": fields}], upsert=version is None)
             except DuplicateKeyError:
-                # This error hides a failed wait for the majority, without which reads may not show the document yet.
+                # This error can hide that the wait for a majority failed, so reads may not show the document yet.
                 # An update that matches nothing waits again, and does report a failure.
                 done = documents.update_one(same, [{"$set": fields}])
             return new if done.matched_count or done.upserted_id is not None else None
@@ -239,7 +239,7 @@ class MongoStore(ServerStore):
     def _timed_out(self, began: float, writes: bool) -> None:
         (self._writes if writes else self._reads).timed_out()
         if self._connected_at >= began:
-            # A connection came too late for this call. Another ping would borrow it just when the retry needs it.
+            # `_connect_slowly` succeeded during this call. A second run would borrow the connection from the retry.
             return
         with contextlib.suppress(RuntimeError):  # no thread can be started while Python exits
             BackgroundThread(target=self._connect_slowly, name="holdfast-mongodb-connect", daemon=True).start()

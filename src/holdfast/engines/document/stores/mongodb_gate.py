@@ -15,7 +15,7 @@ PROBE_EVERY_S = 0.5
 """How often one call is let through to find out whether the server answers again."""
 
 LEAST_PROBE_S = 0.5
-"""How much time a call must have left, after it has waited, to be that one."""
+"""The time that a call must have left to be sent as a probe. One that has not waited may have less."""
 
 
 class CallGate:
