@@ -10,6 +10,7 @@ from types import ModuleType
 import pytest
 
 from holdfast import KeyReused, Misuse, NoResult, connect
+from tests.support.releases import since
 
 IMPORTS = """
 import collections, datetime, enum, ipaddress, pathlib, re, uuid
@@ -253,10 +254,12 @@ with holdfast.connect(url) as hf:
 """
 
 
-@pytest.mark.parametrize("release", ["0.1.0", "0.2.0"])
+@pytest.mark.parametrize("release", since("0.1.0"))
 def test_records_are_shared_with_an_earlier_release(deploy, tmp_path, release):
     requests = SAME | DIFFERENT
     results = RIGHT | LOST
+    if release in since("0.3.0"):  # which notes the types of fields
+        results |= LOST_BY_NOTES
     if release == "0.1.0":  # which sees no hidden fields, and stores only JSON
         del requests["hidden"]
         results = {}
@@ -272,4 +275,4 @@ def test_records_are_shared_with_an_earlier_release(deploy, tmp_path, release):
         subprocess.run([sys.executable, "-c", EARLIER_PROCESS], input=orders, text=True, check=True)
         assert {key for key, (_, after) in requests.items() if is_accepted(hf, key, deploy(after))} == set(SAME)
         returned = {key for key, (_, after) in results.items() if comes_back(hf, key, deploy(after))}
-        assert returned == results.keys() - LOST.keys()
+        assert returned == results.keys() & RIGHT.keys()

@@ -83,6 +83,10 @@ OBJECTS = {
         ),
     ],
     "0.2.0": ["(lambda error: setattr(error, 'held_back_s', 2.0) or error)(holdfast.AcquireTimeout('paused'))"],
+    "0.3.0": [
+        "hf.lock('x', ttl_s=__import__('datetime').timedelta(seconds=3))",
+        "module('_util.secret_url').SecretUrl.from_file(URL, 'url.txt')",
+    ],
 }
 """What can be pickled, by the first release that could. `pickled.make` evaluates it."""
 

@@ -11,7 +11,9 @@ import pytest
 
 import holdfast
 from holdfast._runtime.threads import drive
+from holdfast.core import recovery
 from holdfast.engines.postgres.errors import grants
+from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
 from tests.support.peer import Peer
 from tests.support.releases import launcher, since
@@ -116,3 +118,25 @@ def test_a_client_works_without_the_upgrade_while_a_long_transaction_prevents_it
         assert hf.once("order").call(lambda: "first") == "first"
         assert listed_records(hf) == ["done:order"]
         assert server.sql(f"SELECT to_regclass('{schema}.mark')") == [(None,)]
+
+
+@pytest.mark.parametrize("release", since("0.3.0"))
+def test_a_pause_counts_from_the_date_that_an_earlier_release_gave_the_loss(
+    server: PostgresServer, schema: str, release: str
+) -> None:
+    url = url_of(server, schema, "keeper")
+    older = Peer("sync", url, launcher=launcher(release), patience_s=PATIENCE_S)
+    with closing(older), holdfast.connect(url, patience_s=PATIENCE_S) as hf:
+        older.do("evaluate", "hf.lock('x').acquire().release()")
+        continuity = "hf.session.engine.continuity"
+        older.do("evaluate", f"setattr({continuity}, 'recovery_s', 600.0)")
+        # A client ignores a date from before it last heard from the server.
+        older.do("evaluate", f"setattr({continuity}, 'heard_at', {continuity}.heard_at - 300)")
+        older.do("evaluate", f"{continuity}.lost('promoted', life='a', least_age_s=200)")
+        assert older.do("evaluate", "hf.lock('x').try_acquire()") is None
+        hf.ping()
+        hf.session.engine.continuity.recovery_s = 600.0
+        eventually(lambda: drive(recovery.current_pause(hf.session.renewer)))
+        pause = drive(recovery.current_pause(hf.session.renewer))
+        assert pause.why == "promoted"
+        assert pause.left_s < 450

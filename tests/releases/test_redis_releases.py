@@ -11,6 +11,7 @@ import pytest
 
 from holdfast.compat import RedisLock
 from holdfast.engines.redis.engine import RedisEngine
+from holdfast.engines.redis.plain_locks import keys_of
 from holdfast.errors import AcquireTimeout, Misuse
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, State, Turnstile
@@ -22,7 +23,9 @@ from tests.support.releases import launcher, since
 pytestmark = pytest.mark.live
 
 TTL_S = 60.0
+HOUR_US = 3600 * 10**6
 LAST_TOKEN = "holdfast:{:}:t"
+MARKER = "holdfast:{:}:marker"
 
 Connect = Callable[..., Any]
 
@@ -244,6 +247,44 @@ def test_redis_locks_of_two_releases_share_one_queue_and_their_tokens(server: Li
     assert len(later) == 2
     assert min(later) > token
     assert queue_lengths() == []
+
+
+@pytest.mark.parametrize("release", since("0.3.0"))
+def test_redis_locks_of_two_releases_share_the_gaps_for_redis_py(server: LiveRedis, release: str) -> None:
+    keys = keys_of(b"x")
+    connection = f"__import__('redis').Redis.from_url({server.url!r})"
+    their_lock = f"__import__('holdfast.compat').compat.RedisLock({connection}, 'x')"
+    ours = RedisLock(server.client, "x", blocking_timeout=60, thread_local=False)
+    with (
+        contextlib.closing(Peer("sync", server.url, launcher=launcher(release))) as old,
+        ThreadPoolExecutor() as threads,
+    ):
+        old.do("evaluate", f"setattr(peer, 'lock', {their_lock})")
+        with ours:
+            old.order("evaluate", "peer.lock.acquire()")
+            eventually(lambda: server.client.zcard(keys.queue) == 1)
+        assert old.answer()
+        their_gap_at = int(server.client.hget(keys.hash, "gap"))
+        acquisition = threads.submit(ours.acquire)
+        eventually(lambda: server.client.zcard(keys.queue) == 1)
+        server.client.hset(keys.hash, "gap", their_gap_at - HOUR_US)  # so the next gap is due
+        old.do("evaluate", "peer.lock.release()")
+        assert acquisition.result()
+        assert 0 < int(server.client.hget(keys.hash, "gap")) - their_gap_at < HOUR_US
+        assert not server.client.hexists(keys.hash, "foreign")  # each release knows the other's values
+        ours.release()
+
+
+@pytest.mark.parametrize("release", since("0.3.0"))
+def test_the_marker_keeps_the_time_at_which_an_earlier_release_met_the_primary(
+    server: LiveRedis, connect: Connect, release: str
+) -> None:
+    with contextlib.closing(Peer("sync", server.url, launcher=launcher(release))) as old:
+        old.do("acquire", "theirs", TTL_S)
+    theirs = server.client.hmget(MARKER, "met", "host")
+    assert None not in theirs
+    assert connect(server.url).lock("ours").try_acquire() is not None
+    assert server.client.hmget(MARKER, "met", "host") == theirs
 
 
 def test_an_unknown_layout_cannot_be_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,6 +21,7 @@ from holdfast.lab.servers.redis import RedisServer
 from holdfast.store.data.map import StoreMap
 from holdfast.store.maintenance import copying, purging
 from holdfast.store.maintenance.bookmark import Bookmark
+from holdfast.store.node.packing import key_prefix
 from tests.support.releases import RELEASES, archive, launcher, since
 
 pytestmark = pytest.mark.live
@@ -264,3 +265,27 @@ def test_the_bookmark_of_an_older_releases_repair_is_read(
     monkeypatch.setattr(Bookmark, "load", load_and_record)
     StoreAdmin(None, NAME, map=StoreMap.static(urls(nodes), name=NAME)).repair()
     assert saved in loaded
+
+
+CACHE_REPAIR = """
+import sys, holdfast
+
+with holdfast.ShardedStore(sys.argv[1:], name="upgraded", replicas=2, write=1, read=1, within_s=20.0) as store:
+    store.set("k", b"old")
+    holdfast.StoreAdmin(None, "upgraded", map=store.map()).repair()
+"""
+
+
+@pytest.mark.parametrize("release", since("0.3.0"))
+def test_an_evicted_marker_comes_back_from_the_spare_of_an_older_release(tmp_path: Path, release: str) -> None:
+    prefix = key_prefix(NAME).decode()
+    with QuorumServers(tmp_path, "--maxmemory", "40mb", "--maxmemory-policy", "allkeys-lru", count=3) as nodes:
+        node = nodes.servers[0]
+        node.command("SETRANGE", "ballast", str(31 << 20), "x")  # only a node that is nearly full gets a spare
+        addresses = list(urls(nodes).values())
+        subprocess.run([*launcher(release), sys.executable, "-c", CACHE_REPAIR, *addresses], check=True)
+        assert node.command("PERSIST", f"{prefix}spare") == b":1\r\n"
+        marker = node.command("GET", f"{prefix}node")
+        node.command("DEL", f"{prefix}node")
+        StoreAdmin(None, NAME, map=StoreMap.static(addresses, name=NAME, replicas=2, write=1, read=1)).status()
+        assert node.command("GET", f"{prefix}node") == marker
