@@ -24,8 +24,7 @@ class Stay:
     since: float
     until: float
     weight: int
-    caller: object
-    """Whoever sent the claim."""
+    claim_id: str
 
 
 class Refusal(NamedTuple):
@@ -34,7 +33,8 @@ class Refusal(NamedTuple):
     call: Call
     turnstile: Turnstile
     weight: int
-    caller: object
+    claim_id: str | None
+    """The last claim that the call sent. An earlier claim that it has given up can really keep it out."""
 
 
 def check(
@@ -61,7 +61,7 @@ def _was_taken(refusal: Refusal, stays: Iterable[Stay]) -> bool:
     room = refusal.turnstile.capacity - refusal.weight
     changes: list[tuple[float, int]] = []
     for stay in stays:
-        if stay.caller != refusal.caller and _overlaps(refusal.call, stay.since, stay.until):
+        if stay.claim_id != refusal.claim_id and _overlaps(refusal.call, stay.since, stay.until):
             if stay.weight > room:
                 return True
             changes += [(stay.since, stay.weight), (stay.until, -stay.weight)]

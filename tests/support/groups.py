@@ -52,7 +52,12 @@ GROUPS = (
         without("outage_of_all_nodes"),
     ),
     Group("store", 20, ("store/client", "store/data", "store/node", "store/protocol"), without("test_bulk")),
-    Group("simulator", 20, ("simulator/test_seeds.py",), rf"\[(memory|store)-(?!redis|{LONG_WORKLOADS}).*-1\]"),
+    Group(
+        "simulator",
+        20,
+        ("simulator/test_seeds.py", "simulator/test_recovery.py"),
+        rf"\[(memory|store)-(?!redis|{LONG_WORKLOADS}).*-1\]|busy_is_true\[(5|8|21)\]",
+    ),
     Group("one process", 10, ("one_process/test_programs.py",), r"test_no_seed_shows_a_fault\[1\]"),
     Group("ownership", 5, ("programs/test_drawn.py", "programs/test_ownership.py")),
     Group("examples", 9, ("docs/test_examples.py", "docs/test_guarantees.py")),
