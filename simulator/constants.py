@@ -50,13 +50,9 @@ CORE: Choices = {
 CROWDS: Choices = {
     "core.crowds.guests.OWN_CLAIMS": (0, 2),
     "core.crowds.lobby.LEAST_AT_ONCE": (1, 2, 4),
-    "core.crowds.overload.GIVE_UPS": (1, 2, 4),
     "core.crowds.overload.LASTS_S": (0.1, 0.5, 1.5),
     "core.crowds.questions.FEW_CLAIMS": (0, 4),
     "core.crowds.usher.SURVEYED_FROM": (2, 4, 8),
-    "core.crowds.usher.ALARMS_FROM": (2, 32),
-    "core.crowds.congestion.ENTERS": (0, 8),
-    "core.crowds.congestion.LOCKS": (1, 8),
 }
 """The thresholds of overload. Only runs about crowds draw them, since the others check the exact order of a queue."""
 

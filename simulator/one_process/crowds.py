@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from holdfast.core.crowds.overload import LONG_QUEUES
+from holdfast.engines.redis.engine import CAPABILITIES
 
 from ..constants import CROWDS, modules_with
 
@@ -16,4 +16,4 @@ def lower_thresholds(seed: int) -> None:
         value = random.choice(values)
         for module in modules_with(key):
             setattr(module, key.rpartition(".")[2], value)
-    LONG_QUEUES["redis"] = random.choice((0, 0, 1, 2))
+    object.__setattr__(CAPABILITIES, "long_queue", random.choice((0, 0, 1, 2)))

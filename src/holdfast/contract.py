@@ -29,7 +29,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Literal, Protocol, TypeVar, cast, runtime_checkable
 
-from ._util.pickling import by_name
+from ._util.pickling import by_name, local_field
 from .continuity import Continuity
 from .errors import HoldfastError, OutcomeUnknown, Unavailable
 from .model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Signal, Snapshot, Turnstile
@@ -102,6 +102,13 @@ class Capabilities:
     """How long a claim that nobody renews may outlast its ``remaining_s``."""
     anchors_partitions: bool = False
     """Whether the claim on a partition may last as long as its member's, unless it is released."""
+    # The next fields only steer a connected client. An earlier release would refuse a pickle that has them.
+    long_queue: int = local_field(64)
+    """About how many waiters in one queue halve the rate of its hand-overs. Further callers wait in their process."""
+    connections: int | None = local_field(None)
+    """How many requests of one client the engine carries at a time, if that is few."""
+    shows_all_claims: bool = local_field(True)
+    """Whether a lease is certainly lost if a look at its lock does not show it."""
 
 
 with_all_features = partial(Capabilities, fair=True, weighted=True, signals=True, cells=True, groups=True)

@@ -67,7 +67,7 @@ def test_a_number_that_ends_before_its_first_use_is_neither_returned_nor_kept(ho
     monkeypatch.setattr(worker_ids, "REST_S", 100.0)
 
     async def scenario(hf: Any) -> None:
-        hf.engine.capabilities = dataclasses.replace(hf.engine.capabilities, engine="a server")
+        hf.engine.capabilities = dataclasses.replace(hf.engine.capabilities, scope="fleet")
         taking = asyncio.create_task(hf.worker_id("w", 1, timeout_s=0))
         await hf.clock.advance(0)
         if how == "lost":

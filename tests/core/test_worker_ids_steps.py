@@ -19,9 +19,9 @@ def start(stage, count, timeout_s=0, name="w"):
 
 
 @pytest.mark.parametrize(("taken", "looks"), [(0, 8), (8, 16), (16, 20)])
-@pytest.mark.parametrize(("engine", "rest_s"), [("memory", 0.002), ("redis", 1)])
-def test_only_the_smallest_free_number_is_asked_for_and_then_rests(new_stage, taken, looks, engine, rest_s):
-    stage = new_stage(engine=engine)
+@pytest.mark.parametrize(("scope", "rest_s"), [("process", 0.002), ("fleet", 1)])
+def test_only_the_smallest_free_number_is_asked_for_and_then_rests(new_stage, taken, looks, scope, rest_s):
+    stage = new_stage(scope=scope)
     for number in range(taken):
         stage.rival(lock(number))
     assert stage.finish(start(stage, 20)).ended_at == rest_s
@@ -42,7 +42,7 @@ def test_a_full_range_is_tried_each_second_and_at_the_timeout(stage):
 
 @pytest.mark.parametrize("error", [AcquireTimeout, Misuse, Cancelled])
 def test_a_loss_a_close_or_an_interrupt_ends_the_rest_without_a_number(new_stage, error):
-    stage = new_stage(engine="redis")
+    stage = new_stage(scope="fleet")
     resting = start(stage, 1)
     if error is Cancelled:
         stage.cancel(resting)

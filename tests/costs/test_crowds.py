@@ -31,6 +31,7 @@ def requests(monkeypatch):
 async def costs(url, totals, callers, give_ups):
     """Return by how much ``totals`` grow in `GRANTS` grants. Before each, the oldest ``give_ups`` are replaced."""
     async with aio.connect(url, patience_s=60) as client:
+        client.session.long_queue = 32
         lock = client.lock(f"crowd of {callers}", **({} if client.capabilities.ttl_s else {"ttl_s": 600}))
         lease = await lock.acquire()
         waits = collections.deque()
@@ -65,7 +66,6 @@ async def costs(url, totals, callers, give_ups):
 @pytest.mark.parametrize("engine", ["redis", "postgres", "zookeeper", "etcd", "quorum", "mysql", "mongodb", "sqlite"])
 def test_a_grant_costs_no_more_among_a_thousand_that_give_up_than_among_eight(engine, request, requests, monkeypatch):
     # A slow machine must neither end the overload nor add the usher's looks.
-    monkeypatch.setattr(overload, "GIVE_UPS_WITHIN_S", 3600)
     monkeypatch.setattr(overload, "LASTS_S", 3600)
     monkeypatch.setattr(usher, "SURVEY_EVERY_S", 3600)
     with contextlib.ExitStack() as stack:

@@ -90,7 +90,7 @@ def shape(thing: Any) -> Any:
     if not kind.__module__.startswith("holdfast.") or isinstance(thing, str | int):
         return thing
     if dataclasses.is_dataclass(thing):
-        parts = {one.name: getattr(thing, one.name) for one in dataclasses.fields(thing)}
+        parts = {one.name: getattr(thing, one.name) for one in dataclasses.fields(thing) if "local" not in one.metadata}
     elif isinstance(thing, tuple):
         parts = thing._asdict()  # type: ignore[attr-defined]
     elif isinstance(thing, Exception):

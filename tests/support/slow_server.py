@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import selectors
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from typing import Any
-from unittest import mock
 
 from holdfast import aio
 from holdfast._runtime.asyncio_tasks import AsyncioRuntime
 from holdfast.contract import Request
-from holdfast.core.crowds.overload import LONG_QUEUES
 from holdfast.core.session import Session
 from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import OutcomeUnknown
@@ -44,7 +43,7 @@ class SlowServer:
 
     def __init__(self, loop: VirtualLoop, long_queue: int) -> None:
         self.engine = MemoryEngine(loop.time, lambda: loop.now * 1e6)
-        self._long_queue = long_queue
+        self.engine.capabilities = replace(self.engine.capabilities, long_queue=long_queue)
         self.served = 0
         self.hangs = 0  # how many of the next requests are never answered
         self._loop = loop
@@ -70,8 +69,7 @@ class SlowServer:
         class Client(aio.Client):
             def _new_session(self) -> Session:
                 runtime = AsyncioRuntime(link, server._loop.time)
-                with mock.patch.dict(LONG_QUEUES, memory=server._long_queue):
-                    return Session(server.engine, runtime, patience_s=PATIENCE_S, owner="", hooks=hooks)
+                return Session(server.engine, runtime, patience_s=PATIENCE_S, owner="", hooks=hooks)
 
         return Client(self.engine)
 

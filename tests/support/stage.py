@@ -263,7 +263,6 @@ class Stage:
         assert not session.sole_callers
         assert not session.tries.questions
         assert not session.looks.questions
-        assert not session.congestion.turns.under_way
         assert not self.renewer.unreleased
         assert not self.renewer.losses.long_leases
         assert not self.renewer.enters.under_way

@@ -6,7 +6,7 @@ Only the arguments that created the object are pickled. The other process makes 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import fields
+from dataclasses import field, fields
 from functools import partial
 from operator import call
 from typing import Any, NoReturn, Self, TypeVar
@@ -14,6 +14,9 @@ from typing import Any, NoReturn, Self, TypeVar
 from ..errors import HoldfastError, Misuse
 
 T = TypeVar("T", bound=type)
+V = TypeVar("V")
+
+LOCAL = "local"
 
 
 class OneInProcess:
@@ -42,6 +45,11 @@ class StaysInProcess(OneInProcess):
         )
 
 
+def local_field(default: V) -> V:
+    """Declare a field that means nothing to another process. It is not compared, and `by_name` leaves it out."""
+    return field(default=default, compare=False, metadata={LOCAL: True})
+
+
 def by_name(kind: T) -> T:
     """Have a dataclass pickled as a call with keywords, so that it can gain fields: at its end, and with defaults.
 
@@ -49,7 +57,8 @@ def by_name(kind: T) -> T:
     """
 
     def as_call(self: Any) -> tuple[Any, ...]:
-        names = [field.name for field in fields(self) if field.init and getattr(self, field.name) != field.default]
+        settings = [field for field in fields(self) if field.init and LOCAL not in field.metadata]
+        names = [field.name for field in settings if getattr(self, field.name) != field.default]
         return call, (partial(self.__class__, **{name: getattr(self, name) for name in names}),)
 
     def set_state(self: Any, state: list[Any] | dict[str, Any]) -> None:

@@ -28,6 +28,12 @@ T = TypeVar("T")
 LEAST_TRY_S = 0.25
 """The shortest timeout for one attempt of a request."""
 
+SLOWER_REPLY = 3
+"""After a reply, no attempt is given up until this many times the reply's duration have passed.
+
+A saturated server still executes the attempts that were given up. Their retries would keep it saturated for good.
+"""
+
 SWITCH_S = 3.0
 """For this long, the pauses between the attempts during a planned failover stay below `SWITCH_PAUSE_S`."""
 
@@ -67,6 +73,7 @@ class EngineClient:
             partial(_deliver_to, weakref.ref(self)),
             partial(_resync, weakref.ref(self)),
         )
+        self._replies_due_at = -NEVER_S
         self._first_listens = Pacer(runtime, self.patience, LISTENS_AT_ONCE)
         # In a forked child, this says why the parent's leases cannot be used. In any other process it is empty.
         self.abandoned = ""
@@ -116,8 +123,12 @@ class EngineClient:
         while True:
             # If the connection is dead, half of the time is left for a retry on a new one.
             timeout_s = max(left_s / 2, LEAST_TRY_S)
+            if self._replies_due_at > sent + timeout_s:
+                timeout_s = max(timeout_s, min(self._replies_due_at - sent, self.patience_s / 2))
             try:
                 result = await attempt(timeout_s)
+                now = self.runtime.now()
+                self._replies_due_at = max(self._replies_due_at, now + SLOWER_REPLY * (now - sent))
                 continuity = self.patience.continuity
                 continuity.is_reached = True
                 continuity.heard_at = max(continuity.heard_at, started)

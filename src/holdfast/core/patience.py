@@ -7,6 +7,14 @@ from ..model import NEVER_S
 
 PATIENCE_S = 5.0
 
+NO_WAIT = -NEVER_S
+"""The deadline of a caller with ``timeout_s=0``. It does not wait for the lock, but it does wait for the engine."""
+
+
+def requests_until(deadline: float) -> float:
+    """Return when the requests of a caller are given up that waits for a lock until ``deadline``."""
+    return NEVER_S if deadline == NO_WAIT else deadline
+
 
 class Patience:
     """The option ``patience_s``. Unless that was given, a caller's own timeout counts if the fault can pass."""

@@ -16,7 +16,7 @@ from .claim_state import ClaimState
 from .crowds import questions
 from .locks import detaching
 from .locks import lease as leases
-from .locks.options import QUEUE, check_ttl, deadline, timeout_until
+from .locks.options import QUEUE, check_ttl, lock_deadline, timeout_until
 from .session import Session
 
 PREFIX = "semaphore:rate:"
@@ -66,7 +66,7 @@ def _new_permit(session: Session, rules: RateLimitRules) -> ClaimState:
 
 async def wait(session: Session, rules: RateLimitRules, timeout_s: float | None) -> None:
     """Wait until the limit allows one more call. Raises `RateLimited` after ``timeout_s``."""
-    give_up_at = deadline(session.runtime, timeout_s)
+    give_up_at = lock_deadline(session.runtime, timeout_s)
     while True:
         permit = _new_permit(session, rules)
         try:

@@ -98,7 +98,7 @@ async def _free_locks(session: Session, name: str, numbers: range) -> list[Turns
 
 async def _rest(session: Session, claim_state: ClaimState) -> None:
     try:
-        if session.engine.capabilities.engine == "memory":
+        if session.engine.capabilities.scope == "process":  # all holders share one clock
             # A sleep moves the simulated clock of a test at once. A wait would first take a real second.
             await session.runtime.sleep(MEMORY_REST_S)
         else:

@@ -24,6 +24,7 @@ CAPABILITIES = with_all_features(
     token_source="each fencing token is the process's clock in µs, or the previous token + 1 if that is higher",
     min_ttl_s=0.01,
     max_value_bytes=1 << 30,
+    long_queue=8192,
 )
 
 

@@ -16,7 +16,7 @@ from ..core.claim_state import ClaimState
 from ..core.election import Candidacy, Candidate, ElectionRules, Leader, LeadershipBase
 from ..core.hand_over import HandOverRequest
 from ..core.locks import lease as leases
-from ..core.locks.options import deadline, timeout_until
+from ..core.locks.options import lock_deadline, timeout_until
 from ..core.session import Session
 from ..errors import timed_wait
 from .lease import Lease
@@ -60,7 +60,7 @@ class Election:
         caller is no longer a candidate.
         """
         session = self._client.session
-        give_up_at = deadline(session.runtime, in_seconds(timeout_s))
+        give_up_at = lock_deadline(session.runtime, in_seconds(timeout_s))
         with timed_wait(session.runtime.now):
             while True:
                 claim_state = elections.candidate(session, self._rules, payload)

@@ -3,6 +3,7 @@
 import asyncio
 import collections
 import contextlib
+import dataclasses
 import itertools
 
 import pytest
@@ -10,7 +11,6 @@ from prometheus_client import CollectorRegistry
 
 import holdfast
 from holdfast import AcquireTimeout, Misuse, Unavailable, aio, hooks
-from holdfast.core.crowds import overload
 from holdfast.engines.memory import MemoryEngine
 from tests.support import slow_server
 from tests.support.slow_server import COST_S, PATIENCE_S
@@ -179,16 +179,15 @@ def test_the_metric_shows_who_waits_inside_and_all_are_in_the_queue_two_seconds_
     run(scenario)
 
 
-@pytest.mark.parametrize(("give_ups", "queued"), [(overload.GIVE_UPS - 1, 10), (overload.GIVE_UPS + 1, 4)])
-def test_callers_wait_inside_once_others_give_up_in_numbers(give_ups, queued):
+def test_callers_that_have_given_up_keep_nobody_out_of_the_queue():
     async def scenario(server, client):
         async with server.connect() as other, other.lock("x"):
-            impatient = start(lambda _: client.lock("x").acquire(), give_ups)
+            impatient = start(lambda _: client.lock("x").acquire(), 50)
             await asyncio.sleep(1)
             await cancel(impatient)
             waits = start(lambda _: client.lock("x").acquire(), 10)
             await asyncio.sleep(0.5)
-            assert len(await other.lock("x").waiters()) == queued
+            assert len(await other.lock("x").waiters()) == 10
             await cancel(waits)
 
     run(scenario, long_queue=1000)
@@ -257,7 +256,7 @@ def test_a_crowd_learns_of_an_outage_as_soon_as_one_caller_does(timeout_s):
         server.hangs = 10**6
         waits = start(lambda _: client.lock("x").acquire(timeout_s), 200)
         assert {type(error) for error in await asyncio.gather(*waits, return_exceptions=True)} == {Unavailable}
-        assert now() < (PATIENCE_S if timeout_s is None else timeout_s) + 2
+        assert now() < (timeout_s or PATIENCE_S) + 2
 
     run(scenario)
 
@@ -406,19 +405,19 @@ def test_the_time_to_retry_counts_the_callers_that_wait_inside():
     run(scenario)
 
 
-def test_a_crowd_that_is_spread_over_many_locks_is_served_after_its_first_seconds():
+@pytest.mark.parametrize("names", [1, 50, 10_000])
+def test_a_server_that_a_rush_has_saturated_serves_the_steady_calls_again(names):
     async def scenario(server, client):
-        grants = []
-
         async def caller(number):
-            await asyncio.sleep(number / 200)
-            with contextlib.suppress(AcquireTimeout):
-                async with client.lock(str(number % 50), timeout_s=1):
-                    grants.append(now())
+            await asyncio.sleep(arrivals[number])
+            async with client.lock(str(number % names), timeout_s=1):
+                pass
 
-        outcomes = await asyncio.gather(*start(caller, 2400), return_exceptions=True)
-        assert set(outcomes[1000:]) == {None}
-        assert sum(10 < at <= 12 for at in grants) >= 0.6 * 2 / (2 * COST_S)
+        # The server can grant 50 locks a second.
+        arrivals = [number / 150 for number in range(600)] + [4 + number / 25 for number in range(200)]
+        outcomes = await asyncio.gather(*start(caller, len(arrivals)), return_exceptions=True)
+        assert outcomes[:600].count(None) >= 100
+        assert set(outcomes[-100:]) == {None}
 
     run(scenario)
 
@@ -478,22 +477,18 @@ def test_a_crowd_of_jobs_stops_being_skipped_soon_after_an_outage_begins():
     run(scenario)
 
 
-@pytest.mark.parametrize("give_ups", [0, 20])
-def test_an_event_loop_that_ends_amid_a_crowd_leaves_no_claim(give_ups):
+@pytest.mark.parametrize(("long_queue", "queued"), [(1000, 40), (4, 4)])
+def test_an_event_loop_that_ends_amid_a_crowd_leaves_no_claim(long_queue, queued):
     async def join(count, queued):
         waits = start(lambda _: client.lock("x", ttl_s=600).acquire(), count)
         while len(await client.lock("x").waiters()) < queued:  # noqa: ASYNC110 (no event tells of this)
             await asyncio.sleep(0)
         return waits
 
-    async def main():
-        if give_ups:
-            await cancel(await join(give_ups, give_ups))
-        await join(40, 4 if give_ups else 40)
-
     engine = MemoryEngine()
+    engine.capabilities = dataclasses.replace(engine.capabilities, long_queue=long_queue)
     client = aio.Client(engine)
     with holdfast.Client(engine) as holder, holder.lock("x"):
-        asyncio.run(main())
+        asyncio.run(join(40, queued))
         assert holder.lock("x").waiters() == []
     asyncio.run(client.aclose())

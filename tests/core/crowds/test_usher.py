@@ -4,14 +4,14 @@ import pytest
 
 from holdfast import model
 from holdfast.contract import LostRacesUnwritten
-from holdfast.core.crowds import alarms, guests, usher
+from holdfast.core.crowds import guests, usher
 from holdfast.core.crowds.lobby import Guest
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks import waiting
 from holdfast.errors import AcquireTimeout, Misuse, Unavailable
 from holdfast.model import NEVER_S, Signal, Turnstile
 from tests.support.scripted import LOCK, START_S, reply_lost, unavailable
-from tests.support.stage import TRUSTED_S, TTL_S, Cancelled, fails, named, since_start
+from tests.support.stage import TRUSTED_S, TTL_S, Cancelled, fails, since_start
 
 PERMITS = Turnstile("semaphore", "x", 2)
 
@@ -79,23 +79,16 @@ def test_a_claim_goes_on_with_the_deadline_the_renewal_and_the_doubt_of_its_plac
     assert (since_start(heir.validity.deadline), since_start(heir.wake_at)) == (TRUSTED_S, renewed_at)
 
 
-@pytest.mark.parametrize("size", [3, usher.ALARMS_FROM])
-@pytest.mark.parametrize("refused_threads", [set(), {"alarms"}])
-def test_guests_time_out_on_time_and_the_last_waits_until_the_places_have_left(stage, size, refused_threads):
+@pytest.mark.parametrize("size", [3, 32])
+def test_guests_time_out_on_time_and_the_last_waits_until_the_places_have_left(stage, size):
     lobby = overloaded(stage, until=7)
-    stage.refused_threads = refused_threads
     stage.latency_s = 0.125
     tasks = crowd(stage, size, timeout_s=6.25)
-    stage.until(6)
-    has_alarms = size == usher.ALARMS_FROM and not refused_threads
-    assert len(stage.running("alarms")) == has_alarms
-    assert since_start(tasks[0].wake_at) == 6.25 + has_alarms * alarms.LATEST_S
     stage.until(9)
     assert [task.outcome for task in tasks[:-1]] == [(AcquireTimeout, 6.25)] * (size - 1)
     assert stage.times("leave")[0] == 6.25
     assert tasks[-1].ended_at == pytest.approx(stage.times("leave")[-1] + 0.135, abs=0.011)
     assert not lobby.leaving
-    assert not lobby.alarms
     assert not lobby.places
     assert not lobby.inside
     assert not lobby.answers.awaited
@@ -118,24 +111,18 @@ def test_a_guest_that_comes_in_an_outage_fails_after_its_patience_or_its_grace(s
 
 
 @pytest.mark.parametrize(
-    ("came_at", "timeout_s", "is_crowded", "outcome"),
+    ("came_at", "timeout_s", "outcome"),
     [
-        (0, None, False, (Unavailable, 0.5 + TTL_S + 5)),
-        (0, 12, False, (AcquireTimeout, 12)),
-        (0, 12.5, False, (Unavailable, 13.5)),
-        (1, 0.25, False, (AcquireTimeout, 1.25)),
-        (1, 0.5, False, (Unavailable, 2.5)),
-        (1, None, False, (Unavailable, 6)),
-        (1, 4, True, (AcquireTimeout, 5)),
-        (1, 4.5, True, (Unavailable, 6.5)),
+        (0, None, (Unavailable, 0.5 + TTL_S + 5)),
+        (0, 12, (AcquireTimeout, 12)),
+        (0, 12.5, (Unavailable, 12.5)),
+        (1, 0.25, (Unavailable, 2.25)),
+        (1, None, (Unavailable, 6)),
+        (1, 4, (Unavailable, 6)),
     ],
 )
-def test_a_guest_learns_of_an_outage_when_a_caller_with_its_own_claim_would(
-    stage, monkeypatch, came_at, timeout_s, is_crowded, outcome
-):
-    """The engine falls silent with the usher's first look, after half a second."""
-    if is_crowded:
-        monkeypatch.setattr(usher, "ALARMS_FROM", 2)
+def test_a_guest_learns_of_an_outage_when_a_caller_with_its_own_claim_would(stage, came_at, timeout_s, outcome):
+    """The engine falls silent with the usher's first check, after half a second."""
     overloaded(stage)
     stage.acquire(ttl_s=600)
     stage.until(0)
@@ -144,8 +131,10 @@ def test_a_guest_learns_of_an_outage_when_a_caller_with_its_own_claim_would(
     task = stage.acquire(timeout_s=timeout_s)
     stage.until(came_at)
     stage.down = True
+    stage.until(came_at + 0.125)
+    stage.acquire()
     assert stage.finish(task).outcome == outcome
-    if outcome[0] is Unavailable and task.ended_at >= 6:
+    if outcome[0] is Unavailable and task.ended_at >= 7:
         assert str(task.error.__cause__) == "scripted"
 
 
@@ -158,63 +147,26 @@ def test_a_guest_does_not_time_out_before_the_engine_has_said_that_the_lock_is_t
     assert stage.finish(task).outcome == outcome
 
 
-@pytest.mark.parametrize(
-    ("congested_until", "heard_at", "giving_up_until", "answered_at", "outcome"),
-    [
-        (9, 0, 0, None, (AcquireTimeout, 0.25)),
-        (0.25, 0, 0, None, (Unavailable, 1.25)),
-        (9, -4.75, 0, None, (Unavailable, 1.25)),
-        (0, 0, 9, 0, (AcquireTimeout, 0.25)),
-        (0, 0, 9, None, (Unavailable, 1.25)),
-        (0, 0, 0.25, 0, (Unavailable, 1.25)),
-        (0, 0, 0, 1, (AcquireTimeout, 1.25)),
-    ],
-)
-def test_a_guest_without_an_answer_times_out_only_if_the_engine_answers_others(
-    stage, congested_until, heard_at, giving_up_until, answered_at, outcome
-):
+@pytest.mark.parametrize("is_job", [False, True])
+@pytest.mark.parametrize(("taken_at", "outcome"), [(0, (AcquireTimeout, 0.25)), (-0.125, (Unavailable, 1.25))])
+def test_a_guest_times_out_only_if_the_lock_was_taken_during_its_call(stage, is_job, taken_at, outcome):
     lobby = overloaded(stage)
-    stage.session.congestion.until = START_S + congested_until
-    stage.continuity.heard_at = START_S + heard_at
-    lobby.overload.giving_up_until = START_S + giving_up_until
     stage.latency_s = 2
-    task = stage.acquire(timeout_s=0.25)
+    task = stage.acquire(timeout_s=0.25, is_job=is_job)
     stage.acquire()
-    if answered_at is not None:
-        stage.until(answered_at)
-        lobby.answers.note_answer(stage.time, is_taken=False)
+    lobby.answers.note_answer(stage.time, taken_at=START_S + taken_at)
     assert stage.finish(task).outcome == outcome
 
 
-@pytest.mark.parametrize(
-    ("crowded_by", "has_waited", "is_taken", "silent_s", "refusal"),
-    [
-        ("usher", False, True, 0.5, ""),
-        ("usher", False, True, 1, "in 1.0 s"),
-        ("usher", False, False, 0, "too many"),
-        ("usher", True, False, 9, ""),
-        ("congestion", False, None, 0, "too many"),
-        ("nothing", False, None, 0, ""),
-        ("nothing", False, False, 9, ""),
-    ],
-)
-def test_a_job_is_skipped_in_a_crowd_only_if_its_lock_is_known_to_be_taken(
-    stage, crowded_by, has_waited, is_taken, silent_s, refusal
-):
-    claim = stage.claim()
-    claim.footprint.waited = has_waited
-    stage.session.congestion.until = START_S + (crowded_by == "congestion")
-    if is_taken is not None:
-        lobby = guests.lobby_of(stage.session, claim)
-        lobby.answers.is_taken = is_taken
-        lobby.answers.look_asked_at = START_S - silent_s
-        if crowded_by == "usher":
-            lobby.vacancy.clear()
-    if refusal:
-        with pytest.raises(Unavailable, match=refusal):
-            guests.refuse_to_skip(stage.session, claim)
-    else:
-        guests.refuse_to_skip(stage.session, claim)
+def test_guests_that_came_after_the_last_answer_share_one_request_at_their_timeout(stage):
+    overloaded(stage)
+    crowd(stage, 2)
+    stage.until(0.125)
+    stage.calls.clear()
+    tasks = crowd(stage, 20, timeout_s=0.125)
+    stage.until(0.375)
+    assert {task.outcome for task in tasks} == {(AcquireTimeout, 0.25 + guests.POLL_S)}
+    assert stage.ops() == ["renew"]
 
 
 @pytest.mark.parametrize(
@@ -231,14 +183,13 @@ def test_a_failed_request_counts_as_a_timeout_only_by_a_fresh_answer_to_the_ushe
     stage, has_usher, has_guests, is_taken, silent_s, outcome
 ):
     lobby = overloaded(stage)
-    lobby.answers.note_answer(START_S - silent_s, is_taken=is_taken)
+    lobby.answers.note_answer(START_S, taken_at=START_S - silent_s if is_taken else -NEVER_S)
     if has_usher:
         lobby.vacancy.clear()
     if has_guests:
         lobby.inside.add(stage.claim())
-    assert stage.outcome(guests.is_only_crowded(stage.session, stage.claim())) == pytest.approx(outcome, abs=0.03)
-    stage.session.congestion.until = NEVER_S
-    assert stage.run(guests.is_only_crowded(stage.session, stage.claim()))
+    question = guests.is_only_crowded(stage.session, stage.claim(), asked_at=START_S - 0.75)
+    assert stage.outcome(question) == pytest.approx(outcome, abs=0.03)
 
 
 def test_a_claim_that_others_must_see_or_that_may_be_queued_has_no_lobby(stage):
@@ -253,19 +204,18 @@ def test_a_claim_that_others_must_see_or_that_may_be_queued_has_no_lobby(stage):
         assert guests.lobby_of(stage.session, claim) is None
 
 
-@pytest.mark.parametrize(("timeout_s", "entered_at"), [(None, [1.25, 1.375, 1.5]), (4, [1.25, 1.375, 1.5]), (2.25, [])])
-def test_after_an_overload_guests_queue_one_by_one_unless_half_of_their_time_is_gone(stage, timeout_s, entered_at):
-    lobby = overloaded(stage, until=1.25)
+@pytest.mark.parametrize("timeout_s", [None, 2.25])
+def test_after_an_overload_guests_queue_one_by_one_however_long_they_have_waited(stage, timeout_s):
+    overloaded(stage, until=1.25)
     stage.latency_s = 0.125
     tasks = crowd(stage, 5, timeout_s=timeout_s)
     stage.until(2)
-    assert stage.times("enter") == [0, 0, *entered_at]
-    assert [view.id for view in stage.queue()[3:]] == [task.claim_state.claim.id for task in tasks[2:] if entered_at]
-    assert since_start(lobby.overload.until) == (1.25 if entered_at else 2.75)
+    assert stage.times("enter") == [0, 0, 1.25, 1.375, 1.5]
+    assert [view.id for view in stage.queue()[3:]] == [task.claim_state.claim.id for task in tasks[2:]]
 
 
 def test_a_burst_enters_a_few_at_a_time_and_its_usher_ends_a_second_after_the_last_arrival(new_stage):
-    stage = new_stage(engine="elsewhere")
+    stage = new_stage(long_queue=64)
     overloaded(stage, until=0)
     stage.latency_s = 0.125
     tasks = crowd(stage, 20)
@@ -281,20 +231,11 @@ def test_a_burst_enters_a_few_at_a_time_and_its_usher_ends_a_second_after_the_la
 
 
 @pytest.mark.parametrize(
-    ("size", "until", "giving_up_until", "looks"),
-    [
-        (8, 0, 0, [0.5, 3]),
-        (7, 0, 0, []),
-        (8, 0, 2, [2]),
-        (8, 60, 0, [0.5, 1, 1.5, 2, 2.5, 3]),
-        (2, 60, 0, [1, 1.5, 2, 2.5, 3]),
-    ],
+    ("size", "until", "looks"), [(8, 0, [0.5, 3]), (7, 0, []), (8, 60, [0.5, 1, 1.5, 2, 2.5, 3]), (101, 60, [])]
 )
-def test_the_usher_looks_at_the_queue_while_callers_arrive_and_rarely_without_an_overload(
-    stage, size, until, giving_up_until, looks
-):
+def test_the_usher_looks_at_the_queue_only_while_the_overload_depends_on_other_clients(stage, size, until, looks):
+    stage.session.long_queue = 100
     lobby = overloaded(stage, until=until)
-    lobby.overload.giving_up_until = START_S + giving_up_until
     stage.latency_s = 0.125
     crowd(stage, size)
     for quarter in range(1, 12):
@@ -304,7 +245,7 @@ def test_the_usher_looks_at_the_queue_while_callers_arrive_and_rarely_without_an
     assert stage.times("look") == looks
 
 
-@pytest.mark.parametrize("sign", ["own callers", "other clients", "give-ups"])
+@pytest.mark.parametrize("sign", ["own callers", "other clients"])
 def test_each_sign_of_an_overload_keeps_the_next_callers_inside(stage, sign):
     stage.session.long_queue = 20
     lobby = overloaded(stage, until=0)
@@ -312,12 +253,10 @@ def test_each_sign_of_an_overload_keeps_the_next_callers_inside(stage, sign):
     for number in range(16):
         if sign == "other clients":
             stage.rival(claim_id=f"other.{number}")
-        elif sign == "give-ups":
-            stage.cancel(stage.acquire())
     stage.until(0.75)
     assert stage.acquire().claim_state in lobby.inside
     stage.until(1.75)
-    assert (stage.time < lobby.overload.until) is (sign != "give-ups")
+    assert stage.time < lobby.overload.until
 
 
 def test_the_first_two_callers_queue_by_themselves_and_do_not_wait_for_their_leaves(stage, monkeypatch):
@@ -385,7 +324,7 @@ def test_the_usher_asks_again_after_a_pause_and_takes_a_lost_race_for_an_answer(
     stage.until(4)
     task = stage.acquire()
     stage.until(5)
-    assert (bool(lobby.answers.failure), lobby.answers.is_taken) == (has_failed, not has_failed)
+    assert (bool(lobby.answers.failure), lobby.answers.taken_at == START_S) == (has_failed, not has_failed)
     assert (lobby.answers.silent_since == START_S) is has_failed
     stage.answers.clear()
     stage.remove()
@@ -422,13 +361,12 @@ def test_the_admission_of_a_place_is_checked_if_the_signal_could_be_stale(stage,
 def test_a_later_guest_inherits_a_place_unless_its_token_could_be_old_or_it_keeps_readers_out(
     stage, turnstile, terms, freed_at, is_inherited
 ):
-    lobby = overloaded(stage, turnstile)
+    overloaded(stage, turnstile)
     first = stage.acquire(turnstile, **terms)
     stage.until(0.125)
     token = stage.queue(turnstile)[1].token
     later = stage.acquire(turnstile, **terms)
     stage.cancel(first)
-    assert lobby.cancelled_after_s == 0.125
     stage.until(freed_at)
     stage.remove(turnstile=turnstile)
     assert stage.finish(later).outcome == (None, freed_at)
@@ -436,39 +374,15 @@ def test_a_later_guest_inherits_a_place_unless_its_token_could_be_old_or_it_keep
 
 
 @pytest.mark.parametrize(
-    ("giving_up_until", "timeouts", "placed"),
-    [(9, [1.5, 2, 9], [1, 2]), (9, [1.5] * 3, [2]), (9, [9, 1.5, 1.5], [0]), (1, [1.5] * 3, [0, 1])],
+    ("timeouts", "placed"), [([1.5, 2, 9], [1, 2]), ([1.5] * 3, [2]), ([9, 1.5, 1.5], [0]), ([2.5] * 3, [0, 1])]
 )
-@pytest.mark.parametrize("was_served", [False, True])
-def test_in_a_rush_no_place_is_made_for_a_guest_that_will_have_left_by_its_admission(
-    stage, giving_up_until, timeouts, placed, was_served
-):
-    lobby = overloaded(stage)
-    lobby.overload.giving_up_until = START_S + giving_up_until
-    first = stage.acquire(timeout_s=None if was_served else 1)
-    stage.until(1)
-    if was_served:
-        stage.remove()
-    stage.finish(first)
+def test_in_a_rush_no_place_is_made_for_a_guest_that_will_have_left_by_its_admission(stage, timeouts, placed):
+    overloaded(stage)
+    crowd(stage, 2, timeout_s=1)
     for number, timeout_s in enumerate(timeouts):
         stage.acquire(timeout_s=timeout_s, payload=b"%d" % number)
     stage.until(1.25)
     assert [int(view.payload) for view in stage.queue()[1:]] == placed
-
-
-def test_in_a_congestion_the_ushers_take_turns_with_one_place_each_and_no_look(new_stage):
-    stage = new_stage(engine="elsewhere")
-    for name in range(4):
-        overloaded(stage, named(name), until=0)
-    stage.session.congestion.until = START_S + 1
-    stage.latency_s = 0.25
-    for name in range(3):
-        crowd(stage, 3, named(name))
-    stage.acquire(named(3), timeout_s=0.125)
-    stage.session.congestion.until = START_S + 3
-    stage.until(2.75)
-    assert [(call.op, call.at) for call in stage.calls] == [("enter", 0), ("enter", 0), ("enter", 0.25)]
-    assert not stage.session.congestion.turns.under_way
 
 
 def test_the_metric_follows_the_guests_and_ends_at_zero(stage, monkeypatch):
@@ -526,13 +440,6 @@ def test_a_wait_for_an_own_lease_is_logged_after_five_seconds_and_once_a_minute(
         assert stage.finish(task).outcome == (AcquireTimeout, began + 6)
 
 
-def test_a_congestion_keeps_a_caller_inside_and_overloads_its_lock_for_as_long(stage):
-    lobby = overloaded(stage, until=0)
-    stage.session.congestion.until = START_S + 2
-    assert stage.acquire().claim_state in lobby.inside
-    assert since_start(lobby.overload.until) == 2
-
-
 def test_a_place_that_expires_between_its_offer_and_its_guest_admits_nobody(stage, monkeypatch):
     wake = Guest.wake
 
@@ -567,31 +474,6 @@ def test_a_place_is_checked_if_the_subscription_had_ended(stage):
     assert stage.ops() == ["enter", "listen", "renew"]
 
 
-def test_no_look_is_sent_while_the_usher_awaits_another_answer(stage):
-    lobby = overloaded(stage)
-    stage.latency_s = 2
-    stage.acquire()
-    lobby.last_arrival_at = NEVER_S
-    stage.until(4.25)
-    assert stage.times("look") == [2.5]
-
-
-def test_an_usher_that_is_refused_a_turn_sends_nothing_and_pauses_before_it_asks_again(stage, monkeypatch):
-    congestion = stage.session.congestion
-    take = congestion.turns.take
-    refusals = iter([True, True])
-
-    async def refuse_twice(*arguments):
-        return False if next(refusals, False) else await take(*arguments)
-
-    monkeypatch.setattr(congestion.turns, "take", refuse_twice)
-    overloaded(stage, until=0)
-    congestion.until = START_S + 2
-    stage.acquire()
-    stage.until(1)
-    assert stage.times("enter") == [2 * usher.RETRY_S]
-
-
 @pytest.mark.parametrize(("was_cut_short", "gives_up_at"), [(True, 8), (False, 5)])
 def test_a_guests_patience_counts_from_the_last_progress_until_a_request_fails(stage, was_cut_short, gives_up_at):
     lobby = overloaded(stage)
@@ -612,9 +494,6 @@ def test_a_guest_that_sleeps_past_a_failure_reports_the_outage_at_its_deadline(s
     stage.continuity.note_progress(stage.time)
     stage.until(6)
     lobby.answers.note_failure(stage.time, Unavailable("away"))
-    # The engine still answers reads, so the client looks merely congested.
-    stage.continuity.heard_at = stage.time
-    stage.session.congestion.until = stage.time + 60
     assert stage.finish(task).outcome == (Unavailable, 7)
 
 

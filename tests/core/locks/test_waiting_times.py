@@ -142,8 +142,9 @@ def test_lost_races_are_part_of_the_wait_only_for_a_lock_that_was_seen_taken(
     lobby = guests.lobby_of(stage.session, stage.claim()) if has_lobby else None
     assert stage.finish(stage.acquire(timeout_s=7)).outcome == outcome
     if lobby:
-        assert bool(lobby.answers.failure) is not lobby.answers.is_taken
-        assert lobby.answers.is_taken is (outcome[0] is AcquireTimeout)
+        is_taken = lobby.answers.taken_at > 0
+        assert bool(lobby.answers.failure) is not is_taken
+        assert is_taken is (outcome[0] is AcquireTimeout)
     assert stage.outcome(leases.try_acquire(stage.session, stage.claim()))[0] is (False if found_taken else Unavailable)
     stage.assert_tidy()
 
@@ -190,7 +191,7 @@ def test_a_timeout_in_a_pause_says_how_much_of_it_is_left(stage, guards, held_ba
         (7, 20, None, []),
         (8, 20, None, ["renew"]),
         (13, 20, None, ["renew", "enter"]),
-        (13, 13, AcquireTimeout, ["renew"]),
+        (13, 13, Unavailable, ["renew"]),
     ],
 )
 def test_a_caller_that_was_paused_after_its_admission_gets_no_stale_lease(stage, paused_s, timeout_s, result, ops):

@@ -56,7 +56,7 @@ def test_one_missing_lease_has_all_checked_and_none_prolonged_against_its_option
     ("proof", "lost_at"), [("none", []), ("loss", [2]), ("all lost", [5]), ("loss and outage", [3])]
 )
 def test_a_lease_that_a_quorum_does_not_show_is_lost_only_with_a_proof(new_stage, proof, lost_at):
-    stage = new_stage(engine="quorum", weighted=False)
+    stage = new_stage(shows_all_claims=False, weighted=False)
     stage.remove(stage.hold(ttl_s=60, renews=False).claim.id)
     stage.until(2)
     if proof.startswith("loss"):

@@ -4,6 +4,7 @@ Usually each caller has a claim of its own. Under overload (`overload.py`), call
 *guests* in the lock's *lobby* (`lobby.py`, `guests.py`). The lobby's *usher* (`usher.py`) keeps a few claims in the
 engine's queue, the *places* (`places.py`), and offers each admitted place to the oldest guest. So a guest that gives up
 costs the engine nothing. Callers that only try a lock or look at it share the engine's answers (`shared_answers.py`).
+A guest is told that its lock is busy only if an answer shows that the lock was taken during its call (`answers.py`).
 
 Nothing here decides who holds a lock. The engine admits each place, and `ClaimState.take_over` gives it to one caller.
 """

@@ -49,9 +49,5 @@ class GuestList:
             else:
                 yield guest
 
-    def wanted_until(self, shape: Shape, now: float, cancelled_after_s: float) -> float:
-        """Estimate when the last guest of this shape gives up, by its timeout or as late as others were cancelled."""
-        newest = next(reversed(self._by_shape[shape]))
-        cancelled_at = newest.arrived_at + cancelled_after_s
-        has_outlasted_others = now > cancelled_at + cancelled_after_s / 10
-        return newest.deadline if has_outlasted_others else min(newest.deadline, cancelled_at)
+    def newest(self, shape: Shape) -> Guest:
+        return next(reversed(self._by_shape[shape]))

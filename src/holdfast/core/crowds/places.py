@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Sequence
 
 from ... import model
-from ...model import STATE_ADMITTED, ClaimStatus, Signal
+from ...model import STATE_ADMITTED, STATE_WAITING, ClaimStatus, Signal
 from ..claim_rules import ASKING, NEW
 from ..session import Session
 from .lobby import Guest, Lobby
@@ -96,5 +96,8 @@ async def enter(session: Session, places: Sequence[QueuePlace]) -> None:
 async def check(session: Session, places: Sequence[QueuePlace]) -> None:
     """Ask whether places are admitted. Raises `Unavailable` if the engine does not answer."""
     for place in places:
+        asked_at = session.runtime.now()
         status = await session.renew_one(place.claim_state)
         place.note_answer(session.runtime.now(), status)
+        if status.state is STATE_WAITING:
+            place.unadmitted_at = asked_at

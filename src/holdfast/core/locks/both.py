@@ -19,7 +19,7 @@ from ..claim_state import ClaimState
 from ..held_leases import HeldLeases
 from ..session import CLEANUP_S, Session
 from .lease import LeaseBase, strategy_for
-from .options import LockSpec, deadline, timeout_until
+from .options import USED_UP_S, LockSpec, lock_deadline, timeout_until
 
 T = TypeVar("T")
 L = TypeVar("L", bound=LeaseBase)
@@ -147,14 +147,16 @@ async def acquire(
     ``take_new`` takes a timeout and acquires the lock ``new``. ``block`` is that of ``manager``, if that is entered.
     """
     session = new._client.session
-    left_s = partial(timeout_until, session.runtime, deadline(session.runtime, timeout_s))
+    give_up_at = lock_deadline(session.runtime, timeout_s)
+    left_s = partial(timeout_until, session.runtime, give_up_at)
     held = session.held_leases
     pair_key, _ = key_and_name(new._spec)
     held_before = held.leases(new._spec.key)
     while True:
         lease: L | None = None
         try:
-            if not await old.acquire(left_s()):
+            old_timeout_s = left_s()
+            if not await old.acquire(0.0 if old_timeout_s == USED_UP_S else old_timeout_s):
                 return None
             lease = await resolve(take_new(left_s()))
             if lease is not None:
@@ -181,7 +183,7 @@ async def acquire(
             raise
         # A retry must take the old lock first again, or two clients could deadlock.
         await _undo(session, old, lease)
-        if lease is None or left_s() == 0:
+        if lease is None or session.runtime.now() >= give_up_at:
             return None
 
 

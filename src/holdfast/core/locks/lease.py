@@ -7,18 +7,19 @@ from functools import partial
 from typing import Any, Literal, NamedTuple, NoReturn, Self, TypeVar
 
 from ..._util.pickling import OneInProcess
-from ...errors import AcquireTimeout, LeaseLost, Misuse
+from ...errors import AcquireTimeout, LeaseLost, Misuse, Unavailable
 from ...model import NEVER_S, State
 from ..claim_state import ClaimState, lost_message
 from ..crowds import guests
 from ..crowds.questions import try_enter
 from ..held_leases import HeldLease
 from ..listeners import nudge
+from ..patience import requests_until
 from ..session import Session
 from .claimants import report_wait
 from .foreign_calls import ForeignLeaseCalls
-from .options import LockSpec, check_timeout, deadline
-from .waiting import Queue, Strategy, outwait_pause, timeout_of
+from .options import LockSpec, check_timeout, deadline, lock_deadline
+from .waiting import Strategy, outwait_pause, timeout_of
 
 L = TypeVar("L", bound="LeaseBase")
 
@@ -43,22 +44,24 @@ async def acquire(
 
     A caller that ``is_job`` would skip its work if the lock were busy. It waits out a pause even beyond its timeout.
     """
-    give_up_at = NEVER_S if timeout_s is None else deadline(session.runtime, timeout_s)
+    give_up_at = NEVER_S if timeout_s is None else lock_deadline(session.runtime, timeout_s)
     try:
         try:
             await strategy.take(session, claim_state, give_up_at)
         except AcquireTimeout:
-            if is_job and timeout_s and isinstance(strategy, Queue):
-                guests.refuse_to_skip(session, claim_state)
             if not (is_job and await outwait_pause(session, claim_state)):
                 raise
         while not session.stands(claim_state):
             # The claim was admitted, but has ended since or soon will: the caller was paused, or its strategy was slow.
             # A renewal either saves the lease, or shows that the claim has to queue again.
-            if (await session.renew_one(claim_state, give_up_at)).state is State.ADMITTED:
+            if (await session.renew_one(claim_state, requests_until(give_up_at))).state is State.ADMITTED:
                 break
             if session.runtime.now() >= give_up_at:
-                raise timeout_of(session, claim_state)
+                if claim_state.footprint.waited:
+                    raise timeout_of(session, claim_state)
+                raise Unavailable(
+                    f"{claim_state.turnstile.address} was free, but its lease ended before it could be used"
+                )
             await strategy.take(session, claim_state, give_up_at)
     except BaseException as error:
         await guests.withdraw(session, claim_state, error)
@@ -147,7 +150,7 @@ class _ReadAgain(NamedTuple):
     may_wait: Callable[[], bool]
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        status = await session.enter(claim_state, nowait=True, give_up_at=deadline)
+        status = await session.enter(claim_state, nowait=True, give_up_at=requests_until(deadline))
         if status.state is State.ADMITTED:
             return
         if status.state is State.BUSY and not self.may_wait():

@@ -16,11 +16,15 @@ from ..._util.pickling import by_name
 from ...contract import Capabilities
 from ...errors import Misuse, Unsupported, shown
 from ...model import NEVER_S, UNBOUNDED, Turnstile, check_name
+from ..patience import NO_WAIT
 from .foreign_calls import DROP_IN
 from .waiting import Queue, Strategy
 
 QUEUE = Queue()
 DEFAULT_TTL_S = 15.0
+USED_UP_S = 1e-100
+"""What is left of a timeout that has passed. It allows one short attempt, where 0 would begin the patience anew."""
+
 MAX_PAYLOAD = 4096
 OnBusy = Literal["wait", "skip", "raise"]
 OnUnsure = Literal["pass", "raise"]
@@ -259,9 +263,17 @@ def deadline(runtime: Runtime, timeout_s: float | None) -> float:
     return NEVER_S if timeout_s is None else runtime.now() + timeout_s
 
 
+def lock_deadline(runtime: Runtime, timeout_s: float | None) -> float:
+    """Return the `deadline` of a wait for a lock, which is `NO_WAIT` for a timeout of 0."""
+    until = deadline(runtime, timeout_s)
+    return NO_WAIT if timeout_s == 0 else until
+
+
 def timeout_until(runtime: Runtime, give_up_at: float) -> float | None:
-    """Return the seconds that are left until a `deadline`, or None if it is infinite."""
-    return None if give_up_at == NEVER_S else max(0.0, give_up_at - runtime.now())
+    """Return the timeout that is left until a `lock_deadline`."""
+    if give_up_at == NO_WAIT:
+        return 0.0
+    return None if give_up_at == NEVER_S else max(USED_UP_S, give_up_at - runtime.now())
 
 
 def check_patience(patience_s: float) -> float:

@@ -17,11 +17,12 @@ from ...errors import AcquireTimeout, LeaseLost, Misuse, add_wait, shown
 from ...model import State, check_name
 from ..claim_state import ClaimState, lost_message
 from ..engine_client import REQUESTS_AT_ONCE
+from ..patience import requests_until
 from ..session import Session
 from . import lease as leases
 from .claimants import REPORT_AFTER_S
 from .lease import LeaseBase
-from .options import CLAIM_OPTIONS, LockOptions, LockSpec, OnUnsure, deadline, mutex, timeout_until
+from .options import CLAIM_OPTIONS, LockOptions, LockSpec, OnUnsure, lock_deadline, mutex, timeout_until
 from .waiting import refusal_of
 
 L = TypeVar("L", bound=LeaseBase)
@@ -61,14 +62,14 @@ class Gathering(Generic[L]):
         session = self._session
         specs = self._specs
         asked_at = session.runtime.now()
-        give_up_at = deadline(session.runtime, timeout_s)
+        give_up_at = lock_deadline(session.runtime, timeout_s)
         strategies = [leases.strategy_for(session, spec, timeout_s, in_block=in_block) for spec in specs]
         try:
             while True:
                 # The locks are acquired in batches, up to the first busy one.
                 were_free = True
                 while were_free and len(self.leases) < len(specs):
-                    were_free = await self._take_free_batch(give_up_at)
+                    were_free = await self._take_free_batch(requests_until(give_up_at))
                 if timeout_s == 0 and not were_free:
                     busy = specs[len(self.leases)]
                     raise refusal_of(session, busy.turnstile, busy.ttl_s)

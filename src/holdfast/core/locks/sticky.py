@@ -18,11 +18,13 @@ from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
 from ...hooks.event import EventKind
 from ...model import NEVER_S, Claim, State
 from ..claim_state import ClaimState, trusted_s
+from ..crowds import questions
+from ..patience import requests_until
 from ..session import Session
 from . import lease as leases
 from .kept_lease import KeptLease, StickyUse
 from .lease import LeaseBase
-from .options import LockSpec, deadline, timeout_until
+from .options import LockSpec, lock_deadline, timeout_until
 
 MOST_KEPT = 1024
 """The most leases that a client keeps while nobody uses them. Each is renewed, so beyond this the oldest is
@@ -79,13 +81,16 @@ class StickyLeases:
 
         Raises what `lease.acquire` raises. With ``waits=False``, return False if the lock is taken.
         """
-        until = deadline(self.session.runtime, timeout_s if waits else None)
+        until = lock_deadline(self.session.runtime, timeout_s if waits else None)
         use.life = self.session.new_life()
         try:
             has_turn = self._join(use, spec, waits)
             if waits and not has_turn:
                 await self._wait(use, spec, until)
                 has_turn = True
+            elif not has_turn:
+                await self._refuse_outage(use, spec, until)
+                has_turn = self._join(use, spec, waits)
             is_held = has_turn and await self._take_kept(use, spec, until)
             if has_turn and not is_held:
                 claim_state = await self._new_claim_state(use, spec, until)
@@ -123,9 +128,19 @@ class StickyLeases:
         self._report(use, spec, "waiting")
         while not self._is_user(use):
             if await self.session.own_waits.wait_signal(spec.turnstile, spec.weight, use.mailbox, until) is None:
+                await self._refuse_outage(use, spec, until)
+                if self._is_user(use):
+                    return
                 raise AcquireTimeout(
                     f"{spec.turnstile.address} was not free in time: another thread or task of this client holds it"
                 )
+
+    async def _refuse_outage(self, use: StickyUse, spec: LockSpec, until: float) -> None:
+        """Raise `Unavailable` if the user ahead has the turn only because the engine does not answer it."""
+        ahead = use.kept_lease.claim_state
+        is_taken = ahead is not None and (ahead.admitted or ahead.footprint.waited)
+        if not is_taken:
+            await questions.look(self.session, spec.turnstile, requests_until(until))
 
     def _is_user(self, use: StickyUse) -> bool:
         # The last user wakes this one first, and sets `user` afterwards, both under the mutex.
@@ -154,7 +169,7 @@ class StickyLeases:
         if not is_usable and not must_go:
             # The lease is only near its end, and a renewal may save it.
             with contextlib.suppress(HoldfastError):
-                status = await self.session.renew_one(claim_state, until)
+                status = await self.session.renew_one(claim_state, requests_until(until))
                 is_usable = status.state is State.ADMITTED and not claim_state.ended
                 if is_usable:
                     kept.yield_at = yield_at  # otherwise each renewal would begin a new batch, and others never get in
@@ -182,7 +197,7 @@ class StickyLeases:
         """Make a new claim for ``use``, whose turn it is, and keep that claim. Its enter is not sent yet."""
         if not self.session.listening:
             # Only a signal tells that another client wants the lock.
-            await self.session.listen(until)
+            await self.session.listen(requests_until(until))
         claim_state = leases.new_claim_state(self.session, spec)
         use.claim_state = claim_state
         claim_state.life = use.life

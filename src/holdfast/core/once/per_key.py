@@ -19,7 +19,7 @@ from ...hooks.event import count_inside
 from ...model import ClaimView, State, Turnstile, check_name
 from ..claim_state import ClaimState
 from ..locks import detaching
-from ..locks.options import MAX_PAYLOAD, deadline, timeout_until
+from ..locks.options import MAX_PAYLOAD, lock_deadline, timeout_until
 from ..session import Session
 from ..transactions import Transaction, transaction_of
 from . import results
@@ -83,7 +83,7 @@ class KeyRun(Run):
 
     async def waits_inside(self) -> bool:
         runtime = self._session.runtime
-        until = deadline(runtime, self.lock_timeout_s)
+        until = lock_deadline(runtime, self.lock_timeout_s)
         has_waited = await self._session.duplicates.wait(self._name, self, until, self._count_inside)
         if has_waited:
             self._session.refuse_closed()

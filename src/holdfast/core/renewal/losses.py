@@ -172,9 +172,9 @@ class LossWatch:
         return is_answered
 
     def _is_proven_lost(self, missing: ClaimState) -> bool:
-        # A quorum shows only what a majority reports, and a lease is still safe while one of its nodes is away.
-        is_quorum = self._registry.engine.capabilities.engine == "quorum"
-        return not is_quorum or max(self._continuity.noticed_at, self._all_lost_at) > missing.validity.admitted_at
+        if self._registry.engine.capabilities.shows_all_claims:
+            return True
+        return max(self._continuity.noticed_at, self._all_lost_at) > missing.validity.admitted_at
 
     async def _missing(self, held: list[ClaimState]) -> tuple[list[ClaimState], bool]:
         """Return the leases that the engine does not show as admitted, and whether it has answered for all."""

@@ -51,14 +51,14 @@ class Pacer:
     # many, and an interrupt can keep one from being given back. Such a turn lapses.
 
     def __init__(self, runtime: Runtime, patience: Patience, at_once: int | None = None) -> None:
-        self._at_once = at_once or AT_ONCE
+        self._at_once = min(at_once or AT_ONCE, AT_ONCE)
         self._runtime = runtime
         self._patience = patience
         self._turns: dict[object, tuple[float, int]] = {}  # when each turn began, and its number
         self._numbers = itertools.count()
         self._answered_number = -1  # the highest number of a turn that was answered
         self._waiting: deque[_Waiting] = deque()
-        self._answered_at = -NEVER_S
+        self.answered_at = -NEVER_S
         self._answered_began = -NEVER_S  # when the latest turn began that was answered
         self._has_lost_patience = False  # whether a turn has used up the patience since the last answer
         self._is_held_back = False
@@ -113,7 +113,7 @@ class Pacer:
 
     def _waits_until(self, arrived: float, give_up_at: float) -> float:
         """Return when a caller stops waiting for its turn, unless the engine answers another request before."""
-        silent_since = max(arrived, self._answered_at)
+        silent_since = max(arrived, self.answered_at)
         # While the engine answers the others a turn is near, and is worth up to `TURN_S` more than the timeout.
         wanted = give_up_at if self._is_held_back else max(give_up_at, silent_since + TURN_S)
         latest = max(give_up_at, arrived) + TURN_S
@@ -133,7 +133,7 @@ class Pacer:
             self._has_lost_patience = True
         if self._waiting:
             if answered:
-                self._answered_at = self._runtime.now()
+                self.answered_at = self._runtime.now()
                 self._answered_began = max(self._answered_began, began)
             self._serve()
 

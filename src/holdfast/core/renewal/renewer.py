@@ -52,9 +52,11 @@ class Renewer(ClaimRegistry):
         self._orphans: deque[tuple[ClaimState | None, Callable[[], object] | None]] = deque()
         self._may_loop = [True]  # a permit that `pop` gives to one loop only, without a mutex
         self._times = RenewalSchedule()
-        self.enters = Pacer(runtime, patience)
+        connections = engine.capabilities.connections
+        at_once = None if connections is None else max(1, connections - 1)  # one is left for releases
+        self.enters = Pacer(runtime, patience, at_once)
         # The later requests of waiters, to check a claim or to leave, do not queue behind newcomers.
-        self.follow_ups = Pacer(runtime, patience)
+        self.follow_ups = Pacer(runtime, patience, at_once)
         self._warn_behind_at = 0.0
         self._may_check_at = -NEVER_S  # see `CHECK_PAUSE_S`
         self._owes_check = False  # whether `check_all` was called before that time

@@ -201,6 +201,8 @@ class AsyncDocumentLink:
             # Waiters poll, since releasing an advisory lock would block the event loop.
             self._link.operations.client.observed.waker = None
         self._threads = ThreadPool(AT_ONCE, "holdfast-document")
+        # A release that waited behind the enters of other locks would keep its own lock taken meanwhile.
+        self._enter_threads = ThreadPool(AT_ONCE, "holdfast-document")
         # Batches of lease renewals get their own thread pool, so that they never wait behind other calls.
         self._batch_threads = ThreadPool(BATCHES, "holdfast-batches")
         self._answered_at = -NEVER_S
@@ -215,7 +217,9 @@ class AsyncDocumentLink:
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         if not self._is_async:
-            return await self._in_thread(self._call_in_turn, request, timeout_s, clock.now())
+            threads = self._enter_threads if request.op == "enter" else self._threads
+            loop = asyncio.get_running_loop()
+            return await loop.run_in_executor(threads, self._call_in_turn, request, timeout_s, clock.now())
         return await run_async(self._link.operations.call(request, timeout_s), self._exchange)
 
     def _call_in_turn(self, request: Request[T], timeout_s: float, queued_at: float) -> T:
@@ -280,6 +284,7 @@ class AsyncDocumentLink:
     async def close(self) -> None:
         await self._in_thread(self._link.close)
         self._threads.shutdown(wait=False)
+        self._enter_threads.shutdown(wait=False)
         self._batch_threads.shutdown(wait=False)
 
     def abandon(self) -> None:

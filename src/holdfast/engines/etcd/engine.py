@@ -58,6 +58,7 @@ class EtcdEngine:
             token_source="the etcd revision at which the claim's key was created",
             min_ttl_s=MIN_TTL_S,
             max_value_bytes=MAX_VALUE_BYTES,
+            long_queue=192,
             # Only the claim's own client can renew its etcd lease.
             renewed_by_any=False,
             times_waits=False,

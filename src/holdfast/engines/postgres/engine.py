@@ -52,6 +52,7 @@ CAPABILITIES = with_all_features(
     token_source="fencing tokens are the server's clock in µs, or the lock's last token + 1 if that is higher",
     min_ttl_s=0.05,
     max_value_bytes=64 << 20,
+    long_queue=2048,
 )
 
 RENEW_BATCH = 50

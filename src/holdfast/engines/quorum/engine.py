@@ -51,6 +51,8 @@ CAPABILITIES = Capabilities(
     token_source="fencing tokens come from counters that a majority of the nodes agrees on",
     min_ttl_s=0.05,
     max_value_bytes=16 << 20,
+    long_queue=128,
+    shows_all_claims=False,  # only those of a majority, and a lease is safe while one of its nodes is away
 )
 
 RENEW_BATCH = 100

@@ -71,6 +71,7 @@ CAPABILITIES = with_all_features(
     token_source="fencing tokens are the server's clock in µs, or the last token + 1 if that is higher",
     min_ttl_s=0.05,
     max_value_bytes=256 << 20,
+    long_queue=8192,
 )
 
 RENEW_BATCH = 100

@@ -35,6 +35,8 @@ class AsyncSqliteLink:
         self._process = process
         self.inbox = process.inbox
         self._threads = ThreadPool(THREADS, "holdfast-sqlite")
+        # A release that waited behind the enters of other locks would keep its own lock taken meanwhile.
+        self._enter_threads = ThreadPool(THREADS, "holdfast-sqlite")
         # Batches have threads of their own, so that a renewal does not queue behind the calls that found the file busy.
         self._batch_threads = ThreadPool(THREADS, "holdfast-batches")
         self._calls_left = CALLS_IN_A_ROW
@@ -48,7 +50,9 @@ class AsyncSqliteLink:
             return await self._on_loop(request)
         except FileBusy:
             pass
-        return await self._in_thread(self._process.call, request, timeout_s)
+        threads = self._enter_threads if request.op == "enter" else self._threads
+        loop = asyncio.get_running_loop()
+        return await loop.run_in_executor(threads, self._process.call, request, timeout_s)
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         # A thread would wait for the GIL after every statement while the loop is busy, and keep the file meanwhile.
@@ -105,6 +109,7 @@ class AsyncSqliteLink:
             raise
         finally:
             self._threads.shutdown(wait=False)
+            self._enter_threads.shutdown(wait=False)
             self._batch_threads.shutdown(wait=False)
 
     def abandon(self) -> None:

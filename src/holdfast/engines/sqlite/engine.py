@@ -41,6 +41,7 @@ CAPABILITIES = with_all_features(
     token_source="fencing tokens are the machine's time in µs, or the last token + 1 if that is higher",
     min_ttl_s=0.01,
     max_value_bytes=64 << 20,
+    long_queue=512,
 )
 
 RENEW_BATCH = 64

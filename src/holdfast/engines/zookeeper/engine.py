@@ -55,6 +55,7 @@ class ZooKeeperEngine:
             token_source="fencing tokens are the id of the transaction that created the claim's znode (czxid)",
             min_ttl_s=MIN_TTL_S,
             max_value_bytes=MAX_VALUE_BYTES,
+            long_queue=384,
             ttl_s=self.target.ttl_s,
             renewed_by_any=False,
             times_waits=False,

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
+from ...core.locks.options import USED_UP_S
 from ...errors import AcquireTimeout, HoldfastError, Unavailable
 from ...model import Turnstile
 from ...placement.hashing import xxh64
@@ -39,14 +40,14 @@ _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.Weak
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return how long to wait for the lock at first: None to skip it, or 0 to see whether the engine is back."""
+    """Return how long to wait for the lock at first: None to skip it, or a moment to see whether the engine is back."""
     retry_at = _retry_at.get(client)
     if retry_at is None:
-        return min(REACH_S, wait_s)
+        return min(REACH_S, wait_s) or USED_UP_S
     if monotonic() < retry_at:
         return None
     _retry_at[client] = monotonic() + RETRY_S
-    return 0.0
+    return USED_UP_S
 
 
 def _lock_name(store: str, key: Key) -> str:

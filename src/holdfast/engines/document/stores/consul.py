@@ -20,7 +20,7 @@ from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...common.facts import ServerAccess
 from ..names import LAYOUT_KEY
 from ..store import Document, Throttled
-from .http_client import PAUSE_S, HttpAccess, HttpClient, HttpReply
+from .http_client import MAX_CONNECTIONS, PAUSE_S, HttpAccess, HttpClient, HttpReply
 from .http_date import seconds_of
 from .server_store import ServerStore
 
@@ -47,6 +47,7 @@ class ConsulStore(ServerStore):
     """
 
     name = "consul"
+    most_calls_at_once = MAX_CONNECTIONS
     is_reentrant = True
     most_bytes = 380_000  # Consul limits a transaction to 512 KiB, and values are sent in Base64.
     waits = True

@@ -14,6 +14,7 @@ from .....errors import Misuse, Unavailable
 from ....common.facts import ServerAccess
 from ...names import LAYOUT_KEY
 from ...store import Document, DocumentWatch
+from ..http_client import MAX_CONNECTIONS
 from ..http_date import seconds_of
 from ..server_store import ServerStore
 from .access import KUBECONFIG, ClientAccess, ClusterAccess, PodAccess
@@ -40,6 +41,7 @@ class KubernetesStore(ServerStore):
     """
 
     name = "kubernetes"
+    most_calls_at_once = MAX_CONNECTIONS
     is_reentrant = True
     most_bytes = 256 * 1024 - 1024  # Kubernetes allows 256 KiB for all annotations of an object
 
