@@ -4,6 +4,7 @@
 - `overhead`: the time that holdfast's Python adds to a lock.
 - `hand_overs`: what a hand-over costs among many waiters.
 - `rush`: locks under more callers than they can serve.
+- `availability`: the seconds in which a fault keeps a service from serving.
 - `server_cost`: what each operation costs a server.
 - `scale`: how much each engine carries.
 - `choosing`: a lock on each deployment, for `holdfast choose`.

@@ -1,0 +1,5 @@
+"""For how many seconds does a fault keep a service from serving its users?
+
+A `trial` sends steady requests to a `service`, whose processes run `worker`, and injects one of the `faults`. Each of
+the `contenders` has its own trial, on its own server from `engines`. `tally` counts the seconds, and `page` shows them.
+"""

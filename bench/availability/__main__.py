@@ -1,0 +1,45 @@
+"""Measure a service under faults: ``python -m bench.availability``, or `make bench-availability`.
+
+A full run writes docs/measured/availability.md. Each fault is a part. ``--quick`` watches too briefly for a lease to
+expire. `bench.common.parts` has the options.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+from ..common import parts
+from . import page, trial
+from .contenders import CONTENDERS
+from .faults import FAULTS, Fault
+from .service import running
+
+RECOVERY_S = 45.0
+QUICK_RECOVERY_S = 8.0
+
+
+def _side_by_side(fault: Fault, options: argparse.Namespace) -> dict[str, trial.Outcome]:
+    contenders = [contender for contender in CONTENDERS if fault.applies_to(contender.engine)]
+    recovery_s = QUICK_RECOVERY_S if options.quick else RECOVERY_S
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor(len(contenders)) as threads:
+        # All servers start before any trial, because starting one keeps the processor busy.
+        services = [stack.enter_context(running(contender, elects=fault.needs_leader)) for contender in contenders]
+        outcomes = threads.map(lambda service: trial.measure(service, fault, recovery_s), services)
+        return {contender.title: outcome for contender, outcome in zip(contenders, outcomes, strict=True)}
+
+
+BENCH = parts.Bench(
+    "availability",
+    "make bench-availability",
+    {f"locks-{name}": partial(_side_by_side, fault) for name, fault in FAULTS.items()},
+    page.report,
+    page.publish,
+    lambda: parts.versions("redis", "psycopg", "psycopg-pool", "kazoo"),
+)
+
+if __name__ == "__main__":
+    sys.exit(parts.run(BENCH, parts.parser(BENCH).parse_args()))

@@ -1,0 +1,38 @@
+"""The servers that the services use, and how each behaves when it is full."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from holdfast.lab.servers.postgres import PostgresServer
+from holdfast.lab.servers.redis import RedisServer
+from holdfast.lab.servers.zookeeper import ZooKeeperServer
+
+Server = RedisServer | PostgresServer | ZooKeeperServer
+
+
+class Engine(NamedTuple):
+    """A kind of server."""
+
+    title: str
+    server: Callable[[Path], Server]
+    can_fill: bool = True
+
+
+REDIS = Engine("Redis", RedisServer)
+POSTGRES = Engine("PostgreSQL", PostgresServer)
+ZOOKEEPER = Engine("ZooKeeper", ZooKeeperServer, can_fill=False)
+
+
+def set_full(server: Server, *, is_full: bool) -> None:
+    """Make a server refuse new data, or accept it again."""
+    if isinstance(server, RedisServer):
+        server.command("CONFIG", "SET", "maxmemory", "1" if is_full else "0")
+    elif isinstance(server, PostgresServer):
+        # Some providers do this to a database whose disk is nearly full.
+        server.sql(f"ALTER SYSTEM SET default_transaction_read_only = {is_full}")
+        server.sql("SELECT pg_reload_conf()")
+    else:
+        raise NotImplementedError(f"the bench cannot fill a {type(server).__name__}")

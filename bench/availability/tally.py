@@ -1,0 +1,49 @@
+"""Pace steady requests, and turn those that were not served into seconds. Nothing here depends on locks."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+REQUESTS_PER_S = 10
+SERVED_WITHIN_S = 1.0
+BACK_FOR_S = 5.0
+
+
+class Downtime(NamedTuple):
+    """The seconds without service before, during and after a fault."""
+
+    before_s: float
+    during_s: float
+    after_s: float
+    is_back: bool
+    """Whether all requests of the last `BACK_FOR_S` were served."""
+
+
+def ticks(per_s: float, duration_s: float) -> Iterator[float]:
+    """Wait for evenly spaced times, and yield each. A caller that is late catches up, so the load never eases."""
+    start = time.monotonic()
+    for count in range(round(duration_s * per_s)):
+        due = start + count / per_s
+        time.sleep(max(0.0, due - time.monotonic()))
+        yield due
+
+
+def downtime(
+    due_at: Mapping[int, float], answered_at: Mapping[int, float], *, began: float, ended: float, until: float
+) -> Downtime:
+    """Count each request without a timely answer as the time until the next request.
+
+    Both maps are by the number of the request. Requests that were due after ``until`` are left out.
+    """
+    unanswered = [due for number, due in due_at.items() if answered_at.get(number, math.inf) - due > SERVED_WITHIN_S]
+    missed = [due for due in unanswered if due <= until]
+    return Downtime(
+        before_s=sum(due < began - SERVED_WITHIN_S for due in missed) / REQUESTS_PER_S,
+        # The fault also hits the requests that are under way when it begins.
+        during_s=sum(began - SERVED_WITHIN_S <= due < ended for due in missed) / REQUESTS_PER_S,
+        after_s=sum(ended <= due for due in missed) / REQUESTS_PER_S,
+        is_back=all(due < until - BACK_FOR_S for due in missed),
+    )

@@ -1,0 +1,58 @@
+"""The bench of availability counts the right seconds, and its faults reach the service."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from bench.availability import page, trial
+from bench.availability.contenders import CONTENDERS, Contender
+from bench.availability.faults import FAULTS
+from bench.availability.service import WORKERS, running
+from bench.availability.tally import REQUESTS_PER_S, Downtime, downtime
+from bench.availability.worker import Kind
+from bench.common.parts import Origin
+from holdfast.lab.servers import eventually
+
+DUE_AT = {number: number / REQUESTS_PER_S for number in range(20 * REQUESTS_PER_S)}
+
+
+def test_failed_and_late_requests_count_as_seconds_without_service() -> None:
+    answered_at = {number: due + (5 if 8 <= due < 10 else 0) for number, due in DUE_AT.items() if not 5 <= due < 8}
+    assert downtime(DUE_AT, answered_at, began=5, ended=8, until=20) == Downtime(0, 3, 2, is_back=True)
+
+
+def test_a_service_that_serves_every_second_request_is_half_down_and_not_back() -> None:
+    answered_at = {number: due for number, due in DUE_AT.items() if number % 2}
+    assert downtime(DUE_AT, answered_at, began=5, ended=8, until=20) == Downtime(2, 2, 6, is_back=False)
+
+
+def test_the_page_shows_a_service_that_is_not_back_or_failed_without_a_fault(measured: Path) -> None:
+    outcome = trial.Outcome(locking=Downtime(0.5, 3, 24, is_back=False), plain=Downtime(0, 0, 0, is_back=True))
+    page.publish({"locks-deploy": {CONTENDERS[0].title: outcome}}, Origin("command", "machine"))
+    text = (measured / "availability.md").read_text()
+    assert "| a deploy | 3.0 + 24.0, not back (0.5 before the fault) | – |" in text
+    assert "| a deploy | 0 | – |" in text
+
+
+@pytest.mark.live
+@pytest.mark.slow
+@pytest.mark.parametrize("contender", CONTENDERS, ids=lambda contender: contender.title)
+def test_each_contender_serves_with_new_workers_after_a_deploy(contender: Contender) -> None:
+    with running(contender) as service:
+        former_workers = set(service.workers)
+        FAULTS["deploy"].inject(service)
+        assert len(set(service.workers) - former_workers) == WORKERS
+        number = service.request(Kind.LOCKING)
+        eventually(lambda: number in service.answered_at)
+
+
+@pytest.mark.live
+@pytest.mark.slow
+def test_a_killed_holder_stops_the_locking_requests_while_its_key_lives() -> None:
+    (redis_py,) = (contender for contender in CONTENDERS if contender.name == "redis-py")
+    with running(redis_py) as service:
+        outcome = trial.measure(service, FAULTS["holder"], recovery_s=1)
+    assert outcome.locking.after_s > 0
+    assert not outcome.locking.is_back
