@@ -28,8 +28,9 @@ T = TypeVar("T")
 LEAST_TRY_S = 0.25
 """The shortest timeout for one attempt of a request."""
 
+MANY_ENTERS = 16
 SLOWER_REPLY = 3
-"""After a reply, no attempt is given up until this many times the reply's duration have passed.
+"""After a reply amid `MANY_ENTERS`, no attempt is given up until `SLOWER_REPLY` times its duration have passed.
 
 A saturated server still executes the attempts that were given up. Their retries would keep it saturated for good.
 """
@@ -127,8 +128,10 @@ class EngineClient:
                 timeout_s = max(timeout_s, min(self._replies_due_at - sent, self.patience_s / 2))
             try:
                 result = await attempt(timeout_s)
-                now = self.runtime.now()
-                self._replies_due_at = max(self._replies_due_at, now + SLOWER_REPLY * (now - sent))
+                if self.renewer.enters.under_way >= MANY_ENTERS:
+                    now = self.runtime.now()
+                    took_s = min(now - sent, timeout_s)  # anything longer was a pause of this process
+                    self._replies_due_at = max(self._replies_due_at, now + SLOWER_REPLY * took_s)
                 continuity = self.patience.continuity
                 continuity.is_reached = True
                 continuity.heard_at = max(continuity.heard_at, started)

@@ -12,7 +12,7 @@ NO_WAIT = -NEVER_S
 
 
 def requests_until(deadline: float) -> float:
-    """Return when the requests of a caller are given up that waits for a lock until ``deadline``."""
+    """Return the deadline for a caller's requests, given its ``deadline`` for the lock."""
     return NEVER_S if deadline == NO_WAIT else deadline
 
 

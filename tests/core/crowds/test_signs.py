@@ -16,7 +16,7 @@ from tests.support.stage import since_start
 @pytest.mark.parametrize(("timeout_s", "room", "longest"), [(NEVER_S, 1, 500), (1, 1, 201), (1, 2, 402), (0, 1, 24)])
 def test_a_queue_is_long_if_it_slows_the_engine_or_outlasts_the_timeout(timeout_s, room, longest):
     signs = overload.Overload(500)
-    signs.note_timeout(START_S, timeout_s, room)
+    signs.set_most_waiters(START_S, timeout_s, room)
     signs.note_length(START_S, longest + 1)
     signs.note_length(START_S + 1, longest)
     assert since_start(signs.until) == 1.5
@@ -84,7 +84,7 @@ def test_the_usher_is_woken_once_and_only_for_more_changes_than_it_can_spare(sta
 def test_a_distant_engine_serves_fewer_in_time_but_a_few_slow_answers_do_not_count(slow_answers, longest):
     signs = overload.Overload(500)
     signs.round_trips_s.extend([1 / 32] * slow_answers)
-    signs.note_timeout(START_S, 1, room=1)
+    signs.set_most_waiters(START_S, 1, room=1)
     assert signs.most_waiters == longest
 
 
@@ -92,5 +92,5 @@ def test_a_distant_engine_serves_fewer_in_time_but_a_few_slow_answers_do_not_cou
 def test_a_recent_cancellation_stands_for_a_timeout_but_is_no_overload(waited_s, at, longest):
     signs = overload.Overload(500)
     signs.note_cancellation(START_S, waited_s)
-    signs.note_timeout(START_S + at, NEVER_S, room=1)
+    signs.set_most_waiters(START_S + at, NEVER_S, room=1)
     assert (signs.most_waiters, signs.until) == (longest, -NEVER_S)

@@ -54,3 +54,17 @@ def test_a_sticky_lock_is_not_busy_while_the_caller_ahead_waits_for_the_engine()
         assert set(map(type, outcomes)) == {Unavailable}
 
     slow_server.run(scenario)
+
+
+def test_one_slow_reply_does_not_lengthen_the_next_short_timeout(monkeypatch):
+    async def scenario(server, client):
+        now = asyncio.get_running_loop().time
+        await client.lock("x").acquire()
+        server.hangs = 10**6
+        began = now()
+        with pytest.raises(Unavailable):
+            await client.lock("y").acquire(0.25)
+        assert now() - began < 1
+
+    monkeypatch.setattr(slow_server, "COST_S", 1.5)
+    slow_server.run(scenario)

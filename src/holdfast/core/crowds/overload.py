@@ -1,6 +1,6 @@
 """Judges whether one lock is overloaded, by the number of callers that wait for it now. No I/O.
 
-Timeouts and failures are no sign of overload. An overload causes them, so it would outlast its own cause.
+Callers that have failed or given up are not counted. An overload causes failures, so it would outlast its own cause.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ class Overload:
         self.cancelled_after_s = waited_s
         self._cancelled_at = now
 
-    def note_timeout(self, now: float, timeout_s: float, room: int) -> None:
-        """Take in the timeout of the newest caller, of whose kind ``room`` can hold together."""
+    def set_most_waiters(self, now: float, timeout_s: float, room: int) -> None:
+        """Set the limit by the timeout of the newest caller, of whose kind ``room`` can hold together."""
         if now < self._cancelled_at + LASTS_S:
             timeout_s = min(timeout_s, max(self.cancelled_after_s, LEAST_CANCELLED_S))
         hand_over_s = max(HAND_OVER_S, min(self.round_trips_s.copy()))  # a copy, since other threads change it

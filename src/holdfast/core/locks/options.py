@@ -23,7 +23,10 @@ from .waiting import Queue, Strategy
 QUEUE = Queue()
 DEFAULT_TTL_S = 15.0
 USED_UP_S = 1e-100
-"""What is left of a timeout that has passed. It allows one short attempt, where 0 would begin the patience anew."""
+"""What is left of a timeout that has passed. It allows one short attempt, where 0 would begin the patience anew.
+
+It is too small to change any time to which it is added.
+"""
 
 MAX_PAYLOAD = 4096
 OnBusy = Literal["wait", "skip", "raise"]

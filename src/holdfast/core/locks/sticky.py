@@ -14,12 +14,12 @@ from contextvars import copy_context
 from typing import TYPE_CHECKING
 
 from ..._util import forks
-from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse
+from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, Unavailable
 from ...hooks.event import EventKind
 from ...model import NEVER_S, Claim, State
 from ..claim_state import ClaimState, trusted_s
-from ..crowds import questions
-from ..patience import requests_until
+from ..crowds.guests import GRACE_S, POLL_S
+from ..patience import NO_WAIT, requests_until
 from ..session import Session
 from . import lease as leases
 from .kept_lease import KeptLease, StickyUse
@@ -88,8 +88,8 @@ class StickyLeases:
             if waits and not has_turn:
                 await self._wait(use, spec, until)
                 has_turn = True
-            elif not has_turn:
-                await self._refuse_outage(use, spec, until)
+            asked_at = self.now()
+            while not has_turn and not await self._is_busy(use, spec, asked_at + self.session.patience_s):
                 has_turn = self._join(use, spec, waits)
             is_held = has_turn and await self._take_kept(use, spec, until)
             if has_turn and not is_held:
@@ -128,19 +128,30 @@ class StickyLeases:
         self._report(use, spec, "waiting")
         while not self._is_user(use):
             if await self.session.own_waits.wait_signal(spec.turnstile, spec.weight, use.mailbox, until) is None:
-                await self._refuse_outage(use, spec, until)
-                if self._is_user(use):
-                    return
+                grace_s = self.session.patience_s if until == NO_WAIT else GRACE_S
+                if not await self._is_busy(use, spec, self.now() + grace_s):
+                    continue
                 raise AcquireTimeout(
                     f"{spec.turnstile.address} was not free in time: another thread or task of this client holds it"
                 )
 
-    async def _refuse_outage(self, use: StickyUse, spec: LockSpec, until: float) -> None:
-        """Raise `Unavailable` if the user ahead has the turn only because the engine does not answer it."""
-        ahead = use.kept_lease.claim_state
-        is_taken = ahead is not None and (ahead.admitted or ahead.footprint.waited)
-        if not is_taken:
-            await questions.look(self.session, spec.turnstile, requests_until(until))
+    async def _is_busy(self, use: StickyUse, spec: LockSpec, give_up_at: float) -> bool:
+        """Return True once the engine has answered the user ahead, or False once none is ahead. Raises `Unavailable`.
+
+        A user that is still asking for the lock does not make it busy.
+        """
+        kept = use.kept_lease
+        strand = self.session.runtime.strand()
+        while (ahead := kept.user) is not None and ahead is not use:
+            claim_state = kept.claim_state
+            is_taken = claim_state is not None and (claim_state.admitted or claim_state.footprint.waited)
+            if is_taken or strand in ahead.users:  # a signal handler cannot wait for the code that it has interrupted
+                return True
+            if self.now() >= give_up_at:
+                engine = self.session.engine.capabilities.engine
+                raise Unavailable(f"{engine} has answered no request for {spec.turnstile.address} in time")
+            await self.session.runtime.sleep(POLL_S)
+        return False
 
     def _is_user(self, use: StickyUse) -> bool:
         # The last user wakes this one first, and sets `user` afterwards, both under the mutex.

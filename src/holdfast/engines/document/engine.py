@@ -61,7 +61,7 @@ class DocumentEngine:
             # 4096 bytes are for the rest. The value gets half of what remains, in Base64.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
             anchors_partitions=True,
-            connections=store.most_calls_at_once,
+            connections=store._most_calls_at_once,  # pyright: ignore[reportPrivateUsage]
         )
 
     def blocking_link(self) -> DocumentLink:

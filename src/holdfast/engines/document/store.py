@@ -113,7 +113,7 @@ class DocumentStore(ABC):
     """The maximum size of one document, in bytes."""
     write_every_s: float = 0.0
     """How many seconds must pass between two writes of one document. Some object stores allow one write a second."""
-    most_calls_at_once: int | None = None
+    _most_calls_at_once: int | None = None
     """How many calls can run at a time, if a small pool of connections limits that. One is kept free for releases."""
 
     is_reentrant: bool = False

@@ -47,7 +47,7 @@ class ConsulStore(ServerStore):
     """
 
     name = "consul"
-    most_calls_at_once = MAX_CONNECTIONS
+    _most_calls_at_once = MAX_CONNECTIONS
     is_reentrant = True
     most_bytes = 380_000  # Consul limits a transaction to 512 KiB, and values are sent in Base64.
     waits = True

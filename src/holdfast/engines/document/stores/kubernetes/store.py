@@ -41,7 +41,7 @@ class KubernetesStore(ServerStore):
     """
 
     name = "kubernetes"
-    most_calls_at_once = MAX_CONNECTIONS
+    _most_calls_at_once = MAX_CONNECTIONS
     is_reentrant = True
     most_bytes = 256 * 1024 - 1024  # Kubernetes allows 256 KiB for all annotations of an object
 

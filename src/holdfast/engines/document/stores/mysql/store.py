@@ -59,7 +59,7 @@ class MySqlStore(ServerStore):
     """
 
     name = "mysql"
-    most_calls_at_once = MAX_CONNECTIONS
+    _most_calls_at_once = MAX_CONNECTIONS
     is_reentrant = True
     # A document must fit into the server's max_allowed_packet, which is at least 16 MiB by default.
     most_bytes = 8 << 20
