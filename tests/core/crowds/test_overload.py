@@ -212,6 +212,24 @@ def test_a_queue_that_is_long_only_with_other_clients_waiters_gets_short_and_sta
     run(scenario)
 
 
+def test_a_large_client_beside_small_ones_queues_all_its_callers_again_after_a_spike():
+    async def scenario(server, large):
+        async def caller(number):
+            while True:
+                async with clients[number].lock("x"):
+                    pass
+
+        async with contextlib.AsyncExitStack() as stack:
+            clients = [large] * 20 + 2 * [await stack.enter_async_context(server.connect()) for _ in range(4)]
+            callers = start(caller, len(clients))
+            await asyncio.gather(*start(lambda number: with_timeout(large, number), 100), return_exceptions=True)
+            await asyncio.sleep(4)
+            assert len(await large.lock("x").waiters()) >= len(clients) - 3
+            await cancel(callers)
+
+    run(scenario)
+
+
 def test_a_crowd_does_not_delay_another_lock_of_its_client():
     async def scenario(server, client):
         waits = start(lambda _: client.lock("x").acquire(), 1000)

@@ -23,15 +23,14 @@ def test_a_queue_is_long_if_it_slows_the_engine_or_outlasts_the_timeout(timeout_
 
 
 @pytest.mark.parametrize(
-    ("at", "own_callers", "queue", "until"),
-    [(1, 5, "aabb", 2.5), (1, 4, "aabb", 1.5), (1.5, 5, "aabb", 1.5), (1, 5, "aabc", 1.5), (1, 5, "aabbcccc", 1.5)],
+    ("own_callers", "with_places", "is_overloaded"),
+    [(5, "aabb", True), (4, "aabb", False), (5, "b", True), (5, "a", False)],
 )
-def test_other_clients_count_like_this_one_only_while_all_seem_overloaded(at, own_callers, queue, until):
+def test_only_a_client_with_places_counts_like_this_one(own_callers, with_places, is_overloaded):
     signs = overload.Overload(8)
-    signs.note_length(START_S, 9)
-    waiters = [SimpleNamespace(id=f"{client}.{number}") for number, client in enumerate(queue)]
-    signs.note_queue(START_S + at, waiters, own_callers, most_places=3)
-    assert since_start(signs.until) == until
+    ids = ["c.1", "c.2", "d.10000000001", *(f"{client}.{overload.PLACES_FROM + 7:x}" for client in with_places)]
+    signs.note_queue(START_S, [SimpleNamespace(id=claim_id) for claim_id in ids], "a", own_callers)
+    assert (signs.until > START_S) is is_overloaded
 
 
 def test_a_silence_begins_with_the_oldest_open_request_but_not_before_the_last_answer():

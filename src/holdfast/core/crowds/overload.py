@@ -5,7 +5,8 @@ Callers that have failed or given up are not counted. An overload causes failure
 
 from __future__ import annotations
 
-from collections import Counter, deque
+import re
+from collections import deque
 from collections.abc import Sequence
 
 from ...model import NEVER_S, ClaimView
@@ -24,6 +25,11 @@ LEAST_CANCELLED_S = 1.0
 
 LASTS_S = 1.5
 """An overload ends this long after too many callers were last counted."""
+
+PLACES_FROM = 0x1_0000_0000
+"""This is added to the count that ends the id of a place. By that, clients see which others are overloaded."""
+
+_PLACE_ID = re.compile(r"(?P<client>.*)\.[0-9a-f]*1[0-9a-f]{8}")
 
 
 class Overload:
@@ -56,13 +62,11 @@ class Overload:
         if length > self.most_waiters:
             self.until = now + LASTS_S
 
-    def note_queue(self, now: float, waiting: Sequence[ClaimView], own_callers: int, most_places: float) -> None:
-        """Take in a look at the engine's queue. An overloaded client has from two to ``most_places`` claims there."""
+    def note_queue(self, now: float, waiting: Sequence[ClaimView], own_client: str, own_callers: int) -> None:
+        """Take in a look at the engine's queue, which shows the waiters of other clients too."""
         self.note_length(now, len(waiting))
-        claims_per_client = Counter(claim.id.rpartition(".")[0] for claim in waiting).values()
-        # The queue may be short only because all clients keep their callers inside. Each is then taken to have as many
-        # as this one, or all would end the overload together and bring it back. But beside a client that queues all its
-        # callers, this one would stay inside for good, with less than its share of the lock.
-        if now < self.until and max(claims_per_client, default=0) <= most_places:
-            overloaded_clients = sum(claims > 1 for claims in claims_per_client)
-            self.note_length(now, own_callers * overloaded_clients)
+        # A client that has places keeps its callers inside, and is taken to have as many as this one. Otherwise all
+        # would end the overload together, and bring it back. The smallest of them never counts too many callers. So if
+        # the lock has room for all, they end the overload one after another.
+        with_places = {found["client"] for claim in waiting if (found := _PLACE_ID.fullmatch(claim.id))}
+        self.note_length(now, own_callers * len(with_places | {own_client}))

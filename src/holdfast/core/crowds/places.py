@@ -10,6 +10,7 @@ from ...model import STATE_ADMITTED, STATE_WAITING, ClaimStatus, Signal
 from ..claim_rules import ASKING, NEW
 from ..session import Session
 from .lobby import Guest, Lobby
+from .overload import PLACES_FROM
 
 
 class QueuePlace:
@@ -37,6 +38,7 @@ class QueuePlace:
             mailbox=self,
             guards=wanted.terms.guards,
         )
+        self.claim_state.describe(self.claim_state.claim._replace(id=session.new_id(PLACES_FROM)))
         self.claim_state.life = None  # hooks hear of callers, not of places
 
     def post(self, signal: Signal) -> None:

@@ -17,7 +17,7 @@ from ...errors import AcquireTimeout, LeaseLost, Misuse, add_wait, shown
 from ...model import State, check_name
 from ..claim_state import ClaimState, lost_message
 from ..engine_client import REQUESTS_AT_ONCE
-from ..patience import requests_until
+from ..patience import NO_WAIT
 from ..session import Session
 from . import lease as leases
 from .claimants import REPORT_AFTER_S
@@ -69,7 +69,7 @@ class Gathering(Generic[L]):
                 # The locks are acquired in batches, up to the first busy one.
                 were_free = True
                 while were_free and len(self.leases) < len(specs):
-                    were_free = await self._take_free_batch(requests_until(give_up_at))
+                    were_free = await self._take_free_batch(give_up_at)
                 if timeout_s == 0 and not were_free:
                     busy = specs[len(self.leases)]
                     raise refusal_of(session, busy.turnstile, busy.ttl_s)
@@ -105,6 +105,8 @@ class Gathering(Generic[L]):
 
     async def _take_free_batch(self, give_up_at: float) -> bool:
         """Ask for the next batch of locks, and keep those before the first busy one. Return whether all were free."""
+        if give_up_at == NO_WAIT:  # the batch and its retries share one patience
+            give_up_at = self._session.runtime.now() + self._session.patience_s
         start = len(self.leases)
         batch = [self._add(spec) for spec in self._specs[start : start + REQUESTS_AT_ONCE]]
         statuses = await self._session.enter_many(batch, nowait=True, give_up_at=give_up_at)
