@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from holdfast import testing
+from holdfast.core.locks.options import USED_UP_S
 from holdfast.errors import AcquireTimeout, Unavailable
 from holdfast.model import ClaimView, Snapshot, Turnstile
 from holdfast.store.client import fill_lock as module
@@ -87,11 +88,11 @@ def test_only_the_first_waits_for_an_engine_that_does_not_answer(
     assert waits() == [REACH_S]
     assert waits() == waits() == []
     now[0] += RETRY_S
-    assert waits() == [0.0], "one caller looks whether the engine is back"
+    assert waits() == [USED_UP_S], "one caller looks whether the engine is back"
     assert waits() == []
     now[0] += RETRY_S
     engine.error = None
-    assert waits() == [0.0]
+    assert waits() == [USED_UP_S]
     assert waits() == [REACH_S]
 
 

@@ -262,8 +262,10 @@ def test_clients_of_a_strict_store_take_turns() -> None:
     key = RecordKey(nodes.map.partition(K), K)
     turn = one.run(update_queue.take(one.registers.begin(one.until()), key))
     asked = len(nodes.asked)
+    until = nodes.now_s + 0.5
     with pytest.raises(Unavailable, match="nothing was written, since other clients kept changing the key"):
-        other.run(update_queue.take(other.registers.begin(nodes.now_s + 0.5), key))
+        other.run(update_queue.take(other.registers.begin(until), key))
+    assert until - nodes.now_s > 0.05, "it waits for no turn that would come too late to finish a write"
     assert len(nodes.asked) - asked < 60, "it does not ask all the time"
     one.run(update_queue.end(turn))
     assert other.run(update_queue.take(other.registers.begin(other.until()), key)).node == turn.node

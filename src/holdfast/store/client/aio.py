@@ -15,8 +15,9 @@ from ...aio.client import Client
 from ..data.batches import ReplyTooLarge
 from ..data.map import Server, StoreMap, servers_of
 from ..data.requests import Operation
-from ..data.validation import HasToken, K, Key, check_fill_options, function_of, prefix_of, whole_number
+from ..data.validation import HasToken, K, Key, check_fill_options, function_of, key_of, prefix_of, whole_number
 from ..maintenance import map_cell
+from ..protocol import update_queue
 from ..protocol.copies import CopyRules
 from ..protocol.register import others_written
 from . import bulk, call_parts
@@ -349,16 +350,24 @@ class ShardedStore(AsyncStoreBase):
         wait_s = in_seconds(wait_s)
         fill = function_of("fill", fill)
         check_fill_options(lock, Client, wait_s)
-        found = await self.get(key)
-        if found is not None:
-            return found
-        running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        async with running.flights.enter(key, wait_s), async_fill_lock(lock, self._name, key, wait_s):
-            found = await self.get(key)
-            if found is None:
-                found = await fill()
-                await self.set(key, found, ttl_s=ttl_s)
-            return found
+        until = monotonic() + wait_s
+        has_waited = False
+        while (found := await self.get(key)) is None:
+            running = self._running.get(asyncio.get_running_loop()) or await self._open()
+            async with running.flights.enter(key, until - monotonic()) as caller:
+                if caller.follows_write and not has_waited:
+                    # All waiters read at once, outside the locks. They try that only once, as a value may never last.
+                    has_waited = True
+                    continue
+                async with async_fill_lock(None if caller.skips_fill_lock else lock, self._name, key, wait_s):
+                    caller.is_filling = True
+                    found = await self.get(key)
+                    if found is None:
+                        found = await fill()
+                        await self.set(key, found, ttl_s=ttl_s)
+                caller.finish(has_value=True)
+                break
+        return found
 
     async def aclose(self) -> None:
         """Close the connections of this store. It cannot be used afterwards; its values stay on the servers."""
@@ -384,6 +393,14 @@ class ShardedStore(AsyncStoreBase):
         if running.time.is_doubtful:
             await running.time.ask(running)
         link = running.link
-        until = monotonic() + running.options.within_s
-        async with running.updates.enter(key, running.options.within_s / 2):
-            return await link.run(operation(running.operations, until, key, *args), until)
+        within_s = running.options.within_s
+        until = monotonic() + within_s
+        # After half of its time, a caller passes one that is stuck. But it stays in a queue that moves, for as long as
+        # it can still wait for other clients and then write.
+        reserve_s = 2 * update_queue.needed_s(running.registers, running.map.partition(key_of(key)))
+        async with running.updates.enter(key, within_s / 2, max(0.0, within_s / 2 - reserve_s)) as caller:
+            if caller.follows_write and not caller.has_lock:
+                raise update_queue.turned_away(self._name)
+            result = await link.run(operation(running.operations, until, key, *args), until)
+            caller.finish(has_value=result is not None)
+            return result

@@ -22,7 +22,7 @@ class AsyncStoreBase(StoreLifetime):
 
     def _reset(self) -> None:
         self._opened: dict[asyncio.AbstractEventLoop, AsyncRunningStore] = {}
-        self._opening: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
+        self._opening: dict[asyncio.AbstractEventLoop, asyncio.Task[None]] = {}
 
     @property
     def _running(self) -> dict[asyncio.AbstractEventLoop, AsyncRunningStore]:
@@ -34,20 +34,42 @@ class AsyncStoreBase(StoreLifetime):
         """Return the connections of the running event loop. The first call opens them."""
         forks.check()
         loop = asyncio.get_running_loop()
-        async with self._opening.setdefault(loop, asyncio.Lock()):
+        has_waited = False
+        while True:
             self._check_open()
-            for other in [other for other in self._opened if other.is_closed()]:
-                del self._opened[other], self._opening[other]
-            if loop not in self._opened:
-                running = AsyncRunningStore(await self._first_map(), self._options, self._client)
-                self._own(running)
-                try:
-                    await running.begin()
-                except BaseException:
-                    await running.close()
-                    raise
-                self._opened[loop] = running
-            return self._opened[loop]
+            if (running := self._opened.get(loop)) is not None:
+                return running
+            opening = self._opening.get(loop)
+            # The failure of an attempt that began before this call may be out of date.
+            is_fresh = has_waited or opening is None
+            if opening is None:
+                # It is a task of its own, or each caller's deadline could cancel it, and it would never finish.
+                opening = self._opening[loop] = loop.create_task(self._connect(), name="holdfast-store-opening")
+                opening.add_done_callback(self._forget_opening)
+            await asyncio.wait([opening])
+            if is_fresh and not opening.cancelled():
+                opening.result()
+            has_waited = True
+
+    async def _connect(self) -> None:
+        for by_loop in (self._opened, self._opening):
+            for loop in list(by_loop):
+                if loop.is_closed():
+                    by_loop.pop(loop, None)
+        running = AsyncRunningStore(await self._first_map(), self._options, self._client)
+        self._own(running)
+        try:
+            await running.begin()
+            self._check_open()  # another event loop may have closed the store
+        except BaseException:
+            await running.close()
+            raise
+        self._opened[asyncio.get_running_loop()] = running
+
+    def _forget_opening(self, opening: asyncio.Task[None]) -> None:
+        self._opening.pop(opening.get_loop(), None)
+        if not opening.cancelled():
+            opening.exception()  # or asyncio would log it if all callers have gone
 
     async def _close(self) -> None:
         """Close the connections of all event loops. Only those of the running loop are awaited."""
@@ -59,3 +81,6 @@ class AsyncStoreBase(StoreLifetime):
             await running.close()
         for other in others.values():
             other.forget()
+        if (opening := self._opening.get(asyncio.get_running_loop())) is not None:
+            opening.cancel()
+            await asyncio.wait([opening])

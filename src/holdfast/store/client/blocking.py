@@ -16,8 +16,9 @@ from ...sync.client import Client
 from ..data.batches import ReplyTooLarge
 from ..data.map import Server, StoreMap, servers_of
 from ..data.requests import Operation
-from ..data.validation import HasToken, K, Key, check_fill_options, function_of, prefix_of, whole_number
+from ..data.validation import HasToken, K, Key, check_fill_options, function_of, key_of, prefix_of, whole_number
 from ..maintenance import map_cell
+from ..protocol import update_queue
 from ..protocol.copies import CopyRules
 from ..protocol.register import others_written
 from . import bulk, call_parts
@@ -347,16 +348,24 @@ class ShardedStore(StoreBase):
         wait_s = in_seconds(wait_s)
         fill = function_of("fill", fill)
         check_fill_options(lock, Client, wait_s)
-        found = self.get(key)
-        if found is not None:
-            return found
-        running = self._running or self._open()
-        with running.flights.enter(key, wait_s), fill_lock(lock, self._name, key, wait_s):
-            found = self.get(key)
-            if found is None:
-                found = fill()
-                self.set(key, found, ttl_s=ttl_s)
-            return found
+        until = monotonic() + wait_s
+        has_waited = False
+        while (found := self.get(key)) is None:
+            running = self._running or self._open()
+            with running.flights.enter(key, until - monotonic()) as caller:
+                if caller.follows_write and not has_waited:
+                    # All waiters read at once, outside the locks. They try that only once, as a value may never last.
+                    has_waited = True
+                    continue
+                with fill_lock(None if caller.skips_fill_lock else lock, self._name, key, wait_s):
+                    caller.is_filling = True
+                    found = self.get(key)
+                    if found is None:
+                        found = fill()
+                        self.set(key, found, ttl_s=ttl_s)
+                caller.finish(has_value=True)
+                break
+        return found
 
     def close(self) -> None:
         """Close the connections of this store. It cannot be used afterwards; its values stay on the servers."""
@@ -382,6 +391,14 @@ class ShardedStore(StoreBase):
         if running.time.is_doubtful:
             drive(running.time.ask(running))
         link = running.link
-        until = monotonic() + running.options.within_s
-        with running.updates.enter(key, running.options.within_s / 2):
-            return link.run(operation(running.operations, until, key, *args), until)
+        within_s = running.options.within_s
+        until = monotonic() + within_s
+        # After half of its time, a caller passes one that is stuck. But it stays in a queue that moves, for as long as
+        # it can still wait for other clients and then write.
+        reserve_s = 2 * update_queue.needed_s(running.registers, running.map.partition(key_of(key)))
+        with running.updates.enter(key, within_s / 2, max(0.0, within_s / 2 - reserve_s)) as caller:
+            if caller.follows_write and not caller.has_lock:
+                raise update_queue.turned_away(self._name)
+            result = link.run(operation(running.operations, until, key, *args), until)
+            caller.finish(has_value=result is not None)
+            return result

@@ -1,6 +1,6 @@
 """The lock that lets only one process compute a missing value.
 
-The lock only avoids duplicate work, so it is safe to compute the value without it. Callers skip the lock in three
+The lock only avoids duplicate work, so it is safe to compute the value without it. Callers skip the lock in four
 cases:
 
 - The engine is down. Only the first caller waits for it. After that, one caller makes a quick
@@ -8,6 +8,7 @@ cases:
 - A caller has waited for the lock until its own timeout.
 - The lock holder fails to compute the value, and the lock passes to the next waiter. The other waiters see the new
   holder within a few seconds, and stop waiting. This keeps them from queuing up just to fail one after the other.
+- The fills of this process keep being cancelled: see `Caller.skips_fill_lock`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Lets only one thread or task compute a missing value, while the others wait.
+"""Lets only one thread or task at a time fill or update a key, while the others wait.
 
-This only avoids duplicate work: a caller that has waited long enough computes the value too. `fill_lock` does the same
-across processes.
+This only avoids duplicate work and conflicts: a caller that has waited long enough goes on without the lock.
+`fill_lock` does the same across processes.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from typing import Any, Generic, TypeVar
 
@@ -22,83 +23,161 @@ RECHECK_S = 10.0
 """How often waiters look whether a computation has failed. They then stop waiting, so as not to fail one by one."""
 
 
-class _KeyLock(Generic[L]):
+class _Flight(Generic[L]):
+    """What the concurrent callers of one key share."""
+
     def __init__(self, lock: L) -> None:
         self.lock = lock
         self.users = 0
+        self.arrivals = 0
+        self.arrivals_at_write = 0
         self.failures = 0
+        self.cancelled_fills = 0
 
-    def timeouts_s(self, wait_s: float) -> Iterator[float]:
-        """Yield the timeout of each attempt to take the lock, until ``wait_s`` is over or a holder has failed."""
-        failures = self.failures
+
+class Caller(Generic[L]):
+    """One caller's part in a flight."""
+
+    def __init__(self, flight: _Flight[L]) -> None:
+        self.flight = flight
+        self.has_lock = False
+        # The caller sets this, since a cancellation says nothing about the fill while the caller only waits.
+        self.is_filling = False
+        self._number = flight.arrivals
+
+    @property
+    def follows_write(self) -> bool:
+        """Whether the latest caller to finish has left a value, and did so while this one waited."""
+        return self._number <= self.flight.arrivals_at_write
+
+    @property
+    def skips_fill_lock(self) -> bool:
+        """Whether fills keep being cancelled. Waiting for other processes would use up this caller's deadline too."""
+        return self.flight.cancelled_fills > 1
+
+    def finish(self, *, has_value: bool) -> None:
+        """Tell the waiters whether this caller has left a value."""
+        self.flight.arrivals_at_write = self.flight.arrivals if has_value else 0
+
+    def timeouts_s(self, wait_s: float, extra_s: float) -> Iterator[float]:
+        """Yield the timeout of each attempt to take the lock, until ``wait_s`` is over or a holder has failed.
+
+        If the callers ahead are writing, go on until ``extra_s`` is over too.
+        """
+        failures = self.flight.failures
         until = monotonic() + wait_s
         while True:
             left_s = until - monotonic()
             yield min(max(0.0, left_s), RECHECK_S)
-            if left_s <= RECHECK_S or self.failures > failures:
-                return
+            if left_s <= RECHECK_S or self.flight.failures > failures:
+                break
+        while extra_s and self.follows_write and (left_s := until + extra_s - monotonic()) > 0:
+            yield min(left_s, RECHECK_S)
 
 
-class _KeyLocks(Generic[L]):
-    """In-process locks by key, each kept while it has users."""
+class _Flights(Generic[L]):
+    """Flights by key, each kept while it has users."""
 
     def __init__(self) -> None:
-        self._locks: dict[bytes, _KeyLock[L]] = {}
+        self._locks: dict[bytes, _Flight[L]] = {}
         # All locks of threads are reentrant, because a signal handler may use the store.
         self._guard = threading.RLock()
 
     @contextlib.contextmanager
-    def _using(self, key: Key, new: Callable[[], L]) -> Generator[_KeyLock[L]]:
-        """Keep the lock of ``key`` during the block, and count it as a failure if the block raises."""
+    def _using(self, key: Key, new: Callable[[], L]) -> Generator[Caller[L]]:
+        """Keep the flight of ``key`` during the block, and count the block's failure."""
         data = key_of(key)
         with self._guard:
-            found = self._locks.get(data) or self._locks.setdefault(data, _KeyLock(new()))
-            found.users += 1
+            flight = self._locks.get(data) or self._locks.setdefault(data, _Flight(new()))
+            flight.arrivals += 1
+            caller = Caller(flight)
+            flight.users += 1
         try:
-            yield found
+            yield caller
+        except Exception:
+            flight.failures += 1
+            raise
         except BaseException:
-            found.failures += 1
+            if caller.is_filling:
+                flight.failures += 1
+                flight.cancelled_fills += 1
             raise
         finally:
             with self._guard:
-                found.users -= 1
-                if not found.users:
+                flight.users -= 1
+                if not flight.users:
                     del self._locks[data]
 
 
-class SingleFlight(_KeyLocks[Any]):
-    """A guard that lets only one thread at a time compute the missing value of a key."""
+class SingleFlight(_Flights[Any]):
+    """A guard that lets only one thread at a time fill or update a key."""
 
     @contextlib.contextmanager
-    def enter(self, key: Key, wait_s: float) -> Generator[None]:
-        """Hold the lock of ``key``. The block runs without it after ``wait_s``, or after another thread's failure."""
-        with self._using(key, threading.RLock) as found:
-            acquired = False
+    def enter(self, key: Key, wait_s: float, extra_s: float = 0.0) -> Generator[Caller[Any]]:
+        """Hold the lock of ``key``. The block runs without the lock once `Caller.timeouts_s` has ended."""
+        with self._using(key, threading.RLock) as caller:
+            lock = caller.flight.lock
             try:
-                for timeout_s in found.timeouts_s(wait_s):
-                    if acquired := found.lock.acquire(timeout=timeout_s):
+                for timeout_s in caller.timeouts_s(wait_s, extra_s):
+                    caller.has_lock = lock.acquire(timeout=timeout_s)
+                    if caller.has_lock:
                         break
-                yield
+                yield caller
             finally:
-                if acquired:
-                    found.lock.release()
+                if caller.has_lock:
+                    lock.release()
 
 
-class AsyncSingleFlight(_KeyLocks[asyncio.Lock]):
-    """A guard that lets only one task at a time compute the missing value of a key."""
+class _TaskQueue:
+    """A lock for tasks, each of which waits for a future of its own. The first in the queue holds the lock."""
+
+    def __init__(self) -> None:
+        self._turns: deque[asyncio.Future[None]] = deque()
+        self._chose_newest = False
+
+    def join(self) -> asyncio.Future[None]:
+        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if not self._turns:
+            turn.set_result(None)
+        self._turns.append(turn)
+        return turn
+
+    def leave(self, turn: asyncio.Future[None], *, was_cancelled: bool = False) -> None:
+        self._turns.remove(turn)
+        if turn.done() and self._turns:
+            # If a deadline has cancelled the holder, the oldest waiter's is probably next, and the newest has the most
+            # time left. But the oldest may be the only one whose deadline is long enough, so the two alternate.
+            # The work is not shielded instead, since it may use resources that end with its caller.
+            self._chose_newest = was_cancelled and not self._chose_newest
+            if self._chose_newest:
+                self._turns.rotate()
+            self._turns[0].set_result(None)
+
+
+class AsyncSingleFlight(_Flights[_TaskQueue]):
+    """A guard that lets only one task at a time fill or update a key."""
 
     @contextlib.asynccontextmanager
-    async def enter(self, key: Key, wait_s: float) -> AsyncGenerator[None]:
-        """Hold the lock of ``key``. The block runs without it after ``wait_s``, or after another task's failure."""
-        with self._using(key, asyncio.Lock) as found:
-            acquired = False
+    async def enter(self, key: Key, wait_s: float, extra_s: float = 0.0) -> AsyncGenerator[Caller[Any]]:
+        """Hold the lock of ``key``. The block runs without the lock once `Caller.timeouts_s` has ended."""
+        with self._using(key, _TaskQueue) as caller:
+            queue = caller.flight.lock
+            turn = queue.join()
+            is_queued = True
+            was_cancelled = False
             try:
-                for timeout_s in found.timeouts_s(wait_s):
-                    with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(timeout_s):
-                            acquired = await found.lock.acquire()
-                            break
-                yield
+                for timeout_s in caller.timeouts_s(wait_s, extra_s):
+                    if turn.done():
+                        break
+                    await asyncio.wait([turn], timeout=timeout_s)
+                caller.has_lock = turn.done()
+                if not caller.has_lock:
+                    is_queued = False
+                    queue.leave(turn)
+                yield caller
+            except asyncio.CancelledError:
+                was_cancelled = True
+                raise
             finally:
-                if acquired:
-                    found.lock.release()
+                if is_queued:
+                    queue.leave(turn, was_cancelled=was_cancelled)

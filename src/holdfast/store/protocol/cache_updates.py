@@ -20,6 +20,7 @@ from ..data.requests import Answers, NodeRequests, Operation, WriteRecords, Writ
 from ..transport.node_health import NodeHealth
 from .operation_run import OperationRun
 from .read_tally import QuorumTally, ReadTally
+from .update_queue import needed_s
 from .write_tallies import WriteTally
 
 FIRST_WAIT_S = 1.0
@@ -44,6 +45,7 @@ def update(
 
     If ``change`` returns None, write nothing and return None.
     """
+    reserve_s = min(needed_s(run.context, key.partition), run.left_s / 2)
     tries = 0
     has_set_fence = False
     while True:
@@ -82,7 +84,8 @@ def update(
         tries += 1
         if tries >= QUICK_TRIES:
             yield from run.pause()
-        if run.left_s <= 0:
+        has_lost_race = present.stamp == newest.stamp
+        if run.left_s <= (reserve_s if has_lost_race else 0):
             raise Unavailable(
                 f"store {run.context.map.name!r}: the update timed out and nothing was written, since other "
                 "clients changed the key before every attempt to write it"

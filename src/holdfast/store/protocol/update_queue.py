@@ -11,7 +11,7 @@ from typing import NamedTuple
 from ...errors import Unavailable
 from ..data.record import RecordKey
 from ..data.requests import Answers, EndTurn, Operation, Round, TakeTurn
-from .operation_run import OperationRun
+from .operation_run import OperationContext, OperationRun
 
 TURN_MS = 1000
 """How long a turn lasts at most. An update normally needs only two rounds."""
@@ -23,6 +23,10 @@ PAUSE_S = 0.001
 MOST_PAUSE_S = 0.02
 """A waiter pauses for `PAUSE_S` for each client ahead of it, up to about `MOST_PAUSE_S`."""
 
+NEEDED_ROUNDS = 5
+LEAST_NEEDED_S = 0.1
+"""The time that a waiter keeps for its update: three round trips, and a margin for late replies."""
+
 
 class Turn(NamedTuple):
     """A client's place in the queue that ``node`` keeps for ``key``."""
@@ -32,6 +36,19 @@ class Turn(NamedTuple):
     client: int
 
 
+def needed_s(context: OperationContext, partition: int) -> float:
+    """Return the time that an update needs. With less, it would waste its turn, and leave its outcome unknown."""
+    return max(LEAST_NEEDED_S, NEEDED_ROUNDS * context.health.slowest_s(context.map.sets(partition)[0]))
+
+
+def turned_away(store: str) -> Unavailable:
+    """Return the error for a caller whose turn has not come in time."""
+    return Unavailable(
+        f"store {store!r}: nothing was written, since other clients kept changing the key "
+        "until the time limit was reached"
+    )
+
+
 def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
     """Wait for the turn at ``key``, and return it for `end`. Raise `Unavailable` if the time runs out."""
     context = run.context
@@ -39,6 +56,7 @@ def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
     names = context.map.sets(key.partition)[0]
     node = next((name for name in names if health.is_well(name) and name not in health.barred), names[0])
     turn = Turn(node, key, context.new_writer())
+    reserve_s = min(needed_s(context, key.partition), run.left_s / 2)
     tries = 0
     last = 0
     while True:
@@ -47,12 +65,9 @@ def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
         answer = answers.get(node)
         if answer is None or isinstance(answer, Exception) or not answer[0]:
             return turn
-        if run.left_s <= 0:
+        if run.left_s <= reserve_s:
             yield from end(turn)
-            raise Unavailable(
-                f"store {context.map.name!r}: nothing was written, since other clients kept changing the key "
-                "until the time limit was reached"
-            )
+            raise turned_away(context.map.name)
         ahead: int = answer[0]
         tries = tries + 1 if ahead == last else 1
         last = ahead
