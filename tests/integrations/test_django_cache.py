@@ -11,8 +11,10 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from django.conf import settings
@@ -292,3 +294,50 @@ def test_checks_say_how_far_locks_reach(sqlite_url: str) -> None:
         with clients({"URL": url}):
             found = checks.check_locks(None)
         assert [message.msg.split()[-1] for message in found] == ([f"{says}."] if says else [])
+
+
+@pytest.fixture
+def tolerant() -> Iterator[Any]:
+    options = {"IGNORE_EXCEPTIONS": True, "within_s": 30.0}
+    with clients({"URL": "memory://"}):
+        made = ShardedCache(f"memory://tolerant{next(numbers)}", {"OPTIONS": options})
+        yield made
+        made.store.close()
+
+
+@pytest.mark.parametrize("error", [holdfast.Unavailable, holdfast.OutcomeUnknown])
+def test_an_ignored_outage_is_a_logged_miss(
+    tolerant: Any, error: type[Exception], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(holdfast.ShardedStore, "_open", Mock(side_effect=error("all are down")))
+    assert tolerant.get("k", 7) == tolerant.get_or_set("k", 7) == asyncio.run(tolerant.aget("k", 7)) == 7
+    assert "all are down" in caplog.text
+    assert tolerant.get_many(["k"]) == {}
+    assert "k" not in tolerant
+    for name in ("set", "add", "touch", "incr", "decr", "incr_version", "expire"):
+        assert getattr(tolerant, name)("k", 1) is None, name
+    for name in ("delete", "ttl", "persist", "keys", "delete_pattern"):
+        assert getattr(tolerant, name)("k") is None, name
+    assert tolerant.delete_many(["k"]) is tolerant.clear() is None
+    monkeypatch.setattr(holdfast.ShardedStore, "_open", Mock(side_effect=holdfast.Misuse("wrong nodes")))
+    with pytest.raises(holdfast.Misuse):
+        tolerant.get("k")
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("failing", ["get", "set"])
+def test_an_ignored_outage_neither_repeats_a_function_nor_hides_its_error(
+    tolerant: Any, failing: str, is_async: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(holdfast.ShardedStore, failing, Mock(side_effect=holdfast.Unavailable("all are down")))
+    function = Mock(side_effect=[7, holdfast.Unavailable("its own")])
+    get_or_set = tolerant.aget_or_set if is_async else partial(asyncio.to_thread, tolerant.get_or_set)
+
+    async def ask() -> None:
+        async with ours.ahf:
+            assert await get_or_set("k", function) == 7
+            with pytest.raises(holdfast.Unavailable, match="its own"):
+                await get_or_set("k", function)
+
+    asyncio.run(ask())
+    assert function.call_count == 2

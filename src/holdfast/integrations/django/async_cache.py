@@ -10,17 +10,19 @@ evaluates it, which queries the database.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import inspect
 import pickle
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from importlib import import_module
 from typing import Any
 
+from ...errors import HoldfastError
+from ...store.client.blocking import ShardedStore
 from ...store.client.fill_lock import async_fill_lock
 from ...store.client.single_flight import AsyncSingleFlight
+from .outages import OutageGuard
 
 _sync: Any = import_module("asgiref.sync")
 _base: Any = import_module("django.core.cache.backends.base")
@@ -52,6 +54,7 @@ def _in_thread(name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
 class AsyncMethods:
     """A mixin that gives the Django cache backend `ShardedCache` its async methods, such as ``aget`` and ``aset``."""
 
+    _outages: OutageGuard
     store: Any
     get_or_set: Any
     get_backend_timeout: Any
@@ -88,33 +91,66 @@ class AsyncMethods:
         """Return the cached value of ``key``, or store and return ``default`` if there is none. This is the async
         version of `get_or_set`, and ``default`` may be an async function.
         """
-        from . import ahf
-
         ttl_s = self.get_backend_timeout(timeout)
         if not callable(default):
             return await _run(self.get_or_set, key, default, timeout, version)
-        store = self.store
         key = self.make_and_validate_key(key, version=version)
-        data: bytes | None = await _run(store.get, key)
-        if data is None:
-            store_map = await _run(store.map)
-            flight = _flights.setdefault(asyncio.get_running_loop(), AsyncSingleFlight())
-            name = f"{store_map.store} {key}"
-            filling = _filling.get()
-            async with contextlib.AsyncExitStack() as turn:
-                if name not in filling:
-                    await turn.enter_async_context(flight.enter(name, FILL_WAIT_S))
-                    client = ahf if ttl_s != 0 else None
-                    await turn.enter_async_context(async_fill_lock(client, store_map.name, key, FILL_WAIT_S))
-                    before = _filling.set(filling | {name})
-                    turn.callback(_filling.reset, before)
-                # Another caller may have stored the value while this one waited for its turn.
-                data = await _run(store.get, key)
-                if data is None:
-                    value = default()
-                    if inspect.isawaitable(value):
-                        value = await value
-                    data = await _run(pickle.dumps, value, pickle.HIGHEST_PROTOCOL)
-                    if ttl_s != 0:
-                        await _run(store.set, key, data, ttl_s=ttl_s)
-        return await _run(pickle.loads, data)
+        data: bytes | None = None
+        is_computing = False
+
+        async def compute() -> bytes:
+            nonlocal data, is_computing
+            is_computing = True
+            value = default()
+            if inspect.isawaitable(value):
+                value = await value
+            pickled: bytes = await _run(pickle.dumps, value, pickle.HIGHEST_PROTOCOL)
+            data = pickled
+            is_computing = False
+            return pickled
+
+        try:
+            data = await _get_or_fill(self.store, key, compute, ttl_s)
+        except HoldfastError as error:
+            # An error of `default` is no outage of the cache.
+            if is_computing or not self._outages.ignore(error):
+                raise
+        return await _run(pickle.loads, data or await compute())
+
+
+async def _get_or_fill(
+    store: ShardedStore, key: str, fill: Callable[[], Awaitable[bytes]], ttl_s: float | None
+) -> bytes:
+    """Do what `ShardedStore.get_or_fill` does, but wait and fill on the event loop."""
+    from . import ahf
+
+    async def fill_and_set() -> bytes:
+        data = await fill()
+        if ttl_s != 0:
+            await _run(store.set, key, data, ttl_s=ttl_s)
+        return data
+
+    found: bytes | None
+    has_waited = False
+    while (found := await _run(store.get, key)) is None:
+        store_map = await _run(store.map)
+        name = f"{store_map.store} {key}"
+        if name in _filling.get():
+            return await fill_and_set()
+        flights = _flights.setdefault(asyncio.get_running_loop(), AsyncSingleFlight())
+        async with flights.enter(name, FILL_WAIT_S) as caller:
+            if caller.follows_write and not has_waited:
+                has_waited = True
+                continue
+            client = None if ttl_s == 0 or caller.skips_fill_lock else ahf
+            async with async_fill_lock(client, store_map.name, key, FILL_WAIT_S):
+                caller.is_filling = True
+                before = _filling.set(_filling.get() | {name})
+                try:
+                    # Another process may have stored the value while this one waited for the lock.
+                    data: bytes = await _run(store.get, key) or await fill_and_set()
+                finally:
+                    _filling.reset(before)
+            caller.finish(has_value=ttl_s != 0)
+            return data
+    return found

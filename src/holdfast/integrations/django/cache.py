@@ -14,6 +14,7 @@ Values are stored as pickles, as Django's own backends do.
 from __future__ import annotations
 
 import fnmatch
+import functools
 import glob
 import math
 import os
@@ -22,7 +23,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
 from importlib import import_module
-from typing import Any, Unpack
+from typing import Any, TypeVar, Unpack, cast
 
 from ..._util.clock import in_seconds, wall
 from ..._util.secret_url import hide_variables
@@ -33,9 +34,12 @@ from ...store.data.batches import batches
 from ...sync.lock import Lock
 from . import memory
 from .async_cache import FILL_WAIT_S, AsyncMethods
+from .outages import OutageGuard
 from .transactions import lock_until_commit
 
 _base: Any = import_module("django.core.cache.backends.base")
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 DEFAULT = _base.DEFAULT_TIMEOUT
 
@@ -51,11 +55,23 @@ weaker settings of `ShardedStore.cache`.
 _stores: dict[tuple[str, int], ShardedStore] = {}
 
 
+def _none_in_outage(method: F) -> F:
+    """Make a method return None for an error that ``IGNORE_EXCEPTIONS`` covers, as in django-redis."""
+
+    @functools.wraps(method)
+    def guarded(self: ShardedCache, *args: Any, **options: Any) -> Any:
+        with self._outages:  # pyright: ignore[reportPrivateUsage]
+            return method(self, *args, **options)
+        return None
+
+    return cast("F", guarded)
+
+
 class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
     """A cache backend for Django that keeps values on several servers, in a `ShardedStore`.
 
     ``LOCATION`` is a list of URLs of independent servers, or ``memory://`` for tests. ``OPTIONS``
-    are those of `ShardedStore`.
+    are those of `ShardedStore`, and ``IGNORE_EXCEPTIONS``, which turns an outage into a logged miss.
 
     By default, ``add``, ``incr`` and ``touch`` are atomic, except possibly for a few seconds after a server has failed
     or come back. To make them always atomic, set ``replicas``, ``write`` and ``read`` in ``OPTIONS`` so that
@@ -70,6 +86,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
             self.default_timeout = in_seconds(timeout)
         self._nodes = re.split("[;,]", location) if isinstance(location, str) else location
         self._options: dict[str, Any] = {"fail_fast": True, **params.get("OPTIONS", {})}
+        self._outages = OutageGuard(bool(self._options.pop("IGNORE_EXCEPTIONS", False)))
         self._settings = repr((self._nodes, self._options))
         self.in_memory = memory.SCHEME in self._settings
         _ = self.store  # Create the store now, so that invalid cache settings raise an error at once.
@@ -110,18 +127,22 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         return None if timeout is None else max(0, in_seconds(timeout))
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        data = self.store.get(self.make_and_validate_key(key, version=version))
+        data = None
+        with self._outages:
+            data = self.store.get(self.make_and_validate_key(key, version=version))
         return default if data is None else pickle.loads(data)
 
     def set(self, key: str, value: Any, timeout: Any = DEFAULT, version: int | None = None) -> None:
         self.set_many({key: value}, timeout, version)
 
+    @_none_in_outage
     def delete(self, key: str, version: int | None = None) -> bool:
         key = self.make_and_validate_key(key, version=version)
         existed = self.store.get(key) is not None
         self.store.delete(key)
         return existed
 
+    @_none_in_outage
     def add(self, key: str, value: Any, timeout: Any = DEFAULT, version: int | None = None) -> bool:
         data = _dumps(value)
         ttl_s = self.get_backend_timeout(timeout)
@@ -137,12 +158,14 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         self._update(key, version, change, ttl_s)
         return added
 
+    @_none_in_outage
     def touch(self, key: str, timeout: Any = DEFAULT, version: int | None = None) -> bool:
         ttl_s = self.get_backend_timeout(timeout)
         if ttl_s == 0:
             return self.delete(key, version)
         return self._update(key, version, lambda found: found, ttl_s) is not None
 
+    @_none_in_outage
     def incr(self, key: str, delta: int = 1, version: int | None = None) -> int:
         data = self._update(key, version, lambda found: found and _dumps(pickle.loads(found) + delta), "keep")
         if data is None:
@@ -150,6 +173,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         count: int = pickle.loads(data)
         return count
 
+    @_none_in_outage
     def incr_version(self, key: str, delta: int = 1, version: int | None = None) -> int:
         """Add ``delta`` to the version of the cache key ``key``, and return the new version.
 
@@ -181,15 +205,33 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         if ttl_s == 0 or not callable(default):
             return super().get_or_set(key, default, timeout, version)
         key = self.make_and_validate_key(key, version=version)
-        return pickle.loads(
-            self.store.get_or_fill(key, lambda: _dumps(default()), ttl_s=ttl_s, lock=hf, wait_s=FILL_WAIT_S)
-        )
+        data: bytes | None = None
+        is_computing = False
+
+        def compute() -> bytes:
+            nonlocal data, is_computing
+            is_computing = True
+            data = _dumps(default())
+            is_computing = False
+            return data
+
+        try:
+            data = self.store.get_or_fill(key, compute, ttl_s=ttl_s, lock=hf, wait_s=FILL_WAIT_S)
+        except HoldfastError as error:
+            # An error of `default` is no outage of the cache.
+            if is_computing or not self._outages.ignore(error):
+                raise
+        return pickle.loads(data or compute())
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         asked = {self.make_and_validate_key(key, version=version): key for key in keys}
-        found = (self.store.get_many(batch) for batch in batches(asked, len))
-        return {asked[key]: pickle.loads(data) for values in found for key, data in values.items()}
+        found: dict[str, Any] = {}
+        with self._outages:
+            for batch in batches(asked, len):
+                found |= {asked[key]: pickle.loads(data) for key, data in self.store.get_many(batch).items()}
+        return found
 
+    @_none_in_outage
     def set_many(self, data: Mapping[str, Any], timeout: Any = DEFAULT, version: int | None = None) -> list[str]:
         ttl_s = self.get_backend_timeout(timeout)
         values = {self.make_and_validate_key(key, version=version): _dumps(value) for key, value in data.items()}
@@ -200,10 +242,12 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
                 self.store.set_many({key: values[key] for key in batch}, ttl_s=ttl_s)
         return []
 
+    @_none_in_outage
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
         for batch in batches((self.make_and_validate_key(key, version=version) for key in keys), len):
             self.store.delete_many(batch)
 
+    @_none_in_outage
     def clear(self) -> None:
         self.store.clear()
 
@@ -237,6 +281,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         left_ms = self.pttl(key, version)
         return None if left_ms is None else math.ceil(left_ms / 1000)
 
+    @_none_in_outage
     def pttl(self, key: str, version: int | None = None) -> int | None:
         """Return the number of milliseconds until ``key`` expires, None if it never expires,
         or 0 if it does not exist.
@@ -257,6 +302,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         """
         return self.touch(key, None, version)
 
+    @_none_in_outage
     def keys(self, search: str = "*", version: int | None = None) -> list[str]:
         """Return the cache keys that match the pattern ``search``, such as ``user:*``.
 
@@ -272,7 +318,8 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         fetches them as they are needed.
 
         The keys come in no particular order, and a key may come twice if a server fails meanwhile. ``version`` is
-        Django's cache key version. ``itersize`` is accepted but ignored.
+        Django's cache key version. ``itersize`` is accepted but ignored. An outage raises an error even with
+        ``IGNORE_EXCEPTIONS``, since the keys so far would pass for all.
         """
         head = self.make_key("", version=version)
         if self.make_key(search, version=version) != head + search:
@@ -288,6 +335,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         names = (key.decode(errors="replace")[len(head) :] for key in keys)
         return (name for name in names if matches(name))
 
+    @_none_in_outage
     def delete_pattern(self, pattern: str, version: int | None = None, itersize: int | None = None) -> int:
         """Delete the keys that match a pattern, and return how many were deleted.
 
@@ -295,7 +343,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         """
         count = 0
         for batch in batches(self.iter_keys(pattern, version), len):
-            self.delete_many(batch, version)
+            self.store.delete_many([self.make_and_validate_key(key, version=version) for key in batch])
             count += len(batch)
         return count
 
