@@ -2,4 +2,5 @@
 
 A `trial` sends steady requests to a `service`, whose processes run `worker`, and injects one of the `faults`. Each of
 the `contenders` has its own trial, on its own server from `engines`. `tally` counts the seconds, and `page` shows them.
+That service uses locks; `hashing` has the trials of the router and the store.
 """

@@ -16,7 +16,9 @@ from ..common import parts
 from . import page, trial
 from .contenders import CONTENDERS
 from .faults import FAULTS, Fault
+from .hashing import trial as hashing
 from .service import running
+from .tally import Downtime
 
 RECOVERY_S = 45.0
 QUICK_RECOVERY_S = 8.0
@@ -32,10 +34,17 @@ def _side_by_side(fault: Fault, options: argparse.Namespace) -> dict[str, trial.
         return {contender.title: outcome for contender, outcome in zip(contenders, outcomes, strict=True)}
 
 
+def _hashing(fault: hashing.Fault, options: argparse.Namespace) -> dict[str, Downtime]:
+    return hashing.side_by_side(fault, QUICK_RECOVERY_S if options.quick else hashing.RECOVERY_S)
+
+
 BENCH = parts.Bench(
     "availability",
     "make bench-availability",
-    {f"locks-{name}": partial(_side_by_side, fault) for name, fault in FAULTS.items()},
+    {
+        **{f"locks-{name}": partial(_side_by_side, fault) for name, fault in FAULTS.items()},
+        **{f"hashing-{name}": partial(_hashing, fault) for name, fault in hashing.FAULTS.items()},
+    },
     page.report,
     page.publish,
     lambda: parts.versions("redis", "psycopg", "psycopg-pool", "kazoo"),

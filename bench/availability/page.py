@@ -9,6 +9,8 @@ from ..common.parts import Origin, Results
 from ..common.tables import table
 from .contenders import CONTENDERS
 from .faults import FAULTS
+from .hashing.contenders import CONTENDERS as HASHING_CONTENDERS
+from .hashing.trial import FAULTS as HASHING_FAULTS
 from .tally import Downtime
 from .trial import Outcome
 
@@ -32,10 +34,20 @@ def _table(results: Results, downtime_of: Callable[[Outcome], Downtime]) -> str:
     return table(["fault", *titles], rows)
 
 
+def _hashing_table(results: Results) -> str:
+    titles = [contender.title for contender in HASHING_CONTENDERS]
+    rows = []
+    for name, fault in HASHING_FAULTS.items():
+        if downtimes := results.get(f"hashing-{name}"):
+            rows.append([fault.title, *(cell(downtimes[title]) if title in downtimes else "–" for title in titles)])
+    return table(["fault", *titles], rows)
+
+
 def _tables(results: Results) -> dict[str, str]:
     return {
         "locking": _table(results, lambda outcome: outcome.locking),
         "plain": _table(results, lambda outcome: outcome.plain),
+        "hashing": _hashing_table(results),
     }
 
 

@@ -32,18 +32,25 @@ def ticks(per_s: float, duration_s: float) -> Iterator[float]:
 
 
 def downtime(
-    due_at: Mapping[int, float], answered_at: Mapping[int, float], *, began: float, ended: float, until: float
+    due_at: Mapping[int, float],
+    answered_at: Mapping[int, float],
+    *,
+    began: float,
+    ended: float,
+    until: float,
+    per_s: float = REQUESTS_PER_S,
+    within_s: float = SERVED_WITHIN_S,
 ) -> Downtime:
     """Count each request without a timely answer as the time until the next request.
 
     Both maps are by the number of the request. Requests that were due after ``until`` are left out.
     """
-    unanswered = [due for number, due in due_at.items() if answered_at.get(number, math.inf) - due > SERVED_WITHIN_S]
+    unanswered = [due for number, due in due_at.items() if answered_at.get(number, math.inf) - due > within_s]
     missed = [due for due in unanswered if due <= until]
     return Downtime(
-        before_s=sum(due < began - SERVED_WITHIN_S for due in missed) / REQUESTS_PER_S,
+        before_s=sum(due < began - within_s for due in missed) / per_s,
         # The fault also hits the requests that are under way when it begins.
-        during_s=sum(began - SERVED_WITHIN_S <= due < ended for due in missed) / REQUESTS_PER_S,
-        after_s=sum(ended <= due for due in missed) / REQUESTS_PER_S,
+        during_s=sum(began - within_s <= due < ended for due in missed) / per_s,
+        after_s=sum(ended <= due for due in missed) / per_s,
         is_back=all(due < until - BACK_FOR_S for due in missed),
     )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from pathlib import Path
 
 import pytest
@@ -9,6 +11,9 @@ import pytest
 from bench.availability import page, trial
 from bench.availability.contenders import CONTENDERS, Contender
 from bench.availability.faults import FAULTS
+from bench.availability.hashing import trial as hashing
+from bench.availability.hashing.contenders import CONTENDERS as HASHING_CONTENDERS
+from bench.availability.hashing.contenders import KEYS
 from bench.availability.service import WORKERS, running
 from bench.availability.tally import REQUESTS_PER_S, Downtime, downtime
 from bench.availability.worker import Kind
@@ -34,6 +39,33 @@ def test_the_page_shows_a_service_that_is_not_back_or_failed_without_a_fault(mea
     text = (measured / "availability.md").read_text()
     assert "| a deploy | 3.0 + 24.0, not back (0.5 before the fault) | – |" in text
     assert "| a deploy | 0 | – |" in text
+
+
+def test_the_table_of_hashing_counts_by_its_own_rate_and_deadline(measured: Path) -> None:
+    due_at = {number: number / 2 for number in range(40)}
+    answered_at = {number: due + (3 if 5 <= due < 10 else 1.5) for number, due in due_at.items()}
+    counted = downtime(due_at, answered_at, began=5, ended=8, until=20, per_s=2, within_s=2)
+    page.publish({"hashing-spike": {"HTTP: bare ring": counted}}, Origin("command", "machine"))
+    assert "| a spike of 3 s | – | 3.0 + 2.0 | – |" in (measured / "availability.md").read_text()
+
+
+def test_a_node_serves_one_read_at_a_time_and_none_while_it_is_dead() -> None:
+    (bare_ring,) = (contender for contender in HASHING_CONTENDERS if contender.name == "bare ring")
+
+    async def check() -> None:
+        async with hashing.running(bare_ring) as (nodes, (read,)):
+            for node in nodes:
+                node.kill()
+            with pytest.raises(ConnectionRefusedError):
+                await read(KEYS[0])
+            for node in nodes:
+                node.work_s = hashing.WORK_S
+                await node.start()
+            began = time.monotonic()
+            assert all(await asyncio.gather(*(read(KEYS[0]) for _ in range(5))))
+            assert time.monotonic() - began > 4 * hashing.WORK_S  # a busy machine only adds to this
+
+    asyncio.run(check())
 
 
 @pytest.mark.live

@@ -1,0 +1,136 @@
+"""Send steady reads through one contender while one fault comes and goes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncGenerator, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from random import Random
+from typing import NamedTuple
+
+from holdfast.lab.servers.redis import RedisServer
+from holdfast.lab.servers.server import NotInstalled
+
+from ...common import serving
+from ...common.parts import say
+from ..tally import Downtime, downtime
+from .contenders import CONTENDERS, DEADLINE_S, KEYS, Contender, Read
+from .nodes import HttpNode, Node, RedisNode, sleep_until
+
+NODES = 5
+WORK_S = 0.05
+READS_PER_S = 70
+CALM_S = 4.0
+RECOVERY_S = 25.0
+TOLERATED_LAG_S = 0.5
+
+
+class Fault(NamedTuple):
+    """A row of the table: extra reads, harm to one node, or both."""
+
+    title: str
+    duration_s: float
+    extra_per_s: int = 0
+    extra_keys: Sequence[str] = KEYS
+    slowdown: float = 1.0
+    kills: bool = False
+
+
+FAULTS = {
+    "spike": Fault("a spike of 3 s", 3, extra_per_s=130),
+    "hot": Fault("a hot key for 8 s", 8, extra_per_s=20, extra_keys=KEYS[:1]),
+    "slow": Fault("a slow node for 8 s", 8, slowdown=10),
+    "death": Fault("a node dies in a rush of 8 s", 8, extra_per_s=25, kills=True),
+}
+
+
+@contextlib.asynccontextmanager
+async def running(contender: Contender) -> AsyncGenerator[tuple[list[Node], list[Read]]]:
+    """Yield the contender's nodes, which have all keys but no limit on their capacity yet, and its clients."""
+    async with contextlib.AsyncExitStack() as stack:
+        nodes: list[Node]
+        if contender.protocol == "HTTP":
+            nodes = [HttpNode() for _ in range(NODES)]
+        else:
+            nodes = [RedisNode(stack.enter_context(serving(RedisServer)).port) for _ in range(NODES)]
+        for node in nodes:
+            await node.start()
+            stack.callback(node.kill)
+        yield nodes, await contender.connect({f"n{number}": node for number, node in enumerate(nodes)}, stack)
+
+
+def _schedule(start: float, per_s: int, duration_s: float) -> dict[int, float]:
+    return {number: start + number / per_s for number in range(round(duration_s * per_s))}
+
+
+async def _send(clients: Sequence[Read], due_at: dict[int, float], keys: Sequence[str], seed: int) -> dict[int, float]:
+    """Begin each read when it is due, whatever became of earlier ones. Return when the successful reads ended."""
+    answered_at: dict[int, float] = {}
+    random = Random(seed)
+    lag_s = 0.0
+
+    async def read(number: int, key: str) -> None:
+        with contextlib.suppress(Exception):  # each library has its own errors
+            async with asyncio.timeout(due_at[number] + DEADLINE_S - time.monotonic()):
+                if await clients[number % len(clients)](key):
+                    answered_at[number] = time.monotonic()
+
+    async with asyncio.TaskGroup() as tasks:
+        for number, due in due_at.items():
+            await sleep_until(due)
+            tasks.create_task(read(number, random.choice(keys)))
+            lag_s = max(lag_s, time.monotonic() - due)
+    if lag_s > TOLERATED_LAG_S:
+        say(f"a read began {lag_s:.1f} s late: the processor was too busy, so this row may be distorted")
+    return answered_at
+
+
+async def _harm(node: Node, fault: Fault, began: float) -> None:
+    await sleep_until(began)
+    node.work_s *= fault.slowdown
+    if fault.kills:
+        node.kill()
+    await sleep_until(began + fault.duration_s)
+    node.work_s /= fault.slowdown
+    if fault.kills:
+        await node.start()
+
+
+async def measure(contender: Contender, fault: Fault, recovery_s: float) -> Downtime:
+    """Run one trial, which ends ``recovery_s`` after the fault."""
+    async with running(contender) as (nodes, clients):
+        # The clients connect, and the writes reach their last replicas, while the capacity has no limit.
+        await _send(clients, _schedule(time.monotonic(), READS_PER_S, duration_s=1), KEYS, seed=0)
+        for node in nodes:
+            node.work_s = WORK_S / contender.nodes_per_read
+        start = time.monotonic()
+        began = start + CALM_S
+        ended = began + fault.duration_s
+        until = ended + recovery_s
+        due_at = _schedule(start, READS_PER_S, until - start)
+        answered_at, _, _ = await asyncio.gather(
+            _send(clients, due_at, KEYS, seed=1),
+            _send(clients, _schedule(began, fault.extra_per_s, fault.duration_s), fault.extra_keys, seed=2),
+            _harm(nodes[0], fault, began),
+        )
+    return downtime(due_at, answered_at, began=began, ended=ended, until=until, per_s=READS_PER_S, within_s=DEADLINE_S)
+
+
+def _measure_if_installed(contender: Contender, fault: Fault, recovery_s: float) -> Downtime | None:
+    try:
+        return asyncio.run(measure(contender, fault, recovery_s))
+    except NotInstalled as error:
+        say(f"left out: {contender.title} ({error})")
+        return None
+
+
+def side_by_side(fault: Fault, recovery_s: float) -> dict[str, Downtime]:
+    """Measure each contender in its own process, so that none delays another's event loop."""
+    with ProcessPoolExecutor(len(CONTENDERS)) as processes:
+        trials = {
+            contender.title: processes.submit(_measure_if_installed, contender, fault, recovery_s)
+            for contender in CONTENDERS
+        }
+    return {title: result for title, trial in trials.items() if (result := trial.result()) is not None}
