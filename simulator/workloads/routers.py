@@ -195,6 +195,8 @@ def check_routes(plan: Plan, events: Sequence[Event]) -> Verdict:
             reached[call] += event["trouble"] != "refuses"
             earned = fleet.options["retry_share"] if event["first"] else -(call not in free)
             free.discard(call)
+            if event["trouble"] == "refuses":  # no server was loaded, so the next try adds no load
+                free.add(call)
             budgets[router] = budgets.get(router, fleet.retries) + earned
             if budgets[router] < -1e-6 and not fleet.options["hedge_s"]:  # a hedged call's send begins a moment later
                 verdict.add("budget", f"{event['who']} retries beyond its budget", event)

@@ -288,6 +288,22 @@ def test_a_refused_connection_does_not_prove_a_call_unsent_if_the_client_retried
         assert routed(lambda: delete(target), **options) == (True, True)
 
 
+@pytest.mark.parametrize("delete", [delete_twice_with_aiohttp, delete_twice_with_urllib3, delete_twice_with_requests])
+def test_a_request_that_crashes_its_server_reaches_three_even_if_the_client_retries_by_itself(
+    delete: Callable[[Target], None],
+) -> None:
+    crashed = []
+
+    def send(node: str) -> None:
+        crashed.append(node)
+        with server_that_dies_at_its_second_request() as target:
+            delete(target)
+
+    with pytest.raises(Exception, match="the router tried"):
+        holdfast.Router(HashRing(list("abcde"))).call("key", send)
+    assert len(crashed) == 3
+
+
 def try_grpc() -> None:
     import grpc
 
@@ -324,6 +340,8 @@ def test_a_grpc_server_has_failed_if_it_does_not_answer() -> None:
     [
         (redis.BusyLoadingError(), True),
         (redis.ResponseError(), False),
+        (redis.ResponseError("BUSY Redis is busy running a script."), True),
+        (redis.ResponseError("BUSYGROUP Consumer Group name already exists"), False),
         (psycopg.errors.AdminShutdown(), True),
         (psycopg.errors.TooManyConnections(), True),
         (psycopg.errors.ConnectionFailure(), True),

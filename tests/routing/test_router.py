@@ -118,7 +118,8 @@ def test_when_all_fail_none_is_avoided_and_retries_stay_in_the_budget(fleet: Fle
         with pytest.raises(ConnectionRefusedError, match="the router tried"):
             fleet.call(key)
     assert not fleet.router.avoided()
-    assert len(fleet.sent) - 400 == pytest.approx(FIRST_RETRIES + 0.2 * 400 if len(nodes) > 1 else 0, abs=1)
+    free = len(nodes) - 1  # until each node has refused once
+    assert len(fleet.sent) - 400 - free == pytest.approx(FIRST_RETRIES + 0.2 * 400 if len(nodes) > 1 else 0, abs=1)
     assert ("throttled" in fleet.kinds()) == (len(nodes) > 1)
 
 

@@ -15,6 +15,9 @@ Errors = type[Exception] | tuple[type[Exception], ...]
 Retry = Literal["no", "if_repeatable", "unsent"]
 """The values of `RouteOutcome.retry`."""
 
+Symptom = Literal["refusal", "timeout", "other"]
+"""How a try has failed. A refusal has loaded no server, and a timeout may come from too much load."""
+
 
 @dataclass(frozen=True, slots=True)
 class RouteOutcome:
@@ -79,6 +82,15 @@ def outcome_of(
     return RouteOutcome(node, "if_repeatable" if may_retry else "no")
 
 
+def symptom_of(error: Exception, outer: BaseException | None) -> Symptom:
+    """Tell how a node has failed."""
+    chain = chain_of(error, outer)
+    if is_refusal(error, outer):
+        # A request that crashes its server is refused when the client repeats it.
+        return "other" if http_frames.may_have_sent_before(chain) else "refusal"
+    return "timeout" if any(map(_is_timeout, chain)) else "other"
+
+
 def is_refusal(error: Exception, outer: BaseException | None) -> bool:
     """Return whether a connection could not be made. That is no proof that ``send`` had sent nothing before."""
     chain = chain_of(error, outer) if _is_failure(error) else ()  # or else `send` may have handled the refusal
@@ -127,7 +139,15 @@ def _is_failure(error: BaseException) -> bool:
     if "psycopg.OperationalError" in names:
         # No state means a broken connection. The others: a connection exception, a shutdown, too many connections.
         return (cast(Any, error).sqlstate or "08").startswith(("08", "57P0", "53300"))
+    if "redis.ResponseError" in names or "valkey.ResponseError" in names:
+        return str(error).startswith("BUSY ")  # it is stuck in a script, and refuses every command
     return bool(names & _FAILURES) or _has_no_route(error)
+
+
+def _is_timeout(error: BaseException) -> bool:
+    if "grpc.RpcError" in _names(error) and hasattr(error, "code"):
+        return bool(cast(Any, error).code().name == "DEADLINE_EXCEEDED")
+    return isinstance(error, TimeoutError) or "Timeout" in type(error).__name__
 
 
 def _is_full_pool(error: BaseException) -> bool:

@@ -27,7 +27,7 @@ from ..errors import Misuse, shown
 from ..hooks.route_event import RouteEvents, RouteHook
 from ..placement.hashing import Key, is_whole
 from ..placement.view import PlacementView
-from .outcomes import HEALTHY, UNKNOWN, Errors, Retry, RouteOutcome, is_refusal, outcome_of
+from .outcomes import HEALTHY, UNKNOWN, Errors, Retry, RouteOutcome, outcome_of, symptom_of
 from .routes import TRIES, RouteRules, Routes, Try
 
 T = TypeVar("T")
@@ -184,8 +184,9 @@ class RouterBase(StaysInProcess):
             outcome = self._outcome(found, outer, is_result)
         finally:  # the judge may raise
             has_failed = outcome.node == "failing"
-            is_refused = has_failed and not is_result and is_refusal(cast(Exception, found), outer)
-            self._routes.end(ended, outcome, _why(found) if has_failed else "", is_refused)
+            if has_failed and not is_result:
+                ended.symptom = symptom_of(cast(Exception, found), outer)
+            self._routes.end(ended, outcome, _why(found) if has_failed else "")
         return outcome
 
     def _after(self, ended: Try, found: object, outer: BaseException | None, is_result: bool) -> Try | None:

@@ -2,6 +2,10 @@
 
 A node that the evidence condemns is *down*. It rests, and then one call tests it. Each failed trial doubles the rest.
 After a good one the node *warms*: it gets its keys back one by one, as a node that joins gets them.
+
+Timeouts do not tell a hung node from an overloaded one, whose calls would overload the next node in turn. So the
+router looks at where the calls would go: a *busy* node does not stand in for one that times out. If all are busy, each
+gets only its own keys, as on a bare ring.
 """
 
 # pyright: reportPrivateUsage=false
@@ -18,7 +22,7 @@ from ..hooks.route_event import RouteEventKind, RouteEvents
 from ..placement._kernel import Table
 from ..placement.hashing import Key
 from ..placement.view import PlacementView
-from .outcomes import Retry, RouteOutcome
+from .outcomes import Retry, RouteOutcome, Symptom
 
 TRIES = 3
 """How many nodes a call reaches by default."""
@@ -54,6 +58,15 @@ DOUBT = 5
 
 LEAST_TRY_S = 0.002
 """No retry begins with less time left. A timer may fire a millisecond before the deadline that it stands for."""
+
+QUEUE_SHARE = 0.3
+"""The share of a timeout that a call may expect to queue at a stand-in. The rest is left for the node's own keys."""
+
+SMOOTHING = 0.2
+"""The weight of a node's latest try in its mean time and load."""
+
+WARY_S = 30.0
+"""For how long a router suspects an overload after the last sign of it."""
 
 # Some of the tuples by which `Routes._choose` ranks nodes.
 _NO_FAULT = (False, False, False, False, False)
@@ -96,6 +109,10 @@ class Route:
     retry: Retry = "no"
     took_s = 0.0
     before: Table | None = None  # the placement before the node joined, while it warms
+    fastest_s = math.inf  # of its answers
+    mean_s = 0.0  # how long its recent answers and timeouts took
+    mean_load = 1.0  # the load with which those began
+    timeout_s = 0.0  # how long its last timeout took; 0 if it has refused a connection since
 
 
 class FailedTry(NamedTuple):
@@ -130,7 +147,7 @@ class RoutedCall:
 class Try:
     """One use of ``send``."""
 
-    __slots__ = ("began", "call", "era", "is_deferred", "is_trial", "node", "route")
+    __slots__ = ("began", "call", "era", "is_deferred", "is_trial", "load", "node", "route", "symptom")
 
     def __init__(self, call: RoutedCall, node: str, route: Route, began: float, is_trial: bool) -> None:
         self.call = call
@@ -139,7 +156,9 @@ class Try:
         self.began = began
         self.is_trial = is_trial
         self.era = route.era
+        self.load = route.load
         self.is_deferred = False  # whether its outcome will be reported later
+        self.symptom: Symptom = "other"
 
 
 class Routes:
@@ -163,6 +182,7 @@ class Routes:
         self._all = {node: Route() for node in self._table.state.nodes}
         self._avoided = frozenset[str]()
         self._outage_at = -math.inf  # when the last outage of all nodes ended
+        self._wary_until = -math.inf  # until when an overload is suspected
         self._seen_at = now()  # when the placement was last known to be `_table`
         self._is_plain = rules.max_load is None and rules.zone is None
         self.forget_tries()
@@ -216,15 +236,20 @@ class Routes:
         with self._mutex:
             self._follow()
             has_try_left = len(call.nodes) - call.free < (self._rules.tries or TRIES)
-            if has_try_left and self._all.keys() - call.nodes:
+            untried = self._all.keys() - call.nodes
+            if has_try_left and untried:
                 # A trial was the router's idea. But in an outage of all nodes, the call had nowhere better to go.
                 follows_free_trial = last.is_trial and len(call.nodes) == call.free == 1
-                cost = 0 if follows_free_trial else 1
+                # A refused try has loaded no server. But if all others fail too, the budget bounds the search.
+                follows_free_refusal = last.symptom == "refusal" and any(not self._all[node].why for node in untried)
+                cost = 0 if follows_free_trial or follows_free_refusal else 1
                 if self._saved_retries < cost:
                     self._events.add("throttled", last.node, "the retry budget is spent")
                 elif (following := self._choose(call)) is not None:
                     self._saved_retries -= cost
                     self._events.add(kind, following.node, f"after {last.node}")
+                else:
+                    self._events.add("throttled", last.node, "the other nodes are busy")
         self._events.deliver()
         return following
 
@@ -247,11 +272,14 @@ class Routes:
         zone_matters = bool(self._local) and not is_outage
         wants_local = self._zone_is_sound and len(call.nodes) < 2  # the third try shall not share the zone's fate
         own = call.own = self._own_node(self._table, call.key)
+        timeout_s = self._all[own].timeout_s
         best_node = None
         best_faults: tuple[bool, ...] = _WORSE_THAN_ANY
         skipped_for_load = None
         for node in self._candidates(call, own):
             route = self._all[node]
+            if timeout_s and node != own and self._is_busy(route, timeout_s, now):
+                continue
             # In an outage of all nodes none is avoided, but any of them may be the first to return.
             is_resting = node in self._avoided or is_outage
             is_astray = zone_matters and node != own and (node in self._local) != wants_local
@@ -312,6 +340,16 @@ class Routes:
         head_start = self._table.hash(call.key) % 1009 / 1009
         return now < route.warm_at - self._rules.warm_s * head_start
 
+    def _is_busy(self, route: Route, timeout_s: float, now: float) -> bool:
+        """Return whether a node has no room for the calls of another, which time out after ``timeout_s``."""
+        if not route.load:  # only a new try can show that a queue has gone
+            return False
+        if route.is_down and route.timeout_s:
+            return True
+        # Answers show a queue too late, so their time is scaled to the present load.
+        queue_s = (route.mean_s - route.fastest_s) * (route.load + 1) / route.mean_load
+        return now < self._wary_until and queue_s > QUEUE_SHARE * timeout_s
+
     def _is_full(self, node: str) -> bool:
         if self._rules.max_load is None:
             return False
@@ -320,13 +358,17 @@ class Routes:
 
     # -- The evidence
 
-    def end(self, ended: Try, outcome: RouteOutcome, why: str = "", is_refused: bool = False) -> None:
+    def end(self, ended: Try, outcome: RouteOutcome, why: str = "") -> None:
         """End a try. If its outcome is to be reported later, a good one does not count yet."""
         route = ended.route
         with self._mutex:
             route.load -= 1
             self._load -= 1
-            is_free = is_refused and self._rules.tries is None and not ended.is_trial
+            if outcome.node == "healthy" or ended.symptom == "timeout":
+                _time_try(ended, self._now())
+            elif ended.symptom == "refusal":
+                route.timeout_s = 0.0  # it is dead, so its calls have a chance only elsewhere
+            is_free = ended.symptom == "refusal" and self._rules.tries is None and not ended.is_trial
             if is_free and ended.call.free < REFUSALS:
                 ended.call.free += 1
             if outcome.node != "healthy" or not ended.is_deferred:
@@ -428,6 +470,10 @@ class Routes:
     def _take_back(self, route: Route) -> None:
         """End the rest of a node that has answered."""
         route.returned_at = now = self._now()
+        # Several nodes time out, and this one answers once it is spared. Hung nodes would have stayed silent.
+        timed_out = [peer for peer in self._all.values() if peer.timeout_s and peer is not route]
+        if route.timeout_s and any(peer.is_down or now - peer.returned_at < STEADY_S for peer in timed_out):
+            self._wary_until = now + WARY_S
         if self._is_outage:
             # The fault may have been the client's own network. The first node to answer must not get all calls, so
             # the others are tested at once, and do not warm.
@@ -501,6 +547,19 @@ class Routes:
             self._events.add("restored", node, why)
         for node in sorted(self._avoided - before):
             self._events.add("avoided", node, self._all[node].why)
+
+
+def _time_try(ended: Try, now: float) -> None:
+    """Note how long an answer or a timeout took. An outdated try counts too, since it stood in the same queue."""
+    route = ended.route
+    took_s = now - ended.began
+    route.mean_s += SMOOTHING * (took_s - route.mean_s)
+    route.mean_load += SMOOTHING * (ended.load - route.mean_load)
+    if ended.symptom == "timeout":
+        # A retry may have had only the rest of its call's time.
+        route.timeout_s = took_s if ended.node == ended.call.nodes[0] else max(took_s, route.timeout_s)
+    elif took_s < route.fastest_s:
+        route.fastest_s = took_s
 
 
 def _may_test(call: RoutedCall, route: Route, now: float) -> bool:
