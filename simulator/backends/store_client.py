@@ -11,7 +11,8 @@ from functools import partial
 from random import Random
 from typing import Any, TypeVar
 
-from holdfast.errors import HoldfastError, StaleToken, Unavailable, Unsupported
+from holdfast._transport.redis.nodes.connections import allowed_silence_s
+from holdfast.errors import HoldfastError, OutcomeUnknown, StaleToken, Unavailable, Unsupported
 from holdfast.store.client.node_time import NodeTime
 from holdfast.store.data.map import Servers, StoreMap
 from holdfast.store.data.requests import NodeRequests, Operation, Round
@@ -89,6 +90,7 @@ class StoreClient:
         self._numbers = {name: number for number, name in enumerate(servers)}
         self.known = known
         self._unanswered_since: dict[str, float] = {}  # maps a node to the time of the oldest request without an answer
+        self._heard_at: dict[str, float] = {}
         map = cell.map
         self.health = NodeHealth(map.servers, now=self.now, random=random.random)
         self._time = NodeTime(clock.wall, clock.now)
@@ -122,7 +124,7 @@ class StoreClient:
         progress = RoundProgress(round, self.health, until)
         waiter = _RoundWaiter(progress)
         self._send(round.requests, waiter)
-        while not progress.is_over():
+        while not progress.is_over() or (progress.pending and progress.is_late() and self._prolong(waiter)):
             spares = progress.hedge()
             if spares:
                 self._send(spares, waiter)
@@ -133,6 +135,18 @@ class StoreClient:
             waiter.wake = None
         progress.finish(lambda name: self.now() - self._unanswered_since.get(name, self.now()))
         return progress.answers
+
+    def _prolong(self, waiter: _RoundWaiter) -> bool:
+        """Handle a round's timeout as the links do, and return whether the round goes on."""
+        progress = waiter.progress
+        allowed_s = allowed_silence_s(2 * self._environment.plan.base_s, progress.patience_s())
+        for name, sent_at in list(progress.pending.items()):
+            if self.now() - max(sent_at, self._heard_at.get(name, sent_at)) > allowed_s:
+                self.health.failed(name)
+                progress.received(name, OutcomeUnknown(f"node {name} did not answer in time"))
+        if requests := progress.overtime():
+            self._send(requests, waiter)
+        return not progress.is_over()
 
     def _send(self, requests: NodeRequests, waiter: _RoundWaiter) -> None:
         """Send ``requests``, which are grouped by node name, over the simulated network.
@@ -162,6 +176,9 @@ class StoreClient:
         collects the nodes' replies.
         """
         self._unanswered_since.pop(name, None)
+        self._heard_at[name] = self.now()
+        if name not in waiter.progress.pending:
+            self.health.mark_alive(name)
         if isinstance(answer, HoldfastError):
             self.health.refused_write(name)
         waiter.receive(name, answer)

@@ -55,7 +55,7 @@ class ShardedStore(AsyncStoreBase):
       returns an old value if ``read + write > replicas``.
     - ``within_s``: the timeout for a whole operation, in seconds (default 2). A call on many keys has that long for
       each 1,000 keys, and for each 4 MB that it writes or reads.
-    - ``try_s``: the timeout for a single node's reply, in seconds (default 0.1).
+    - ``try_s``: the longest wait for a node before a quicker one is asked as well, in seconds (default 0.1).
     - ``spread``: read each key from its fastest replicas, which helps with keys that are read very often. By default, a
       key is always read from the same replicas.
     - ``max_ejected``: the store avoids nodes that do not answer, but at most this fraction of all nodes (default 0.5).

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Generator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NamedTuple, TypeVar
@@ -373,6 +374,16 @@ def all_answered(count: int, answers: Answers) -> bool:
     return len(answers) >= count
 
 
+class Delay(NamedTuple):
+    """The state of a round that lacks replies after its timeout."""
+
+    answers: Answers
+    pending: frozenset[str]
+    waited_s: float
+    is_overdue: bool
+    """Whether some pending node takes much longer than it has of late."""
+
+
 class Round(NamedTuple):
     """Requests to several nodes in parallel, and how long to wait for their answers."""
 
@@ -384,6 +395,11 @@ class Round(NamedTuple):
     """Builds requests to further nodes. It is called at most once, if the first are slow, fail or are not enough."""
     hedge_after_s: float = 0.0
     """When to hedge. Replies to the first requests still count afterwards."""
+    overtime: Callable[[Delay], NodeRequests | None] | None = None
+    """Called each time that ``within_s`` has passed. It returns None to end the round. Otherwise the round goes on, and
+    sends the returned requests, if any, to nodes that it has not asked yet."""
+    until: float = math.inf
+    """When overtime ends at the latest."""
 
 
 class FetchNewMap(NamedTuple):

@@ -22,8 +22,8 @@ class PatientRun(OperationRun):
     A write that is sent again too early can be refused although it has succeeded, if its key is busy.
     """
 
-    def _within_s(self, names: Iterable[str], patience: int = 1, tries: int = 0) -> float:
-        return max(super()._within_s(names, patience, tries), min(LEAST_TRY_S, self.left_s))
+    def _within_s(self, names: Iterable[str], patience: int = 1) -> float:
+        return max(super()._within_s(names, patience), min(LEAST_TRY_S, self.left_s))
 
 
 class StoreClient(Protocol):

@@ -16,7 +16,7 @@ from ..data.batches import most_reply_bytes
 from ..data.map import StoreMap
 from ..data.marker import SERVING, unpack
 from ..data.record import unpack_value
-from ..data.requests import Answers, NodeRequests, Operation, ReadValues, Round, ValuesReply, all_answered
+from ..data.requests import Answers, Delay, NodeRequests, Operation, ReadValues, Round, ValuesReply, all_answered
 from ..data.validation import K
 from ..transport.node_health import NodeHealth
 from .register import RegisterProtocol
@@ -50,7 +50,6 @@ class FastReads:
         """Return the value, None if there is none, or `MISSED` if no node gave a usable reply."""
         map = self._registers.map
         health = self._health
-        health.count_request()
         partition = xxh64(key) % map.partitions
         names: Sequence[str] = map.sets(partition)[0]
         if self._spread or not health.all_well:
@@ -60,14 +59,27 @@ class FastReads:
         first = names[0]
         if first in self._registers.given_up:
             return MISSED
+        health.count_request()
         requests = (ReadValues(((partition, key),)),)
+        unasked = list(names[1:])
 
         def hedge(_: Answers) -> NodeRequests:
-            return {names[1]: requests} if len(names) > 1 and health.may_retry() else {}
+            return {unasked.pop(0): requests} if unasked and health.may_retry() else {}
+
+        def overtime(delay: Delay) -> NodeRequests | None:
+            if delay.answers and delay.is_overdue:
+                return None  # a regular read asks the node that has failed again
+            spares = health.choose_spares(unasked, is_overdue=delay.is_overdue)
+            if not spares:
+                return {}
+            unasked.remove(spares[0])
+            return {spares[0]: requests}
 
         usual_s = health.usual_s(first)
         within_s = min(health.timeout_s(usual_s), until - health.now())
-        answers = yield Round({first: requests}, _any_succeeded, within_s, hedge, usual_s)
+        answers = yield Round(
+            {first: requests}, _any_succeeded, within_s, hedge, usual_s, overtime, self._overtime_until(until)
+        )
         for name, answer in answers.items():
             reply = self._valid(map, name, answer)
             if reply is not None:
@@ -80,7 +92,6 @@ class FastReads:
         """Add the keys' values to ``found``, and return the keys that need a regular read."""
         map = self._registers.map
         health = self._health
-        health.count_request()
         # Without an order, each key goes to its first node.
         order = None if health.all_well else health.order
         if self._spread:
@@ -102,8 +113,20 @@ class FastReads:
         }
         if not requests:
             return dict(keys)
+        health.count_request()
+
+        def overtime(delay: Delay) -> NodeRequests | None:
+            lacking = {partition for name in delay.pending for partition, _ in groups[name][1]}
+            others = {name for partition in lacking for name in map.sets(partition)[0]} - delay.pending
+            if not health.choose_spares(others, is_overdue=delay.is_overdue):
+                return {}
+            for name in delay.pending:
+                health.avoid(name)
+            return None
+
         within_s = min(health.try_s(requests), until - health.now())
-        answers = yield Round(requests, partial(all_answered, len(requests)), within_s)
+        enough = partial(all_answered, len(requests))
+        answers = yield Round(requests, enough, within_s, overtime=overtime, until=self._overtime_until(until))
         for name, answer in answers.items():
             reply = self._valid(map, name, answer)
             if reply is not None:
@@ -112,6 +135,10 @@ class FastReads:
                     if value is not None:
                         found[key] = value
         return {key: keys[key] for group, _ in groups.values() for key in group}
+
+    def _overtime_until(self, until: float) -> float:
+        """Return the end of overtime. While ``fail_fast`` has given up nodes, only a regular read may wait."""
+        return 0.0 if self._registers.given_up else until
 
     def _valid(self, map: StoreMap, name: str, answer: Any) -> ValuesReply | None:
         """Return the reply if the node has this epoch and is up to date. It may have missed a write during the read."""

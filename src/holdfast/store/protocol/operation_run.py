@@ -15,16 +15,26 @@ from ..data.batches import ReplyTooLarge
 from ..data.floor import NO_FLOOR
 from ..data.map import StoreMap
 from ..data.record import Record, RecordKey, WriteStamp, client_writer
-from ..data.requests import OUT_OF_MEMORY, Answers, FetchNewMap, NodeRequests, Operation, ProbeNode, Round, all_answered
-from ..transport.node_health import NodeHealth
+from ..data.requests import (
+    OUT_OF_MEMORY,
+    Answers,
+    Delay,
+    FetchNewMap,
+    NodeRequests,
+    Operation,
+    ProbeNode,
+    Round,
+    all_answered,
+)
+from ..transport.node_health import LEAST_TRY_S, NodeHealth
 from .first_try import FirstRead, FirstWrite
 from .read_tally import ForgotData, QuorumTally, ReadTally
 from .write_tallies import WON, FenceTally, KeyedRecord, VoteCount, WriteTally
 
 CONFLICT_PAUSE = GrowingPause(0.004, 0.1, jitter=AROUND)
 
-LONGER = 1.5
-"""The factor by which the timeout grows with each retry, so that a slow node can answer at last."""
+LONGER = 4
+"""The factor by which each attempt waits longer for slow nodes, before it ends so that a failed node is asked again."""
 
 NO_REQUESTS: NodeRequests = {}
 
@@ -143,7 +153,8 @@ class OperationRun:
             first = FirstRead(map, health, keys, heads=heads, precedes_write=precedes_write)
             usual_s = health.slowest_s(first.requests)
             within_s = max(0.0, min(health.timeout_s(usual_s), self.left_s))
-            answers = yield Round(first.requests, first.enough, within_s, first.hedge, usual_s)
+            overtime = partial(self._first_overtime, first)
+            answers = yield Round(first.requests, first.enough, within_s, first.hedge, usual_s, overtime, self._until)
             if first.has_succeeded(answers):
                 self.generation = first.floor.generation
                 self.floor = first.floor
@@ -177,7 +188,9 @@ class OperationRun:
         self.check_reachable((key for key, _ in records), map.write)
         if len(records) == 1 and self._is_usual(map, records[0][0]) and map.epoch == self._epoch:
             first = FirstWrite(map, self._health, records, self.context.wall_ms(), self.generation)
-            answers = yield Round(first.requests, first.enough, self._within_s(first.requests))
+            within_s = self._within_s(first.requests)
+            overtime = partial(self._first_overtime, first)
+            answers = yield Round(first.requests, first.enough, within_s, overtime=overtime, until=self._until)
             if first.has_succeeded(answers):
                 return [WON]
             tally = first.tally()
@@ -268,15 +281,37 @@ class OperationRun:
 
     def _round(self, tally: QuorumTally, tries: int) -> Round:
         requests = tally.requests(self._health)
-        within_s = self._within_s(requests, tally.patience, tries)
+        within_s = self._within_s(requests, tally.patience)
         if within_s > 0:
             tally.asked.update(requests)
-        if not tally.hedges:
-            return Round(requests, tally.enough, within_s)
-        return Round(requests, tally.enough, within_s, partial(self._hedge, tally), self._health.slowest_s(requests))
+        return Round(
+            requests,
+            tally.enough,
+            within_s,
+            hedge=partial(self._hedge, tally) if tally.hedges else None,
+            hedge_after_s=self._health.slowest_s(requests) if tally.hedges else 0.0,
+            overtime=partial(self._overtime, tally, tries),
+            until=self._until,
+        )
 
-    def _within_s(self, names: Iterable[str], patience: int = 1, tries: int = 0) -> float:
-        return max(0.0, min(self._health.try_s(names) * patience * LONGER ** min(tries, 4), self.left_s))
+    def _first_overtime(self, first: FirstRead | FirstWrite, delay: Delay) -> NodeRequests | None:
+        tally = first.tally()
+        tally.enough(delay.answers)
+        return self._overtime(tally, 0, delay)
+
+    def _overtime(self, tally: QuorumTally, tries: int, delay: Delay) -> NodeRequests | None:
+        """Go on waiting for slow nodes, unless another attempt could do without them."""
+        if delay.pending.isdisjoint(tally.lacking):
+            return None
+        has_waited = delay.waited_s >= min(LEAST_TRY_S * LONGER ** min(tries, 2), self.left_s)
+        if delay.is_overdue and has_waited and tally.to_ask_again(delay).difference(self._health.barred):
+            return None
+        requests = tally.overtime(self._health, delay)
+        tally.asked.update(requests or ())
+        return requests
+
+    def _within_s(self, names: Iterable[str], patience: int = 1) -> float:
+        return max(0.0, min(self._health.try_s(names) * patience, self.left_s))
 
     def _go_on(self, tally: QuorumTally, map: StoreMap, answers: Answers) -> Operation[None]:
         """Do the rest of `settle`, from the ``answers`` to the first attempt on."""
@@ -304,7 +339,7 @@ class OperationRun:
             if full := [name for name, trouble in tally.troubles.items() if OUT_OF_MEMORY in str(trouble)]:
                 # A probe frees expired values, and this client may send no others.
                 probes = dict.fromkeys(full, (ProbeNode(map.origin, False, context.wall_ms()),))
-                yield Round(probes, partial(all_answered, len(full)), self._within_s(full, tally.patience, tries))
+                yield Round(probes, partial(all_answered, len(full)), self._within_s(full, tally.patience))
             if tries or not health.may_retry():
                 yield from self.pause()
                 if self.left_s <= 0:

@@ -21,6 +21,7 @@ from ..data.requests import (
     FOREIGN,
     TOO_LARGE,
     Answers,
+    Delay,
     FenceReply,
     NodeRefusal,
     NodeRequest,
@@ -100,6 +101,14 @@ class QuorumTally:
     def hedge(self, health: NodeHealth) -> NodeRequests:
         """Return requests to further nodes, for when the first ones are slow."""
         return {}
+
+    def overtime(self, health: NodeHealth, delay: Delay) -> NodeRequests | None:
+        """Return requests to further nodes after a timeout, or None to end the attempt."""
+        return {}
+
+    def to_ask_again(self, delay: Delay) -> set[str]:
+        """Return the nodes whose answers are lacking, and can come only in another attempt."""
+        return self.lacking - delay.pending
 
     def enough(self, answers: Answers) -> bool:
         """Count the new answers. Return whether the tally is settled, or a reply makes waiting useless."""
@@ -208,7 +217,25 @@ class ReadTally(QuorumTally):
         self._incarnations = incarnations
         self._sent = {name: [0] for name in asked}
 
-    def hedge(self, health: NodeHealth) -> NodeRequests:
+    def overtime(self, health: NodeHealth, delay: Delay) -> NodeRequests | None:
+        if self._fallback:
+            # As in `end`, a cache gives a silent node one more try.
+            if self._map.strict or self._waited:
+                return None
+            self._waited = True
+        others = self.lacking - delay.pending - self.to_ask_again(delay) - health.barred.keys()
+        spares = health.choose_spares(others, is_overdue=delay.is_overdue)
+        if not spares:
+            return {}
+        requests = self.hedge(health, others.difference(spares))
+        # Without requests, the spares have answered for other keys, and can be asked only in another attempt.
+        return requests if requests or self._fallback else None
+
+    def to_ask_again(self, delay: Delay) -> set[str]:
+        return self.lacking & self._counted & (self._poor | self._outdated)
+
+    def hedge(self, health: NodeHealth, without: Iterable[str] = ()) -> NodeRequests:
+        left_out = {*self._sent, *health.barred, *without}
         self._health = health
         self._incarnations = health.incarnations
         self.troubles.update(health.barred)
@@ -224,7 +251,7 @@ class ReadTally(QuorumTally):
                 if self._poor:
                     ordered = sorted(ordered, key=self._poor.__contains__)
                 for name in ordered:
-                    if lacking > 0 and name not in found and name not in self._sent and name not in health.barred:
+                    if lacking > 0 and name not in found and name not in left_out:
                         lacking -= 1
                         keys = chosen.setdefault(name, [])
                         if not keys or keys[-1] != index:

@@ -100,14 +100,12 @@ class AsyncStoreLink:
         progress = AsyncRoundProgress(step, self._servers, until)
         self._send(progress, step.requests)
         try:
-            while not progress.is_over() or (progress.is_late() and self._has_progressed(progress)):
+            while not progress.is_over() or (progress.pending and progress.is_late() and self._prolong(progress)):
                 requests = progress.hedge()
                 if requests:
                     self._send(progress, requests)
                 else:
                     await progress.wait()
-            if progress.pending and progress.is_late():
-                self._close_dead(until - self._servers.health.now())
         finally:
             progress.finish(self._silent_s)
         return progress.answers
@@ -201,11 +199,16 @@ class AsyncStoreLink:
         elif replies.receive(index, reply):
             progress.received(node, replies.answer(node, run_id_of(connection.identity)))
 
-    def _has_progressed(self, progress: AsyncRoundProgress) -> bool:
+    def _prolong(self, progress: AsyncRoundProgress) -> bool:
+        """Handle a round's timeout, and return whether the round goes on."""
         for node in progress.pending:
             connection = self._redis.get(node) if self._redis is not None else None
             if connection is not None and connection.has_progressed():
                 progress.progressed(node)
+        if progress.is_late():
+            self._close_dead(progress.patience_s())
+            if requests := progress.overtime():
+                self._send(progress, requests)
         return not progress.is_over()
 
     def _close_dead(self, left_s: float) -> None:

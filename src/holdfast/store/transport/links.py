@@ -11,7 +11,7 @@ from ..._transport.operations import run
 from ..._transport.redis.nodes.group import LOST, NOT_CONNECTED, PROGRESS
 from ..._util import descriptors, forks
 from ..._util.clock import monotonic
-from ...errors import HoldfastError, Unavailable
+from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ..data.map import StoreMap
 from ..data.requests import FetchNewMap, NodeRequests, Operation, Round
 from .round_progress import MOST_LATE_BYTES, NodeReplies, PackedRequests, RoundProgress
@@ -51,25 +51,33 @@ class StoreConnections:
         progress = RoundProgress(step, self._servers.health, until)
         self.is_reusable = False  # if this is interrupted, the requests noted may not match the replies to come
         self._send(progress, step.requests)
-        while not progress.is_over():
+        while not progress.is_over() or (progress.pending and progress.is_late() and self._prolong(progress)):
             requests = progress.hedge()
             if requests:
                 self._send(progress, requests)
             else:
                 self._receive(progress, progress.wait_s())
-        if progress.pending and progress.is_late() and not self._unsent:
-            # The time may have gone by in this process, with the replies waiting in their sockets.
-            self._receive(progress, 0.0)
-        has_timed_out = bool(progress.pending) and progress.is_late()
         progress.finish(self._silent_s)
         if self._redis is not None:
-            if has_timed_out:
-                self._redis.close_dead(until - monotonic())
             self._redis.end_round()
         self._replies.clear()  # free the memory of large values
         self._unsent.clear()
         self.is_reusable = True
         return progress.answers
+
+    def _prolong(self, progress: RoundProgress) -> bool:
+        """Handle a round's timeout, and return whether the round goes on."""
+        if not self._unsent:
+            # The time may have gone by in this process, with the replies waiting in their sockets.
+            self._receive(progress, 0.0)
+        if progress.pending and progress.is_late():
+            redis = self._redis
+            if redis is not None and redis.close_dead(progress.patience_s()):
+                for node in progress.pending.keys() - redis.open.keys() - self._unsent:
+                    progress.received(node, OutcomeUnknown(f"node {node} did not answer in time"))
+            if requests := progress.overtime():
+                self._send(progress, requests)
+        return not progress.is_over()
 
     def _silent_s(self, node: str) -> float:
         return 0.0 if self._redis is None else self._redis.silent_s(node)

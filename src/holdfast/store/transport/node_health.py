@@ -8,7 +8,7 @@ Only a share of the servers is avoided, and never all: if most seem to be down, 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from ..._util.pauses import GrowingPause
@@ -26,10 +26,13 @@ RETRIES = 0.2
 """The retries or hedges that each request earns."""
 
 MOST_TRY_S = 0.1
-"""The default of the store's ``try_s``: the longest timeout of a first request. Retries and large ones may get more."""
+"""The default of the store's ``try_s``: the longest wait for a node before a quicker one is asked as well."""
 
 LEAST_TRY_S = 0.05
 """The shortest timeout of a request. Even a healthy server can be this slow when it is busy."""
+
+OVERDUE = 2
+"""After how many of its server's usual response times a reply is overdue."""
 
 LEAST_CONNECT_S = 0.1
 MOST_CONNECT_S = 0.25
@@ -65,11 +68,14 @@ class NodeVitals:
     mean_s: float = FIRST_S
     deviation_s: float = FIRST_S / 2
     answered_at: float = -math.inf
+    alive_at: float = -math.inf  # when it last sent data that tells no response time
+    is_slow: bool = False  # whether its latest request outlasted a try
     is_hinted: bool = False
     detector: FailureDetector = field(default_factory=lambda: FailureDetector(PROBE_S))
     probed_at: float | None = None
     suspect_at: float = math.inf
     aside_until: float = -math.inf
+    avoid_until: float = -math.inf
     missed_at: float = -math.inf
 
 
@@ -140,6 +146,7 @@ class NodeHealth:
         if vitals is None:
             return
         vitals.answered_at = self.now()
+        vitals.is_slow = took_s > self._most_try_s
         error = took_s - vitals.mean_s
         vitals.mean_s += error / 8
         vitals.deviation_s += (abs(error) - vitals.deviation_s) / 4
@@ -149,7 +156,10 @@ class NodeHealth:
     def mark_alive(self, name: str) -> None:
         """Record that a server has sent data, so that it no longer counts as failed."""
         vitals = self._all.get(name)
-        if vitals is not None and vitals.failures:
+        if vitals is None:
+            return
+        vitals.alive_at = self.now()
+        if vitals.failures:
             if vitals.openings:
                 # It got no writes while it rested, so let it catch up.
                 self.set_aside(name, 3 * PROBE_S)
@@ -171,6 +181,31 @@ class NodeHealth:
         vitals.probed_at = now
         vitals.suspect_at = now + vitals.detector.silence_s(THRESHOLD)
         self._suspect_from = min(other.suspect_at for other in self._all.values())
+
+    def kept_waiting(self, name: str, sent_at: float, try_s: float) -> None:
+        """Record that a request has outlasted a try. That is a failure only if the server answers no others either."""
+        vitals = self._all.get(name)
+        if vitals is None:
+            return
+        vitals.is_slow = True
+        heard_at = max(vitals.answered_at, vitals.alive_at)
+        is_silent = self.now() >= heard_at + try_s
+        if is_silent and self.now() >= max(sent_at, heard_at) + self.overdue_s(name):
+            self.timed_out(name)
+
+    def is_slow(self, name: str) -> bool:
+        vitals = self._all.get(name)
+        return vitals is not None and vitals.is_slow
+
+    def choose_spares(self, names: Collection[str], *, is_overdue: bool) -> list[str]:
+        """Return those of ``names`` that may be asked because another server's reply is late.
+
+        More requests make slow servers slower, so asking one takes an overdue reply, and a retry from the budget.
+        """
+        quick = [name for name in names if not self.is_slow(name)]
+        if names and not quick and is_overdue and self.may_retry():
+            return list(names)
+        return quick
 
     def timed_out(self, name: str) -> None:
         self._count_failure(name, FAILURES)
@@ -224,6 +259,13 @@ class NodeHealth:
             vitals.aside_until = max(vitals.aside_until, self.now() + for_s)
             self._aside_until = max(self._aside_until, vitals.aside_until)
 
+    def avoid(self, name: str) -> None:
+        """Have reads prefer other servers to a slow one for a while. Its replies count, unlike after `set_aside`."""
+        vitals = self._all.get(name)
+        if vitals is not None:
+            vitals.avoid_until = self.now() + FRESH_S
+            self._aside_until = max(self._aside_until, vitals.avoid_until)
+
     def is_away(self, name: str) -> bool:
         """Return whether a server gets no requests now, because it failed recently."""
         return bool(self._down) and name in self._left_out()
@@ -242,7 +284,7 @@ class NodeHealth:
             name in self.refusing
             or name in self.barred
             or self.now() > vitals.suspect_at
-            or self.now() < vitals.aside_until
+            or self.now() < max(vitals.aside_until, vitals.avoid_until)
         )
 
     def is_current(self, name: str) -> bool:
@@ -292,6 +334,9 @@ class NodeHealth:
         """Return the number of seconds within which a server nearly always answers."""
         vitals = self._all.get(name)
         return LEAST_HEDGE_S if vitals is None else max(LEAST_HEDGE_S, vitals.mean_s + 4 * vitals.deviation_s)
+
+    def overdue_s(self, name: str) -> float:
+        return OVERDUE * self.usual_s(name)
 
     def slowest_s(self, names: Iterable[str]) -> float:
         """Return the highest `usual_s` of these servers."""

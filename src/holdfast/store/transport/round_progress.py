@@ -14,6 +14,7 @@ from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ..data import marker
 from ..data.requests import (
     UNKNOWN_NODE,
+    Delay,
     NodeRefusal,
     NodeRequest,
     NodeRequests,
@@ -49,6 +50,8 @@ class RoundProgress:
         self._round = round
         self._health = health
         now = health.now()
+        self._began_at = now
+        self._is_in_overtime = False
         self._operation_until = until
         # The round's own deadline. `_extend` may put it off, but never beyond that of the operation.
         self.until = min(until, now + round.within_s)
@@ -113,8 +116,9 @@ class RoundProgress:
         self.answers[name] = answer
         if isinstance(answer, Exception):
             self._has_error = True
-        elif name in self._transferring:
-            # The duration of a large transfer says nothing about the node's latency.
+        elif name in self._transferring and took_s < self._round.within_s:
+            # The duration of a large transfer says nothing about the node's latency. But a reply that waits in a queue
+            # behind others looks like such a transfer, so a long wait counts.
             self._health.mark_alive(name)
         else:
             self._health.answered(name, took_s)
@@ -150,20 +154,59 @@ class RoundProgress:
         hedge, self._hedge = self._hedge, None
         return hedge(self.answers)
 
+    def overtime(self) -> NodeRequests | None:
+        """Prolong a round that is over, if it has only timed out. Return further requests, or None if it has ended.
+
+        A request that was sent again would wait behind the first, so the first one's reply is the earliest to be had.
+        """
+        round = self._round
+        health = self._health
+        if round.overtime is None or not self.is_late() or round.enough(self.answers):
+            return None
+        self._is_in_overtime = True
+        now = health.now()
+        for name, sent_at in self.pending.items():
+            health.kept_waiting(name, sent_at, round.within_s)
+        until = min(round.until, self._operation_until)
+        if now >= until or not self.pending:
+            return None
+        is_overdue = any(now - sent_at > health.overdue_s(name) for name, sent_at in self.pending.items())
+        requests = round.overtime(Delay(self.answers, frozenset(self.pending), now - self._began_at, is_overdue))
+        if requests is not None:
+            self.until = min(until, now + round.within_s)
+        return requests
+
+    def patience_s(self) -> float:
+        """Return the time by which `allowed_silence_s` judges connections, which may be silent for half of it.
+
+        It is what the operation has left, or more if the pending nodes are known to be slow.
+        """
+        overdue_s = max(map(self._health.overdue_s, self.pending), default=0.0)
+        return max(self._operation_until - self._health.now(), 2 * overdue_s)
+
     def finish(self, silent_s: Callable[[str], float]) -> None:
         """End the round, and update the nodes' health.
 
         A node without a reply has timed out only if the deadline has passed, or its ``silent_s`` is too long. One whose
         connection did not open in time has missed its write.
         """
-        if self.pending:
-            is_late = self._health.now() >= self.until
+        health = self._health
+        if self._is_in_overtime:
+            # `overtime` has counted the timeouts. To avoid a slow node helps only if another one is quick.
+            replied = [name for name, answer in self.answers.items() if not isinstance(answer, Exception)]
+            if not all(map(health.is_slow, replied)):
+                for name in filter(health.is_slow, self.pending):
+                    health.avoid(name)
+        elif self.pending:
+            is_late = health.now() >= self.until
             for name in self.pending:
-                if name not in self._transferring and (is_late or silent_s(name) > MOST_TRY_S):
-                    self._health.timed_out(name)
-            self.pending.clear()
+                silence_s = silent_s(name)
+                is_silent = silence_s > MOST_TRY_S and silence_s > health.overdue_s(name)
+                if name not in self._transferring and (is_late or is_silent):
+                    health.timed_out(name)
+        self.pending.clear()
         for name in self._late_writes:
-            self._health.missed_write(name)
+            health.missed_write(name)
 
 
 class PackedRequests:
