@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+DELIVERY_TURNS = 3
+"""The turns of the event loop that a reply takes from its socket to its future, to the callback, and to the task."""
+
 ROUND_BYTES = 2048
 """About how much memory a round takes beside its requests. A request that is not answered yet keeps it alive."""
 
@@ -71,6 +74,17 @@ class AsyncRoundProgress(RoundProgress):
         finally:
             self._event = None
             timer.cancel()
+        if self.pending and self.wait_s() == 0:
+            await self._let_replies_in()
+
+    async def _let_replies_in(self) -> None:
+        """Let the loop deliver the replies that have arrived, so that no node is blamed for a busy loop."""
+        # Most of the time stays for other nodes, in case this one hangs.
+        until = self._began_at + (self._operation_until - self._began_at) / 3
+        for _ in range(DELIVERY_TURNS):
+            if self._health.now() >= until or self._round.enough(self.answers):
+                return
+            await asyncio.sleep(0)
 
 
 class AsyncStoreLink:

@@ -193,6 +193,11 @@ class NodeHealth:
         if is_silent and self.now() >= max(sent_at, heard_at) + self.overdue_s(name):
             self.timed_out(name)
 
+    def mark_slow(self, name: str) -> None:
+        vitals = self._all.get(name)
+        if vitals is not None:
+            vitals.is_slow = True
+
     def is_slow(self, name: str) -> bool:
         vitals = self._all.get(name)
         return vitals is not None and vitals.is_slow

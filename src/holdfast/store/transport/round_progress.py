@@ -197,6 +197,10 @@ class RoundProgress:
             if not all(map(health.is_slow, replied)):
                 for name in filter(health.is_slow, self.pending):
                     health.avoid(name)
+            elif replied:
+                # The spares have lost to a slow node. Nobody times their replies, so they would seem quick for ever.
+                for name in self.pending:
+                    health.mark_slow(name)
         elif self.pending:
             is_late = health.now() >= self.until
             for name in self.pending:
