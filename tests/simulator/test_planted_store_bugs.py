@@ -19,7 +19,7 @@ from holdfast.store.transport.node_health import NodeHealth
 from simulator.protocols import plan_of
 from simulator.simulation import run
 
-SEEDS = (158, 342, 1374, 212, *range(1, 1500))  # the first four find the mistakes that few seeds show
+SEEDS = (91, 63, 36, 20, 342, 28, 160, *range(1, 1500))  # the first ones find the mistakes that few seeds show
 
 
 def no_fences(patch: pytest.MonkeyPatch) -> None:
