@@ -190,7 +190,7 @@ bench-fleet: $(VENV)/.ready-bench ## benchmark leaders, partitions and a sale, 1
 bench-rush: $(VENV)/.ready-bench ## overload a lock with up to 10,000 callers, 13 minutes; writes docs/measured/rush.md (ENGINE=redis, or BENCH_ARGS='--part trips')
 	@$(BIN)/python -m bench.rush $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
 
-bench-availability: $(VENV)/.ready-bench ## count the seconds without service under ten faults, 7 minutes; writes docs/measured/availability.md (BENCH_ARGS='--part waiter')
+bench-availability: $(VENV)/.ready-bench ## count the seconds without service under 14 faults, 10 minutes; writes docs/measured/availability.md (BENCH_ARGS='--part waiter')
 	@$(BIN)/python -m bench.availability $(BENCH_ARGS)
 
 bench-store: $(VENV)/.ready-bench ## compare the store with RedisCluster and HashClient as nodes fail and join, 7 minutes; writes docs/measured/store.md (BENCH_ARGS='--part deaths')
