@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from holdfast import aio
+from holdfast import ShardedStore, aio
 from holdfast.errors import Misuse, Unavailable
+from holdfast.lab.servers.server import eventually
 from holdfast.store.client import aio as module
 from holdfast.store.client import single_flight
 from holdfast.store.client.async_running import AsyncRunningStore
@@ -125,6 +127,36 @@ def test_a_late_update_passes_a_stuck_one_but_is_turned_away_from_a_queue_that_m
             assert await store.get("k") is None
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("stuck_from_s", [0, 25, 58])
+def test_a_thread_passes_a_stuck_update_even_if_the_queue_has_moved_before(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stuck_from_s: int
+) -> None:
+    now = [0.0]
+    monkeypatch.setattr(single_flight, "monotonic", lambda: now[0])
+    timeouts_s = single_flight.Caller.timeouts_s
+    waiters: list[object] = []
+
+    def briefly(caller: single_flight.Caller[Any], wait_s: float, extra_s: float) -> Iterator[float]:
+        for _ in timeouts_s(caller, wait_s, extra_s):
+            waiters.append(caller)
+            yield 0.001
+
+    monkeypatch.setattr(single_flight.Caller, "timeouts_s", briefly)
+    with ShardedStore.cache([f"sqlite:///{tmp_path}/a.db"], within_s=60, keep=False) as store:
+        updates = store._open().updates
+        with ThreadPoolExecutor() as pool, updates.enter("k", 600) as ahead:
+            late = pool.submit(store.incr, "k")
+            eventually(lambda: len(waiters) > 1)
+            ahead.finish(has_value=True)
+            ahead.flight.taken_at = stuck_from_s
+            now[0] = 59.9
+            if stuck_from_s < 45:
+                assert late.result() == 1
+            else:
+                assert isinstance(late.exception(), Unavailable), "a holder that has just begun is not stuck"
+                assert store.get("k") is None
 
 
 @pytest.mark.parametrize("ending", ["opens", "fails", "is closed"])

@@ -40,7 +40,8 @@ class RunningStore(StoreClientState):
         super().__init__(map, options, client, asynchronous=False, founds=founds)
         self.link = StoreLink(self.servers, lambda epoch: drive(self._newer_map(epoch)))
         self.flights = SingleFlight()
-        self.updates = SingleFlight()
+        # Unlike a task, a thread can hang in the function of its update while other callers run.
+        self.updates = SingleFlight(stuck_s=self.options.within_s / 4)
         self._closing = threading.Event()
         self._watch: Watch[StoreMap] | None = None
         self._threads: list[threading.Thread] = []

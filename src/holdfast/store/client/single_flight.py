@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import threading
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
@@ -28,6 +29,7 @@ class _Flight(Generic[L]):
 
     def __init__(self, lock: L) -> None:
         self.lock = lock
+        self.taken_at = monotonic()  # when a thread last took the lock
         self.users = 0
         self.arrivals = 0
         self.arrivals_at_write = 0
@@ -110,7 +112,14 @@ class _Flights(Generic[L]):
 
 
 class SingleFlight(_Flights[Any]):
-    """A guard that lets only one thread at a time fill or update a key."""
+    """A guard that lets only one thread at a time fill or update a key.
+
+    A thread that has held the lock for ``stuck_s`` loses it when the attempt of a waiter times out.
+    """
+
+    def __init__(self, stuck_s: float = math.inf) -> None:
+        super().__init__()
+        self._stuck_s = stuck_s
 
     @contextlib.contextmanager
     def enter(self, key: Key, wait_s: float, extra_s: float = 0.0) -> Generator[Caller[Any]]:
@@ -120,12 +129,27 @@ class SingleFlight(_Flights[Any]):
             try:
                 for timeout_s in caller.timeouts_s(wait_s, extra_s):
                     caller.has_lock = lock.acquire(timeout=timeout_s)
+                    if not caller.has_lock:
+                        lock = self._pass_stuck_holder(caller.flight)
+                        caller.has_lock = lock.acquire(blocking=False)
                     if caller.has_lock:
+                        caller.flight.taken_at = monotonic()
                         break
                 yield caller
             finally:
                 if caller.has_lock:
                     lock.release()
+
+    def _pass_stuck_holder(self, flight: _Flight[Any]) -> Any:
+        """Replace the flight's lock if its holder is stuck, and return the lock to wait for.
+
+        With a new lock the waiters still take turns. Without any they would collide, and make more holders seem stuck.
+        """
+        with self._guard:
+            if monotonic() - flight.taken_at > self._stuck_s:
+                flight.lock = threading.RLock()
+                flight.taken_at = monotonic()
+            return flight.lock
 
 
 class _TaskQueue:
