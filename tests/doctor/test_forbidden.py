@@ -205,7 +205,7 @@ def test_the_trial_has_the_commands_of_the_scripts(kind: str, needs: trial.Comma
         ("~* +@read +info +ping", "unknown"),
         ("+info +ping", "unknown"),
         ("+info +ping +get +eval", "unknown"),
-        ("~other:* &* +@all -acl", "unsafe"),
+        ("~other:* &* +@all -acl", "unknown"),
         ("~* &* +@all -acl -zadd", "unsafe"),
         ("~* &* +@all -acl -scan", "risky"),
     ],

@@ -89,10 +89,10 @@ def test_a_process_warns_once_although_each_request_has_its_own_client_and_loop(
 
 
 @pytest.mark.parametrize("timeout", [None, HOUR_S])
-def test_the_record_of_a_deleted_lock_expires_soon(server, timeout):
+def test_the_record_of_a_deleted_lock_expires(server, timeout):
     RedisLock(server.client, "x", timeout=timeout).acquire()
     server.client.delete("x")
-    assert 0 < server.client.ttl(KEYS.hash) <= 120
+    assert 0 < server.client.ttl(KEYS.hash) <= (timeout or 7 * 24 * HOUR_S)
 
 
 def test_a_holder_whose_record_has_expired_is_still_found_and_is_not_taken_for_redis_py(locks, server):

@@ -197,14 +197,15 @@ def test_the_hash_lasts_as_long_as_its_holder_and_its_waiters_need_it():
         assert site.lifetimes() == (-1, hash_ms)
 
 
-def test_a_holder_that_outlasts_its_record_is_shown_again_and_is_not_foreign():
+def test_a_holder_that_has_lost_its_record_is_shown_again_and_is_not_foreign():
     site = Site()
     site.ask("A", ttl_ms=4 * PlainMs.RECORD)
-    assert site.lifetimes() == (4 * PlainMs.RECORD, PlainMs.RECORD)
+    assert site.lifetimes() == (4 * PlainMs.RECORD, 4 * PlainMs.RECORD)
+    site.command("DEL", KEYS.hash)
     site.now_ms += 2 * PlainMs.RECORD
     assert site.order().startswith("sha1.")
     site.ask("B", channel="")
-    assert site.lifetimes() == (2 * PlainMs.RECORD, PlainMs.RECORD)
+    assert site.lifetimes() == (2 * PlainMs.RECORD, 2 * PlainMs.RECORD)
     assert site.ask("B") == (1, 2 * PlainMs.RECORD)
 
 

@@ -10,7 +10,6 @@ from typing import Any
 from .._runtime.interface import Mailbox
 from .._util.messages import get_logger
 from ..engines.redis import plain_lock_scripts
-from ..engines.redis.plain_lock_layout import RECORD_S
 from ..hooks.event import EventKind
 from ..model import CHECK, GONE, Signal
 from . import calls
@@ -75,9 +74,8 @@ class _Renewal:
         self._has_failed = False
 
     async def run(self, runtime: LockRuntime, mailbox: Mailbox) -> None:
-        lasts_s = min(self._ttl_s, RECORD_S)  # the holder's record must not expire either
         while True:
-            await runtime.wait(mailbox, lasts_s / (10 if self._has_failed else 3))
+            await runtime.wait(mailbox, self._ttl_s / (10 if self._has_failed else 3))
             if not self._is_wanted():
                 return
             try:

@@ -152,7 +152,7 @@ class EngineClient:
                     earlier = f"; before that: {reason}" if reason and reason != str(error) else ""
                     tried = f"tried {'once' if attempts == 1 else f'{attempts} times'} in {now - started:.1f} s"
                     failed = f"the {operation} request to {self.engine.capabilities.engine} failed"
-                    raise Unavailable(f"{failed} (the client {tried}): {error}{earlier}") from _bare(error, outer)
+                    raise _outage(f"{failed} (the client {tried}): {error}{earlier}", outer) from error
                 is_switching = isinstance(error, Switching) and now - started < SWITCH_S
             longest_s = SWITCH_PAUSE_S if is_switching else 1.0
             pause_s = GrowingPause(0.01, longest_s).jittered_s(attempts, self.runtime.random())
@@ -270,16 +270,14 @@ class EngineClient:
                 mailbox.post(Signal(model.CHANGED, address))
 
 
-def _bare(error: HoldfastError, outer: BaseException | None) -> HoldfastError:
-    """Return a copy of ``error`` without the frames and errors of the driver, which only repeat its message.
-
-    ``outer`` is what the caller was handling. The original stays whole, since other callers may have got it too.
-    """
-    copy = type(error).__new__(type(error))  # the constructors of subclasses differ
-    copy.args = error.args
-    vars(copy).update(vars(error))
-    copy.__context__ = outer
-    return copy
+def _outage(message: str, outer: BaseException | None) -> Unavailable:
+    """Return the error of a failed request. ``outer`` is what its caller was handling."""
+    error = Unavailable(message)
+    # A traceback follows only the causes, which may begin in another thread and then do not lead to ``outer``.
+    if outer is not None:
+        with contextlib.suppress(Exception):  # not every error can be printed
+            error.add_note(f"This happened during the handling of {type(outer).__name__}: {outer}")
+    return error
 
 
 def _deliver_to(client_ref: weakref.ref[EngineClient], signal: Signal) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Literal, cast
 
 from .._insides import http_frames
-from ..errors import Misuse, Unavailable, shown
+from ..errors import Misuse, shown
 
 Errors = type[Exception] | tuple[type[Exception], ...]
 
@@ -113,9 +113,7 @@ def _stated_causes(error: BaseException) -> Iterator[BaseException]:
     if issubclass(type(error), BaseExceptionGroup):
         yield from cast("BaseExceptionGroup[BaseException]", error).exceptions
     if error.__cause__ is not None:
-        # A client of holdfast states a bare copy as its cause, to shorten the traceback. The original is the context.
-        original = error.__context__ if isinstance(error, Unavailable) else None
-        yield original if original is not None and original.args == error.__cause__.args else error.__cause__
+        yield error.__cause__
     # httpcore raises its errors again "from None", only to shorten the traceback. They keep their cause as an argument.
     elif not error.__suppress_context__ or _is_failure(error):
         yield from (argument for argument in error.args if isinstance(argument, BaseException))

@@ -38,7 +38,7 @@ def _read_node(target: RedisTarget, timeout_s: float, measure_s: float) -> NodeF
     with closing(RedisConnection(target, timeout_s)) as connection:
         facts = read_connected(connection, ServerProbe(CALL, NEEDS, timeout_s, measure_s))
         (stored,) = connection.exchange(pack("HMGET", f"{CHANNELS}quorum:node", QuorumField.RUN_ID), 1, timeout_s)
-        facts = with_trial(facts, connection, key=NO_KEY, needs=OF_QUORUM, timeout_s=timeout_s)
+        facts = with_trial(facts, connection, key=NO_KEY, is_in_namespace=False, needs=OF_QUORUM, timeout_s=timeout_s)
     says = dict(facts.says)
     unread = dict(facts.unread)
     if type(stored) is ErrorReply:

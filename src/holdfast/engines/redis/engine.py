@@ -128,6 +128,7 @@ class RedisEngine:
         self._waiting: set[str] = set()  # with wait_replicas, the claims whose admission no replica has confirmed yet
 
         self.identity = f"{self.deployment.identity}#{namespace}"
+        self.namespace = namespace
         self._keys = RedisKeys(namespace, is_cluster)
         self.continuity = Continuity()
         # Nothing confirms a signal, and a cluster forwards it from a node whose marker was not checked.

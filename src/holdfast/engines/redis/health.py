@@ -246,7 +246,9 @@ def _as_primary(
     facts = _with_pause(engine, connection, facts, place, timeout_s)
     # This key is in the namespace, and in a hash slot of the server.
     key = engine._keys.marker(place.part) + b":none"  # pyright: ignore[reportPrivateUsage]
-    return with_trial(facts, connection, key=key, needs=OF_REDIS, timeout_s=timeout_s)
+    return with_trial(
+        facts, connection, key=key, is_in_namespace=bool(engine.namespace), needs=OF_REDIS, timeout_s=timeout_s
+    )
 
 
 def _with_pause(

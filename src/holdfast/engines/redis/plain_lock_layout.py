@@ -45,8 +45,8 @@ GAP_POLL_S = 0.005
 MIXED_S = 10.0
 """How long a lock stays mixed after a foreign holder was last seen."""
 
-RECORD_S = 120.0
-"""How long an acquisition keeps the hash at most. Some programs free every lock by deleting only its key."""
+RECORD_S = 7 * 86_400
+"""How long the hash of a lock that never expires lasts. It must end, since some programs delete only the lock's key."""
 
 VALUE_SUFFIX = "401dfa57"
 """The end of the values that `RedisLock` makes, by which a holder without a record differs from a foreign one."""

@@ -59,15 +59,26 @@ _PASSING = ("ASK", "BUSY", "CLUSTERDOWN", "LOADING", "MOVED", "TRYAGAIN")
 
 
 def with_trial(
-    facts: NodeFacts, connection: RedisConnection, *, key: bytes, needs: CommandNeeds, timeout_s: float
+    facts: NodeFacts,
+    connection: RedisConnection,
+    *,
+    key: bytes,
+    is_in_namespace: bool,
+    needs: CommandNeeds,
+    timeout_s: float,
 ) -> NodeFacts:
-    """Add to ``facts`` what the server refuses. Afterwards ``connection`` is subscribed, and of no further use."""
+    """Add to ``facts`` what the server refuses. Afterwards ``connection`` is subscribed, and of no further use.
+
+    ``is_in_namespace`` says that ``key`` is in a namespace which the user has named.
+    """
 
     def execute(*words: str | bytes) -> Any:
         return unwrap(connection.exchange(pack(*words), 1, timeout_s)[0])
 
     if _may_only_read(execute, key):
         return _not_tried(facts, "this user may not write")
+    if not is_in_namespace and _refuses_key(execute("GET", key)):
+        return _not_tried(facts, "this user has only some keys; pass its --namespace, and --try-lock")
     errors = _try_script(execute, key) | _try_plain(execute, key)
     if passing := [error for error in errors.values() if error.code in _PASSING]:
         return _not_tried(facts, one_line(passing[0].text))

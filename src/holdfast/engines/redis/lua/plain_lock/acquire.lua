@@ -15,8 +15,8 @@ local function take(keys, caller, gap_at, least_hash_ms)
   local ticket = caller.ticket or caller.asked_at
   local record = table.concat({caller.id, token, ticket, caller.asked_at, caller.owner}, ' ')
   call('HSET', keys.hash, PlainField.HOLDER, record, PlainField.VALUE, caller.value, PlainField.GAP, gap_at or '')
-  local record_ms = math.min(tonumber(caller.ttl_ms) or PlainMs.RECORD, PlainMs.RECORD)
-  call('PEXPIRE', keys.hash, math.max(record_ms, least_hash_ms))
+  local record_ms = tonumber(caller.ttl_ms) or PlainMs.RECORD
+  call('PEXPIRE', keys.hash, string.format('%.0f', math.max(record_ms, least_hash_ms)))
   if caller.ttl_ms == '' then
     call('SET', keys.lock, caller.value)
   else
@@ -133,7 +133,7 @@ if not may_queue then
   -- A lock that keeps callers out has to stay in the list of `status`, which finds it by its hash.
   if state.holder or is_our_value(state.value) then
     call('HSETNX', keys.hash, PlainField.GAP, '')
-    keep_hash(keys.hash, math.min(call('PTTL', keys.lock), PlainMs.RECORD))
+    keep_hash(keys.hash, call('PTTL', keys.lock))
   end
   return pass_queue(keys, state, caller, now)
 end
