@@ -12,13 +12,17 @@ from simulator.checks import comes_back
 from simulator.recovery.routers import SPIKE_S, TROUBLE_AT, TRY_S, Scene, draw, run, served_share
 
 
+def seeds(count: int, *, in_ci: set[int]) -> list[Any]:
+    return [pytest.param(seed, marks=() if seed in in_ci else pytest.mark.slow) for seed in range(count)]
+
+
 def assert_comes_back(scene: Scene, ended_at: float) -> None:
     verdict = comes_back.check(run(scene), comes_back.Disturbance(TROUBLE_AT, ended_at), scene.deadline_s)
     assert (verdict.violations, verdict.undecided) == ([], []), scene
 
 
 @pytest.mark.parametrize("nodes", [{}, {"sheds": True, "queue_s": 0.9}], ids=["queue", "shed"])
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", seeds(6, in_ci={1, 2, 3}))
 def test_routers_come_back_after_a_spike(seed: int, nodes: dict[str, Any]) -> None:
     scene = draw(seed, spike=2, lasts_s=30, **nodes)
     # The spike has gone when a bare ring has worked it off.
@@ -27,7 +31,7 @@ def test_routers_come_back_after_a_spike(seed: int, nodes: dict[str, Any]) -> No
 
 
 @pytest.mark.parametrize("load", [0.4, 0.7])
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", seeds(4, in_ci={2}))
 def test_beside_a_hot_key_routers_serve_as_much_as_a_bare_ring(seed: int, load: float) -> None:
     scene = draw(seed, load=load, hot=1.5, lasts_s=80)
     assert served_share(run(scene), TROUBLE_AT) >= 0.95 * served_share(run(scene, is_routed=False), TROUBLE_AT)
@@ -46,7 +50,7 @@ def test_if_half_or_more_of_the_nodes_break_the_rest_serve_all_calls(
 
 
 @pytest.mark.parametrize("refuses", [False, True])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", seeds(3, in_ci={0, 1}))
 def test_routers_come_back_if_a_node_breaks_in_a_spike(seed: int, refuses: bool) -> None:
     scene = draw(seed, nodes=5, load=0.5, deadline_s=4, spike=2, broken=1, breaks_at=TROUBLE_AT + 2, refuses=refuses)
     assert_comes_back(scene, TROUBLE_AT + SPIKE_S + scene.queue_s)

@@ -66,7 +66,7 @@ SMOOTHING = 0.2
 """The weight of a node's latest try in its mean time and load."""
 
 WARY_S = 30.0
-"""For how long a router suspects an overload after the last sign of it."""
+"""For how long a router suspects an overload, of the fleet or of one node, after the last sign of it."""
 
 # Some of the tuples by which `Routes._choose` ranks nodes.
 _NO_FAULT = (False, False, False, False, False)
@@ -112,7 +112,8 @@ class Route:
     fastest_s = math.inf  # of its answers
     mean_s = 0.0  # how long its recent answers and timeouts took
     mean_load = 1.0  # the load with which those began
-    timeout_s = 0.0  # how long its last timeout took; 0 if it has refused a connection since
+    timeout_s = 0.0  # how long its last timeout took; 0 once it refuses a connection, or has recovered
+    failed_at = -math.inf  # when a try last failed, or lost to its hedge
 
 
 class FailedTry(NamedTuple):
@@ -406,6 +407,7 @@ class Routes:
         route = ended.route
         call = ended.call
         self._events.add("failed", ended.node, why)
+        route.failed_at = self._now()
         # A stream that breaks after an hour would not keep the caller of a trial for an hour.
         took_s = 0.0 if ended.is_deferred else self._now() - ended.began
         failure = FailedTry(route, ended.era, ended.is_trial, retry, took_s)
@@ -553,13 +555,19 @@ def _time_try(ended: Try, now: float) -> None:
     """Note how long an answer or a timeout took. An outdated try counts too, since it stood in the same queue."""
     route = ended.route
     took_s = now - ended.began
-    route.mean_s += SMOOTHING * (took_s - route.mean_s)
-    route.mean_load += SMOOTHING * (ended.load - route.mean_load)
+    # A queue delays every answer. So one quick answer shows that the slow ones were slow for another reason.
+    weight = 1.0 if took_s < route.mean_s and ended.symptom != "timeout" else SMOOTHING
+    route.mean_s += weight * (took_s - route.mean_s)
+    route.mean_load += weight * (ended.load - route.mean_load)
     if ended.symptom == "timeout":
         # A retry may have had only the rest of its call's time.
         route.timeout_s = took_s if ended.node == ended.call.nodes[0] else max(took_s, route.timeout_s)
-    elif took_s < route.fastest_s:
+        return
+    if took_s < route.fastest_s:
         route.fastest_s = took_s
+    # One answer is no recovery: an overloaded node answers between its failures, and after a rest.
+    if not route.is_down and now - route.failed_at > WARY_S:
+        route.timeout_s = 0.0
 
 
 def _may_test(call: RoutedCall, route: Route, now: float) -> bool:

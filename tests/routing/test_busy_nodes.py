@@ -1,0 +1,56 @@
+"""Signs of an overload that are out of date do not stop a failover."""
+
+from __future__ import annotations
+
+from holdfast.routing.routes import WARY_S
+from tests.routing.fleet import Fleet
+
+
+def call_slowly(fleet: Fleet, node: str, takes_s: float) -> None:
+    def wait(_: str) -> None:
+        fleet.now += takes_s
+
+    fleet.answer(fleet.key_of(node), wait, repeatable=False)
+
+
+def make_b_look_busy(fleet: Fleet) -> None:
+    """Have both nodes time out after a second and come back. Then b answers slowly."""
+    fleet.open(["a", "b"], warm_s=0, max_avoided=0)
+    fleet.hang("a", "b")
+    for node in "ababab":
+        call_slowly(fleet, node, 1)
+    fleet.hang()
+    for node in "ab":
+        call_slowly(fleet, node, 0)
+    for _ in range(5):
+        call_slowly(fleet, "b", 0.9)
+    assert not fails_over_to_b(fleet, TimeoutError())
+
+
+def fails_over_to_b(fleet: Fleet, error: OSError) -> bool:
+    """Fail a call on a, while b has another call."""
+    answers = []
+
+    def wait(_: str) -> None:
+        fleet.now += 1
+
+    fleet.errors = {"a": error}
+    fleet.call(fleet.key_of("b"), lambda _: answers.append(fleet.answer(fleet.key_of("a"), wait)))
+    return answers == ["b"]
+
+
+def test_one_quick_answer_shows_that_a_node_has_no_queue(fleet: Fleet) -> None:
+    make_b_look_busy(fleet)
+    call_slowly(fleet, "b", 0.01)
+    assert fails_over_to_b(fleet, TimeoutError())
+
+
+def test_a_failure_after_a_recovery_is_not_taken_for_an_overload(fleet: Fleet) -> None:
+    fleet.open(["a", "b"], max_avoided=0)
+    fleet.hang("a", "b")
+    for node in "abbb":
+        call_slowly(fleet, node, 1)
+    fleet.hang()
+    fleet.now += WARY_S
+    call_slowly(fleet, "a", 0.01)
+    assert fails_over_to_b(fleet, ConnectionResetError())
