@@ -80,8 +80,6 @@ LOST = {
     "retyped": (model("a: list[int] = [1]"), model("a: list[str] = []")),
     "this year": (model("pass"), model("a: int = Field(default_factory=lambda: datetime.date.today().year)")),
     "new id": (data("a: int = 1"), data("a: int = 1; b: uuid.UUID = field(default_factory=uuid.uuid4)")),
-}
-LOST_BY_NOTES = {
     "retyped data": (data("a: int = 1"), data("a: str = ''")),
     "renumbered": tuple(f"E = enum.Enum('E', '{names}')\n" + data("a: E = E.X") for names in ("X Y", "Y X")),
 }
@@ -124,9 +122,9 @@ def test_only_equal_arguments_are_the_same_request(hf, deploy, case, direction):
     assert is_accepted(hf, "a", deploy(after)) == (case in SAME)
 
 
-@pytest.mark.parametrize("case", RIGHT | LOST | LOST_BY_NOTES)
+@pytest.mark.parametrize("case", RIGHT | LOST)
 def test_a_result_comes_back_right_or_not_at_all(hf, deploy, case):
-    before, after = (RIGHT | LOST | LOST_BY_NOTES)[case]
+    before, after = (RIGHT | LOST)[case]
     hf.once("a").call(lambda: deploy(before).value)
     assert comes_back(hf, "a", deploy(after)) == (case in RIGHT)
 
@@ -257,9 +255,9 @@ with holdfast.connect(url) as hf:
 @pytest.mark.parametrize("release", since("0.1.0"))
 def test_records_are_shared_with_an_earlier_release(deploy, tmp_path, release):
     requests = SAME | DIFFERENT
-    results = RIGHT | LOST
+    results = dict(RIGHT)
     if release in since("0.3.0"):  # which notes the types of fields
-        results |= LOST_BY_NOTES
+        results |= LOST
     if release == "0.1.0":  # which sees no hidden fields, and stores only JSON
         del requests["hidden"]
         results = {}

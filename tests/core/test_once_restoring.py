@@ -66,7 +66,7 @@ def test_a_field_whose_type_has_changed_takes_only_values_of_the_new_type(annota
         assert restored(kind, {"a": value}) == kind(value)
     for value in unfitting:
         assert restored(kind, {"a": value}) == NO_RESULT
-        assert restored(kind, {"a": value}, types={}) == kind(value), "an older record shows no change"
+        assert restored(kind, {"a": value}, types=None) == kind(value), "an older record shows no change"
 
 
 def test_only_the_very_default_may_have_another_type_than_its_field():
@@ -98,8 +98,8 @@ def test_a_model_converts_a_value_only_to_an_equal_one(annotation, config, store
         (int, {"check": model_validator(mode="after")(lambda self: self)}, True),
     ],
 )
-def test_a_value_of_another_type_in_an_older_record_is_kept_if_a_validator_may_have_made_it(annotation, body, fits):
-    assert (restored(model({"a": annotation}, **body), {"a": "x"}, types={}) != NO_RESULT) is fits
+def test_an_extra_that_became_a_field_of_another_type_is_kept_if_a_validator_may_have_made_it(annotation, body, fits):
+    assert (restored(model({"a": annotation}, **body), {}, types={}, extras={"a": "x"}) != NO_RESULT) is fits
 
 
 def named_factory():
@@ -144,6 +144,7 @@ def test_only_an_added_field_that_post_init_would_compute_is_missed():
         ({"c": 1}, RETYPED, True),
         ({"c": 1}, {}, False),
         ({"total": 1}, {}, True),
+        ({"a": 1}, None, True),
     ],
 )
 def test_a_field_that_may_have_been_renamed_does_not_fall_back_to_its_default(stored, types, fits):

@@ -7,6 +7,7 @@ key, so the rest follows the name of the record's owner: ``OWNER fields#OUTLINE 
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -35,11 +36,19 @@ class ComparedArguments:
                 raise TypeError("the function has no arguments")
             self._defaults = {name: parameter.default for name, parameter in called.signature.parameters.items()}
             self._defaults[called.extra] = {}
+            self._digest_before_loading = self._digest_of_expired_rows()
             self._columns = self._read_columns()
             self.plain_digest = self._plain_digest().encode()
         except _NOT_COMPARABLE as error:
             raise Misuse(f"the arguments cannot be compared ({error!r}): name plain ones in same_arguments") from None
         self._whole_digest = digests.whole_digest(self._values)
+
+    def _digest_of_expired_rows(self) -> bytes | None:
+        """Return the plain digest as layout 1.2 has it, without the columns that a commit has expired."""
+        if "sqlmodel" in sys.modules:
+            with contextlib.suppress(*_NOT_COMPARABLE):
+                return digests.plain_digest(self._values).encode()
+        return None
 
     def _read_columns(self, *, calls_factories: bool = False) -> ArgumentColumns | None:
         """Return the columns, unless they would miss a value. The digests may still see all that matters."""
@@ -70,6 +79,8 @@ class ComparedArguments:
         outline = owner.partition(BEFORE_OUTLINE)[2]
         whole_differs = whole and self._whole_digest and whole != self._whole_digest
         if plain_digest in (b"", self.plain_digest) and not whole_differs:
+            return True
+        if not outline and plain_digest == self._digest_before_loading and whole == self._whole_digest:
             return True
         columns = self._read_columns(calls_factories=True)
         if columns is None:

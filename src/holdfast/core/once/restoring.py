@@ -2,6 +2,9 @@
 
 A record's values have passed their validators, and a second pass could change them again. So pydantic validates a value
 only if it does not have its field's type, and the outcome counts only if it equals that value.
+
+A record of layout 1.2 has no types, so it cannot show that a class has changed. Its values come back as they are, and
+it is refused only if it lacks a required field.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from ..._insides.modules import imported
 from .fields import DeclaredField, declared_fields, has_fields, is_model
 
 StoredTypes = dict[str, str]
-"""The `type_digest` of each field when it was stored. Records of layout 1.2 have none."""
+"""The `type_digest` of each field when it was stored."""
 
 FLATTENED = "~"
 """Follows the digest of a field in which a subclass, such as a named tuple, was stored as its base."""
@@ -38,7 +41,42 @@ def type_digest(field: DeclaredField) -> str:
     return f"{zlib.crc32(text.encode()):x}"
 
 
-def restore_dataclass(kind: Any, types: StoredTypes, stored: dict[str, Any]) -> object:
+def _restore_untyped_dataclass(kind: Any, stored: dict[str, Any]) -> object:
+    instance: object = object.__new__(kind)
+    for name, value in _with_defaults(kind, stored).items():
+        if name in kind.__dataclass_fields__ or hasattr(instance, "__dict__"):  # a removed field has no slot
+            object.__setattr__(instance, name, value)
+    return instance
+
+
+def _restore_untyped_model(kind: Any, state: dict[str, Any]) -> object:
+    fields = declared_fields(kind)
+    if fields.keys() - state["__dict__"].keys():
+        unchanged = {name: type_digest(field) for name, field in fields.items() if name in state["__dict__"]}
+        with contextlib.suppress(LookupError):  # an alias or a validator may know better than the default
+            return restore_model(kind, unchanged, state)
+    state["__dict__"] = _with_defaults(kind, state["__dict__"])
+    if kind.__private_attributes__:
+        with contextlib.suppress(LookupError):
+            state["__pydantic_private__"] = _private_values(kind, state["__pydantic_private__"] or {})
+    model: Any = object.__new__(kind)
+    model.__setstate__(state)
+    return model
+
+
+def _with_defaults(kind: Any, stored: dict[str, Any]) -> dict[str, Any]:
+    values = dict(stored)
+    for name, field in declared_fields(kind).items():
+        if key := _stored_name(name, field, stored):
+            values[name] = stored[key]
+        else:
+            values[name] = field.factory() if field.factory else _default_of(name, field)
+    return values
+
+
+def restore_dataclass(kind: Any, types: StoredTypes | None, stored: dict[str, Any]) -> object:
+    if types is None:
+        return _restore_untyped_dataclass(kind, stored)
     for field in dataclasses.fields(kind):
         if field.name not in stored and not field.init and hasattr(kind, "__post_init__"):
             raise LookupError(f"the result has no field {field.name}")
@@ -51,7 +89,9 @@ def restore_dataclass(kind: Any, types: StoredTypes, stored: dict[str, Any]) -> 
     return instance
 
 
-def restore_model(kind: Any, types: StoredTypes, state: dict[str, Any]) -> object:
+def restore_model(kind: Any, types: StoredTypes | None, state: dict[str, Any]) -> object:
+    if types is None:
+        return _restore_untyped_model(kind, state)
     extras: dict[str, Any] = dict(state["__pydantic_extra__"] or {}) if "__pydantic_extra__" in state else {}
     allows_extras = kind.model_config.get("extra") == "allow"
     stored = extras | state["__dict__"]

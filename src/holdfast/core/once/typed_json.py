@@ -15,7 +15,7 @@ import dataclasses
 import functools
 import json
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -74,8 +74,10 @@ class _Packer:
         if is_model(kind):
             return self._pack_row(value) if _is_table(kind) else self._pack_model(value)
         if has_fields(kind):
-            fields = {name: getattr(value, name) for name in declared_fields(kind)}
             attributes: dict[str, object] = getattr(value, "__dict__", {})  # `__post_init__` may have set more
+            if "_sa_instance_state" in attributes:  # checked first, since reading a field may send a query
+                raise TypeError(f"a row of SQLAlchemy, such as this {kind.__name__}, cannot be stored")
+            fields = {name: getattr(value, name) for name in declared_fields(kind)}
             return ["dataclass", _name_of(kind), self._pack_fields(kind, attributes | fields)]
         if is_text_type(kind):
             return ["text", _name_of(kind), str(value)]
@@ -113,10 +115,13 @@ class _Packer:
 
     def _pack_row(self, row: Any) -> list[object]:
         kind = row.__class__
-        columns = {name: getattr(row, name) for name in kind.model_fields}  # this loads what a commit has expired
         state = imported("sqlalchemy").inspect(row)
         if any(state.dict.get(relationship.key) for relationship in state.mapper.relationships):
             raise TypeError(f"the related rows of a {kind.__name__} cannot be stored")
+        if state.async_session and state.unloaded & kind.model_fields.keys():  # a load would fail and keep a connection
+            raise TypeError(f"the columns of a {kind.__name__} are not loaded, as after a commit")
+        with _undoing_loads(row, state):
+            columns = {name: getattr(row, name) for name in kind.model_fields}
         return ["row", _name_of(kind), self._pack_fields(kind, columns), state.has_identity]
 
     def _pack_standard(self, value: Any) -> list[object]:
@@ -148,13 +153,36 @@ def _is_table(kind: Any) -> bool:
     return is_model(kind) and bool(kind.model_config.get("table"))  # SQLModel
 
 
+@contextlib.contextmanager
+def _undoing_loads(row: object, state: Any) -> Generator[None]:
+    """Leave a row and its session as they were, although the block reads columns that a commit has expired.
+
+    Only the database has those values. Another session would lack this one's settings, such as its tenant's schema.
+    """
+    if not state.persistent:
+        yield
+        return
+    session = state.session
+    unloaded = state.unloaded
+    was_in_transaction = session.in_transaction()
+    try:
+        with session.no_autoflush:
+            yield
+    finally:
+        if loaded := unloaded - state.unloaded:  # the caller's next transaction must read them afresh
+            session.expire(row, loaded)
+        if session.in_transaction() and not was_in_transaction:
+            session.get_transaction().close()  # a commit or a rollback would expire the session's other rows
+
+
 def _dump_model(model: Any) -> Any:
     return model.model_dump_json(by_alias=True, round_trip=True, warnings=False)
 
 
 def _are_equal(model: Any, other: Any) -> bool:
     # A model's own `__eq__` may compare only ids, and would take a secret's mask for the secret.
-    return bool(model == other and model.model_dump(warnings=False) == other.model_dump(warnings=False))
+    options = {"round_trip": True, "warnings": False}  # a round trip evaluates no computed field
+    return bool(model == other and model.model_dump(**options) == other.model_dump(**options))
 
 
 def _pack_zone(moment: datetime | time) -> str | float | None:
@@ -204,7 +232,7 @@ def _unpack(packed: Any, notes: _Notes) -> Any:
     if kind in _MAKERS_WITH_NOTES:
         is_right, make = _MAKERS_WITH_NOTES[kind]
         found = _class_that(is_right, parts[0])
-        return make(found, notes.get(parts[0] if isinstance(parts[0], str) else _key_of(found), {}), *parts[1:])
+        return make(found, notes.get(parts[0] if isinstance(parts[0], str) else _key_of(found)), *parts[1:])
     return _MAKERS[kind](*parts)
 
 
@@ -222,8 +250,10 @@ def _class_that(is_right: Callable[[Any], bool], name: str) -> Any:
     return found
 
 
-def _make_enum(kind: Any, names: dict[str, str], value: object) -> object:
+def _make_enum(kind: Any, names: dict[str, str] | None, value: object) -> object:
     member = kind(value)
+    if names is None:
+        return member
     # `_missing_` may answer with any member, and `auto()` may have given the value to another.
     if member.value != value or kind.__members__.get(names.get(repr(value)), member) is not member:
         raise LookupError(f"the value {value!r} of {kind.__name__} has another meaning than the stored one")

@@ -1,0 +1,178 @@
+"""Programs whose functions under `once` return models and the rows of an ORM."""
+
+import asyncio
+import re
+
+import pytest
+from pydantic import BaseModel, computed_field
+from sqlalchemy import event, orm, text
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlmodel import Field, Session, SQLModel, create_engine
+
+import holdfast.aio
+from tests.support.releases import archive
+
+pytestmark = pytest.mark.since("0.2.0")
+
+
+class Table(SQLModel, registry=orm.registry()):
+    pass
+
+
+class Booking(Table, table=True):
+    id: int | None = Field(default=None, primary_key=True)
+    seats: int
+
+
+class Mapped(orm.MappedAsDataclass, orm.DeclarativeBase):
+    metadata = Table.metadata
+
+
+class Ticket(Mapped):
+    __tablename__ = "ticket"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+
+
+@pytest.fixture
+def session(tmp_path):
+    engine = create_engine(f"sqlite:///{tmp_path}/shop.db")
+    Table.metadata.create_all(engine)
+    with Session(engine) as session:
+        yield session
+    engine.dispose()
+
+
+@pytest.fixture
+def statements(session):
+    """The first word of each statement that the database gets."""
+    words = []
+    event.listen(session.bind, "before_cursor_execute", lambda *call: words.append(call[2].split()[0]))
+    return words
+
+
+def save(session, row):
+    with session.begin():
+        session.add(row)
+    return row
+
+
+@pytest.mark.fails_on("0.3.0")
+def test_a_session_begins_its_next_transaction_and_reads_the_returned_row_afresh(hf, session):
+    booking = hf.once("webhook").call(save, session, Booking(seats=2))
+    assert session.bind.pool.checkedout() == 0
+    with session.begin():
+        session.connection().execute(text("UPDATE booking SET seats = 3"))
+        assert booking.seats == 3
+
+
+@pytest.mark.fails_on("0.3.0")
+def test_a_row_that_is_still_being_filled_is_neither_flushed_nor_dropped(hf, session):
+    booking = save(session, Booking(seats=2))
+    draft = Booking()
+    session.add(draft)
+    hf.once("webhook").call(lambda: booking)
+    draft.seats = 5
+    session.commit()
+    assert draft.id == 2
+
+
+@pytest.mark.fails_on("0.3.0")
+def test_an_async_session_is_left_without_a_transaction_or_a_connection(session, url):
+    engine = create_async_engine(session.bind.url.set(drivername="sqlite+aiosqlite"))
+
+    async def book(async_session):
+        async with async_session.begin():
+            async_session.add(booking := Booking(seats=2))
+        return booking
+
+    async def main():
+        try:
+            async with holdfast.aio.connect(url) as hf, AsyncSession(engine) as async_session:
+                await hf.once("webhook").call(book, async_session)
+                return async_session.in_transaction(), engine.pool.checkedout()
+        finally:
+            await engine.dispose()
+
+    assert asyncio.run(main()) == (False, 0)
+
+
+@pytest.mark.since("0.3.0")
+@pytest.mark.parametrize("expires", [True, False])
+def test_a_duplicate_gets_the_columns_of_a_committed_row(hf, session, statements, expires):
+    session.expire_on_commit = expires
+    hf.once("webhook").call(save, session, Booking(seats=2))
+    assert hf.once("webhook").call(pytest.fail).model_dump() == {"id": 1, "seats": 2}
+    assert statements.count("SELECT") == (1 if expires else 0)
+
+
+@pytest.mark.fails_on("0.2.0", "0.3.0")
+def test_a_returned_dataclass_of_sqlalchemy_is_not_loaded(hf, session, statements):
+    hf.once("webhook").call(save, session, Ticket(id=1))
+    assert statements == ["INSERT"]
+
+
+SEARCHES = []
+
+
+class Search(BaseModel):
+    pattern: re.Pattern
+
+    @computed_field
+    def hits(self) -> int:
+        SEARCHES.append(self.pattern)
+        return 0
+
+
+@pytest.mark.fails_on("0.3.0")
+def test_a_computed_field_of_a_result_is_not_evaluated(hf):
+    hf.once("search").call(lambda: Search(pattern="a+"))
+    assert SEARCHES == []
+
+
+def test_deferred_rows_and_query_sets_of_django_are_not_loaded(script):
+    source = """
+        import contextlib, django, holdfast, pydantic, typing
+        from django.conf import settings
+        from django.db import connection, models
+
+        settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+        django.setup()
+
+        class Seat(models.Model):
+            label = models.TextField()
+
+            class Meta:
+                app_label = "shop"
+
+        class Reply(pydantic.BaseModel):
+            body: typing.Any
+
+        lazy = [Seat.from_db("default", ["id"], [1]), Seat.objects.all()]
+        with holdfast.connect() as hf, connection.execute_wrapper(lambda _, sql, *rest: print(sql)):
+            for number, value in enumerate([*lazy, *(Reply(body=body) for body in lazy)]):
+                assert hf.once(f"result:{number}").call(lambda: value) is value
+                with contextlib.suppress(holdfast.Misuse):
+                    hf.once(f"request:{number}", same_arguments=True).call(lambda value: None, value)
+    """
+    assert script(source) == ""
+
+
+@pytest.mark.fails_on("0.3.0")
+def test_a_retry_after_an_upgrade_gets_a_result_whose_values_are_not_of_the_annotated_types(script):
+    source = """
+        import decimal, holdfast, pydantic, sys
+
+        class Order(pydantic.BaseModel):
+            event: pydantic.Json
+            total: float = 0
+
+        def charge():
+            order = Order(event='{"id": 1}')
+            order.total = decimal.Decimal(sys.argv[1])
+            return order
+
+        with holdfast.connect() as hf:
+            print(hf.once("order").call(charge))
+    """
+    first = script(source, "19.99", PYTHONPATH=archive("0.2.0"))
+    assert script(source, "0") == first == "event={'id': 1} total=Decimal('19.99')\n"
