@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import socket
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -35,7 +36,7 @@ def on(*engines: str) -> pytest.MarkDecorator:
 def on_clients(*engines: str) -> pytest.MarkDecorator:
     """The same for both APIs. The document stores share their link for asyncio, so Consul stands for them."""
     cases = [(engine, "sync") for engine in engines]
-    cases += [(engine, "aio") for engine in engines if engine in ("etcd", "zookeeper", "consul")]
+    cases += [(engine, "aio") for engine in engines if engine in ("etcd", "zookeeper", "consul", "postgres", "redis")]
     return pytest.mark.parametrize(("named", "api_name"), cases, indirect=["named"], ids="on_{}".format)
 
 
@@ -82,6 +83,47 @@ def test_a_client_reconnects_while_the_name_server_hangs(named: Named, connect: 
     named.dns.hang()
     named.proxy.cut()
     client.lock("x").acquire().release()
+
+
+@pytest.mark.parametrize(
+    "named",
+    [pytest.param(engine, marks=pytest.mark.slow) for engine in ("zookeeper", "consul", "mysql", "postgres")]
+    + ["etcd"],
+    indirect=True,
+    ids="on_{}".format,
+)
+def test_a_remembered_address_brings_no_grant_from_another_server(
+    named: Named, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    known = request.getfixturevalue(f"{request.node.callspec.params['named']}_session")
+    with type(known)(tmp_path) as stranger, holdfast.connect(named.url, patience_s=3.0) as client:
+        direct = named.url.replace(f"localhost:{named.proxy.port}", f"127.0.0.1:{stranger.port}")
+        # The stranger has a lock of the same name. A ZooKeeper would need the chroot for that.
+        for url in [named.url] if "zookeeper" in request.node.name else [direct, named.url]:
+            with holdfast.connect(url, patience_s=60.0) as first:
+                first.lock("x").acquire().release()
+        ping_until_it_works(client)
+        named.dns.records["localhost"] = socket.gaierror(socket.EAI_AGAIN, "try again")
+        named.proxy.target = "127.0.0.1", stranger.port
+        named.proxy.cut()
+        for _ in range(10):
+            with pytest.raises(Unavailable) as refusal:
+                client.lock("x").try_acquire()
+            if "last known address" in str(refusal.value):
+                break
+        refusal.match("last known address")
+        named.dns.records["localhost"] = ["127.0.0.1"]
+        named.proxy.target = "127.0.0.1", known.port
+        named.proxy.cut()
+        ping_until_it_works(client)
+
+
+@pytest.mark.slow
+@on_clients("etcd", "zookeeper", "consul", "mysql", "postgres", "redis")
+def test_the_first_look_up_may_use_the_callers_timeout(named: Named, connect: Connect) -> None:
+    named.dns.hang()
+    threading.Timer(7.0, named.dns.answer).start()
+    connect(named.url).lock("x").acquire(timeout_s=60).release()
 
 
 @on("mongodb")

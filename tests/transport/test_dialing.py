@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from holdfast import Unavailable
 from holdfast._transport import async_dialing, dialing, names
 from tests.support.name_server import NameServer, silent_address
 
@@ -73,6 +74,22 @@ def test_the_last_good_answer_serves_while_the_name_server_fails(dns: NameServer
     dial()
     dns.records["db.test"] = socket.gaierror(socket.EAI_AGAIN, "try again")
     assert dial() == "127.0.0.1"
+
+
+def test_a_slow_name_server_can_confirm_a_new_server(dns: NameServer) -> None:
+    names.addresses("db.test", 60)
+    names.check_server("db.test", {"run": 1})
+    dns.hang()
+    look_up = names.begin("db.test")
+    look_up.wait(0)
+    with pytest.raises(Unavailable, match="another server"):
+        names.check_server("db.test", {"run": 2})
+    dns.answer()
+    look_up.wait(60)
+    dns.hang()
+    names._names["db.test"].fresh_until *= 2  # however busy the machine is
+    names.addresses("db.test", 0)
+    names.check_server("db.test", {"run": 2})
 
 
 def test_a_deleted_name_leads_nowhere(dns: NameServer, dial: Dial) -> None:

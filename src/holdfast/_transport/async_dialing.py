@@ -75,6 +75,7 @@ async def _connect_to(address: str, port: int) -> socket.socket:
     try:
         racer.setblocking(False)
         await asyncio.get_running_loop().sock_connect(racer, socket_address(address, port))
+        names.follow(address, racer.fileno())
     except BaseException:
         racer.close()
         raise

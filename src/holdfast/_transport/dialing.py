@@ -52,6 +52,7 @@ def connect_to_any(addresses: list[str], port: int, timeout_s: float) -> tuple[s
         connected = _connect_to(address, port, _left_s(until))
     else:
         connected, address = _race(addresses, port, until)
+    names.follow(address, connected.fileno())
     connected.settimeout(_left_s(until))
     return connected, address
 

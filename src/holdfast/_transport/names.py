@@ -2,6 +2,9 @@
 
 The system's resolver has no timeout and cannot be cancelled. So each look-up has a thread of its own, which a caller
 may stop waiting for. A process has one look-up for each name at a time, and its answer serves later attempts too.
+
+Without an answer, the last good one serves. That is a guess, since the address may be another server's by now. So the
+engines tell `check_server` whom they have reached, and `follow` ends such a connection once the name leads elsewhere.
 """
 
 from __future__ import annotations
@@ -10,12 +13,15 @@ import contextlib
 import encodings.idna  # noqa: F401  # else the first look-up of a host imports it: see `Engine.blocking_link`  # pyright: ignore[reportUnusedImport]
 import itertools
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 
 from .._util import forks
 from .._util.clock import monotonic
 from .._util.contexts import try_start_thread
+from .._util.messages import NAME_UNANSWERED
 from .._util.thread_queue import ThreadQueue
+from ..errors import Unavailable
+from .socket_handle import SocketHandle
 
 FRESH_WAIT_S = 0.25
 """If a name has a last good answer, that serves once a look-up has taken this long."""
@@ -29,7 +35,17 @@ STALE_WAIT_S = 2.0
 PREFERRED_S = 30.0
 """How long a preference lasts. After that the resolver's order counts again, which may spread clients over servers."""
 
+LATE_ANSWER_S = 5.0
+"""For this long, an answer that came too late for an attempt is no guess for the next ones.
+
+Otherwise a slow name server could never confirm a new server, and one whose answers vary would end each connection.
+"""
+
+ASK_AGAIN_S = 1.0
+"""The pause between the look-ups of a name while a connection rests on a guess."""
+
 MOST_NAMES = 1024
+MOST_TRAITS = 1024
 
 # These say that the name server has answered. A name that was deleted must not lead to whoever has its address now.
 _NO_SUCH_NAME = {socket.EAI_NONAME, vars(socket).get("EAI_NODATA", socket.EAI_NONAME)}
@@ -37,6 +53,10 @@ _NO_SUCH_NAME = {socket.EAI_NONAME, vars(socket).get("EAI_NODATA", socket.EAI_NO
 
 class LookUpTimeoutError(TimeoutError):
     """Raised if a name has no last good answer, and its look-up is still running."""
+
+
+class LookUpBlockedError(OSError):
+    """Raised if a replacement of `socket.getaddrinfo` forbids the look-up, as in tests that block sockets."""
 
 
 class _Name:
@@ -49,6 +69,31 @@ class _Name:
         self.preferred = ""
         self.preferred_until = 0.0
         self.look_up: LookUp | None = None
+        self.fresh_until = 0.0  # see `LATE_ANSWER_S`
+        self.is_guessed = False  # whether the last answer has served as a guess
+        self.traits: dict[Hashable, object] = {}  # see `check_server`
+        self.unconfirmed: dict[SocketHandle, str] = {}  # the address of each connection that rests on a guess
+        self.is_followed = False  # whether a thread repeats the look-up for those
+
+    def settle(self) -> None:
+        """End the connections that rest on a guess which the latest answer refutes. The others are confirmed."""
+        for handle, address in self.unconfirmed.copy().items():
+            if address not in self.addresses:
+                handle.shut_down()
+            self.unconfirmed.pop(handle, None)
+
+
+class _Guess(str):
+    """An address that ``name`` had at an earlier look-up."""
+
+    __slots__ = ("name",)
+    name: _Name
+
+
+def _guess(name: _Name, address: str) -> str:
+    guess = _Guess(address)
+    guess.name = name
+    return guess
 
 
 _names: dict[str, _Name] = {}
@@ -64,6 +109,8 @@ class LookUp:
         is_stale = answered_at is not None and self._began - answered_at > STALE_S
         self._awaited_until = self._began + (STALE_WAIT_S if is_stale else FRESH_WAIT_S)
         self._error: OSError | None = None
+        self._is_answered = False
+        self._is_late = False
         self.is_done = False
         self.on_done: set[Callable[[], object]] = set()
         """The look-up's thread calls these. Whoever adds one has to read ``is_done`` afterwards."""
@@ -78,13 +125,20 @@ class LookUp:
             found = socket.getaddrinfo(name.host, None, 0, socket.SOCK_STREAM)
             name.addresses = _by_turns([_text_of(address) for *_, address in found])
             name.answered_at = monotonic()
+            name.fresh_until = monotonic() + LATE_ANSWER_S if self._is_late or name.is_guessed else 0.0
+            self._is_answered = True
+            name.settle()
+            name.is_guessed = False  # only now, or `check_server` would pass a stranger that is still connected
         except OSError as error:
+            name.fresh_until = 0.0
             name.answered_at = None
             self._error = error
             if isinstance(error, socket.gaierror) and error.errno in _NO_SUCH_NAME:
                 name.addresses = ()
         except ValueError as error:  # no valid name, such as one with an empty label
             self._error = socket.gaierror(socket.EAI_NONAME, str(error))
+        except Exception as error:
+            self._error = LookUpBlockedError(unresolved(name.host, repr(error)))
         finally:
             self.is_done = True
             for callback in self.on_done.copy():
@@ -115,7 +169,12 @@ class LookUp:
     def result(self) -> list[str]:
         """Return the last good answer. Without one, raise the resolver's error, or `TimeoutError` if it still runs."""
         name = self._name
+        is_fresh = self._is_answered or monotonic() < name.fresh_until  # read first, since an answer may just arrive
+        self._is_late = not self.is_done
         if known := name.addresses:
+            if not is_fresh:
+                name.is_guessed = True
+                known = [_guess(name, address) for address in known]
             preferred = name.preferred if monotonic() < name.preferred_until else ""
             return sorted(known, key=lambda address: address != preferred)
         if isinstance(self._error, socket.gaierror):
@@ -123,7 +182,7 @@ class LookUp:
         if self._error is not None:
             raise type(self._error)(*self._error.args)  # each caller gets its own traceback
         waited_s = monotonic() - self._began
-        raise LookUpTimeoutError(f"the name server has not answered for {name.host} in {waited_s:.1f} s")
+        raise LookUpTimeoutError(f"{NAME_UNANSWERED} {name.host} in {waited_s:.1f} s")
 
 
 def unresolved(host: str, why: str) -> str:
@@ -148,7 +207,10 @@ def begin(host: str) -> LookUp:
     forks.check()
     if host not in _names and len(_names) >= MOST_NAMES:
         _names.pop(next(iter(_names.copy())), None)
-    name = _names.setdefault(host, _Name(host))
+    return _begin(_names.setdefault(host, _Name(host)))
+
+
+def _begin(name: _Name) -> LookUp:
     look_up = name.look_up
     if look_up is None or look_up.is_done:
         look_up = LookUp(name)
@@ -160,6 +222,75 @@ def begin(host: str) -> LookUp:
 def addresses(host: str, timeout_s: float) -> list[str]:
     """Return the numeric addresses of ``host`` in the order in which to try them. Raises `OSError`."""
     return [host] if is_numeric(host) else begin(host).wait(timeout_s)
+
+
+def follow(address: str, fd: int) -> None:
+    """Note a new connection to one of `addresses`. If that was a guess, it ends once the name resolves elsewhere."""
+    if not isinstance(address, _Guess):
+        return
+    name = address.name
+    name.unconfirmed[SocketHandle(fd)] = address
+    if not name.is_guessed or address not in name.addresses:  # the answer has come while the socket was connecting
+        name.settle()
+    elif not name.is_followed:
+        try_start_thread(lambda: _ask_until_settled(name), "holdfast-look-up")
+
+
+def _ask_until_settled(name: _Name) -> None:
+    pause: ThreadQueue[None] = ThreadQueue()
+    while name.unconfirmed and not name.is_followed:
+        name.is_followed = True
+        pause.wait(ASK_AGAIN_S)
+        for handle in name.unconfirmed.copy():
+            if not handle.is_open():
+                name.unconfirmed.pop(handle, None)
+        if name.unconfirmed:
+            _begin(name)
+        name.is_followed = False  # before the loop's test, so that a new connection is seen there or starts a thread
+
+
+def check_server(host: str, traits: Mapping[Hashable, object], former: Collection[object] = ()) -> None:
+    """Record which server ``host`` has led to. Raises `Unavailable` if a guess has led to another than before.
+
+    ``traits`` identify the server or its data, and one unchanged value is proof enough. None stands for a trait that
+    the server lacks. ``former`` has values that it is known to have had before a restart.
+    """
+    name = _names.get(host)
+    if name is None:
+        return
+    known = {key: value for key in traits if (value := name.traits.get(key)) is not None}
+    if known and not any(value == traits[key] or value in former for key, value in known.items()):
+        refuse_guess(host)
+    if len(name.traits) >= MOST_TRAITS:
+        name.traits.pop(next(iter(name.traits.copy())), None)
+    name.traits.update(traits)
+
+
+def is_awaited(host: str) -> bool:
+    """Return whether ``host`` has no address yet, and is being looked up."""
+    name = _names.get(host)
+    return name is not None and not name.addresses and name.look_up is not None and not name.look_up.is_done
+
+
+def is_guessed(host: str) -> bool:
+    """Return whether a connection to ``host`` may rest on a guess."""
+    name = _names.get(host)
+    return name is not None and name.is_guessed
+
+
+def refuse_guess(host: str) -> None:
+    """Raise `Unavailable` if a guess may have led to the server at ``host``, which the caller does not recognize."""
+    if is_guessed(host):
+        begin(host)  # a retry on an open connection would not ask
+        raise Unavailable(
+            f"the last known address of {host} leads to another server, or to one without its data; "
+            "the client waits for the name server to confirm the address"
+        )
+
+
+def host_in(where: str) -> str:
+    """Return the name in ``host:port``."""
+    return where.rpartition(":")[0]
 
 
 def prefer(host: str, address: str) -> None:
@@ -194,6 +325,8 @@ def _by_turns(found: Sequence[str]) -> list[str]:
 def _forget_threads() -> None:
     for name in _names.values():
         name.look_up = None
+        name.is_followed = False
+        name.unconfirmed.clear()  # these connections are the parent's
 
 
 forks.in_child(_forget_threads)

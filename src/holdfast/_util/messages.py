@@ -6,6 +6,9 @@ import logging
 
 from .._printable import printable
 
+NAME_UNANSWERED = "the name server has not answered for"
+"""Marks the error of a look-up that is still running. Of such an error, only the text gets through every driver."""
+
 
 def get_logger(name: str) -> logging.Logger:
     """Return a logger whose messages have one line each, and show no passwords of URLs."""

@@ -144,6 +144,7 @@ class EngineClient:
                 if isinstance(error, UnfitServer):
                     raise
                 now = self.runtime.now()
+                self.patience.note_failure(error, now)
                 until = self.patience.ends_at(started, give_up_at)
                 # The last attempts are short. That one of them ran out of time must not hide what an earlier one found.
                 if now - sent < timeout_s / 2:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from .._util.messages import NAME_UNANSWERED
 from ..continuity import Continuity
 from ..model import NEVER_S
 
@@ -23,10 +24,19 @@ class Patience:
         self.seconds = PATIENCE_S if given_s is None else given_s
         self.continuity = continuity
         self._is_given = given_s is not None
+        self._resolving_at = -NEVER_S  # when an attempt last ended while the server's name was being looked up
+
+    def note_failure(self, error: Exception, now: float) -> None:
+        """Learn why an attempt has failed."""
+        if NAME_UNANSWERED in str(error):
+            self._resolving_at = now
 
     def ends_at(self, since: float, give_up_at: float) -> float:
         """Return when a caller gives up that has had no answer ``since`` then, and whose timeout is ``give_up_at``."""
-        # Until some server has answered, the address may be wrong, and nobody wants to wait a minute to learn that.
-        if self._is_given or give_up_at == NEVER_S or not self.continuity.is_reached:
+        if self._is_given or give_up_at == NEVER_S:
             return min(since + self.seconds, give_up_at)
+        # Until some server has answered, the address may be wrong, and nobody wants to wait a minute to learn that.
+        # A slow look-up says nothing about the address, so its time does not count.
+        if not self.continuity.is_reached:
+            return min(max(since, self._resolving_at) + self.seconds, give_up_at)
         return give_up_at

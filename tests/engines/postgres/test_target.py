@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
+from psycopg import pq
 from psycopg.conninfo import conninfo_to_dict
 
 from holdfast._util.secret_url import SecretUrl
@@ -33,6 +36,19 @@ def test_each_host_is_an_attempt_of_its_own() -> None:
     assert all(b"target_session_attrs=read-write" in one for one in (first, second, third))
     assert all(b"target_session_attrs=any" in one for one in hosts("postgresql://a,b/db?target_session_attrs=any"))
     assert b"target_session_attrs" not in hosts("postgresql://a/db")[0]
+
+
+@pytest.mark.skipif(pq.version() < 160000, reason="this libpq balances no load")
+@pytest.mark.parametrize("source", ["url", "environment", "service"])
+def test_hosts_are_shuffled_wherever_that_is_set(source: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    (tmp_path / "services").write_text("[mine]\nload_balance_hosts=random\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    monkeypatch.setenv("PGHOST", "a,b")
+    monkeypatch.setenv("PGLOADBALANCEHOSTS", "random" if source == "environment" else "disable")
+    query = {"url": "?load_balance_hosts=random", "environment": "", "service": "?service=mine"}[source]
+    firsts = {hosts(f"postgresql:///db{query}")[0] for _ in range(40)}
+    assert len(firsts) == 2
+    assert all(b"load_balance_hosts=random" in first for first in firsts)
 
 
 def test_a_listen_url_is_another_way_to_the_same() -> None:

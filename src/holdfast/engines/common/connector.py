@@ -6,7 +6,9 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
+from ..._transport import names
 from ..._util.contexts import in_empty_context
+from ..._util.messages import NAME_UNANSWERED
 from ...errors import Misuse, Unavailable
 
 C = TypeVar("C")
@@ -32,7 +34,9 @@ class Connector(Generic[C]):
             raise Misuse("this client is closed")
         # An application that shuts down may cancel all tasks, and then release its locks.
         if not task.done() or task.cancelled() or isinstance(task.exception(), TimeoutError):
-            raise Unavailable(f"no connection to {self._engine} at {where} within {timeout_s:.1f} s")
+            hosts = map(names.host_in, where.split(","))
+            why = "".join(f"; {NAME_UNANSWERED} {host}" for host in hosts if names.is_awaited(host))
+            raise Unavailable(f"no connection to {self._engine} at {where} within {timeout_s:.1f} s{why}")
         return task.result()
 
     def _forget(self, task: asyncio.Task[C]) -> None:

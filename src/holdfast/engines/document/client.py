@@ -7,6 +7,7 @@ import functools
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
+from ..._insides.interruptions import raise_interruption
 from ...errors import OutcomeUnknown, Unavailable
 from ...model import MARK, NEVER_S, ClaimStatus, Listed, Page, State, Turnstile, is_named
 from ..common.queue_change import ClaimQueue, QueueChange
@@ -251,6 +252,16 @@ class DocumentClient:
             if not self.observed.expects_return(turnstile, 6 * write_s):
                 return
             yield until.pause(min(2 * write_s, MOST_WAY_S) / 8)
+
+    def check_server(self, until: Deadline) -> Steps[None]:
+        """Raise `OutcomeUnknown` if a remembered address may have led an update to another backend."""
+        documents = self._documents
+        if documents.floor.server.is_due():
+            try:
+                yield from documents.floor.read(functools.partial(documents.ask, until))
+            except Unavailable as error:
+                raise_interruption(error)
+                raise OutcomeUnknown(str(error)) from error
 
     def _keep_queue(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
         """Cache a new copy of a queue, and deliver the signals that follow from it."""

@@ -18,6 +18,7 @@ from .blocking_inbox import send
 from .contents import RECENT, Format, Known, from_text, to_text
 from .hand_over_locks import Conflict
 from .requests import Deadline, Requests
+from .server_check import NO_CHECK, ServerCheck
 from .steps import LEAST_CALL_S, Sleep, Steps
 from .store import Document
 from .timing import Timing
@@ -86,6 +87,7 @@ class Environment(NamedTuple):
     continuity: Continuity | None = None
     note_progress: Callable[[float], None] = lambda at: None
     """See `Continuity.note_progress`."""
+    server: ServerCheck = NO_CHECK
 
 
 class _Attempts(Generic[S, T]):
@@ -138,7 +140,7 @@ class Documents:
     def __init__(self, environment: Environment, inbox: str) -> None:
         self.timing = Timing(environment.clock, environment.wall, environment.machine)
         self.continuity = environment.continuity or Continuity(environment.clock)
-        self.floor = TokenFloor(environment.new_id, environment.wall, self.continuity)
+        self.floor = TokenFloor(environment.new_id, environment.wall, self.continuity, environment.server)
         self.requests = Requests(
             environment.clock, environment.random, environment.write_every_s, environment.note_progress
         )

@@ -78,12 +78,14 @@ class DocumentEngine:
             update = Update(turnstile, lambda change, _: change.enter(claim, nowait), until)
             try:
                 # A client that does not wait cannot watch a claim expire, so it leaves stamps for the next one.
-                return (yield from client.update(update, told=lambda status: {claim.id: status}, stamps=nowait))
+                status = yield from client.update(update, told=lambda status: {claim.id: status}, stamps=nowait)
             except LostRacesUnwritten as no_turn:
                 # The enter got no turn to write, so it has not seen the queue. A look needs no turn.
                 look = Update(turnstile, lambda change, _: change.keeps_out(claim), until)
                 no_turn.found_taken = until.found_taken = yield from client.change_queue(look, is_look=True)
                 raise
+            yield from client.check_server(until)  # another backend may have a queue of the same name
+            return status
 
         return _request("enter", body)
 

@@ -28,6 +28,7 @@ from .advisory_waits import AdvisoryWaits
 from .documents import Environment
 from .following import Following
 from .link_operations import LinkOperations
+from .server_check import ServerCheck
 from .steps import LEAST_CALL_S, Call, Sleep, Step, Steps, Wait
 from .store import Document, DocumentStore, async_method, has_advisory_locks, supports_asyncio
 from .timing import machine_id
@@ -80,6 +81,7 @@ class DocumentLink:
     def _start(self) -> None:
         self.inbox = os.urandom(6).hex()
         self._following = Following(self._backend, self._namespace, self._look)
+        access = self._backend.access
         environment = Environment(
             clock=clock.now,
             wall=clock.wall,
@@ -91,6 +93,7 @@ class DocumentLink:
             waits=self._backend.waits and self._following.watch is None,
             continuity=self._backend.continuity,
             note_progress=self._backend.continuity.note_progress,
+            server=ServerCheck(access.hosts if access else (), self._backend.identity),
         )
         self.operations = LinkOperations(environment, self._namespace, self.inbox, _log_unexpected)
         self._calling: set[int] = set()

@@ -17,6 +17,7 @@ from ...contract import LAYOUT
 from ...errors import Unavailable, other_layout
 from .first_use import check_backend
 from .names import LAYOUT_KEY
+from .server_check import NO_CHECK, ServerCheck
 from .steps import Ask, Steps
 from .store import Document
 
@@ -27,10 +28,17 @@ ATTEMPTS = 3
 class TokenFloor:
     """The floor as one client knows it. It is stored in the document that has the backend's layout."""
 
-    def __init__(self, new_id: Callable[[], str], wall: Callable[[], float], continuity: Continuity) -> None:
+    def __init__(
+        self,
+        new_id: Callable[[], str],
+        wall: Callable[[], float],
+        continuity: Continuity,
+        server: ServerCheck = NO_CHECK,
+    ) -> None:
         self.token = 0
         self.gone = 0
         """The last token of a queue that has gone while it seemed in use. If it was deleted, the floor covers that."""
+        self.server = server
         self._new_id = new_id
         self._wall = wall
         self._continuity = continuity
@@ -48,6 +56,7 @@ class TokenFloor:
         gone = self.gone
         found: Document | None = yield from ask("read", LAYOUT_KEY)
         if found is None:
+            self.server.check(None)
             if not creates and not before:
                 self._continuity.is_reached = True
                 return None
@@ -60,6 +69,8 @@ class TokenFloor:
         fields: dict[str, Any] = {} if found is None else json.loads(found.text)
         floor: int = fields.get("floor", 0)
         created: float = fields.get("created", 0)  # an older release writes no `created`
+        if created:
+            self.server.check(created)
         # Nobody deletes the document, and each write to it raises the floor.
         has_risen = floor > before.get("floor", 0)
         was_created_anew = created not in (0, before.get("created", 0))

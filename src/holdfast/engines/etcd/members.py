@@ -8,8 +8,9 @@ import ssl
 from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any, Protocol
 
+from ..._insides.interruptions import raise_interruption
 from ..._transport.dialing import hidden_reason
-from ..._transport.names import LookUpTimeoutError
+from ..._transport.names import LookUpTimeoutError, check_server, refuse_guess
 from ..._transport.opener import Opener
 from ..._transport.tls import reason
 from ..._util.clock import SHORTEST_TIMEOUT_S
@@ -94,6 +95,8 @@ class ClusterMembers:
                 # etcd's gRPC proxy lists the members itself, without an id, but passes a transaction on.
                 yield from self.check_access(connection.member)
                 id = checked((yield from self._ask(PING))).header.cluster
+            host, port = self.target.hosts[connection.member]
+            check_server(host, {port: id})
             self.cluster.vote(connection.member, id, len(voters), self._turn)
             if id != self.cluster.id:
                 raise NotJoined(
@@ -218,6 +221,8 @@ class MemberAttempts:
                     connection.cluster = None
                     raise OutcomeUnknown(f"another cluster has answered for etcd at {members.names[connection.member]}")
                 if not request.is_local:
+                    if reply.header.revision < self._before.revision:
+                        self._refuse_twin(connection.member)
                     cluster.check(reply.header, self._before, wrote=not request.reads)
                 members.stalled_at = math.inf
         if self.is_outdated:
@@ -227,6 +232,16 @@ class MemberAttempts:
         if not errors:
             return False
         return self._retries_after(errors, connection.member, zip(requests, replies, strict=True), now)
+
+    def _refuse_twin(self, member: int) -> None:
+        """Raise if a remembered address may have led to another cluster. Those with equal settings have equal ids."""
+        host, _ = self._members.target.hosts[member]
+        try:
+            refuse_guess(host)
+        except Unavailable as error:
+            raise_interruption(error)
+            self._members.failed(member, error)
+            raise OutcomeUnknown(str(error)) from None
 
     def _retries_after(
         self, errors: Sequence[HoldfastError], member: int, outcomes: Iterable[tuple[EtcdRequest, object]], now: float

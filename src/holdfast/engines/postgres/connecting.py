@@ -135,6 +135,7 @@ class _HostRace:
                 self._steps[pg] = step
                 if step == pq.PollingStatus.OK:
                     host, began = self._pending.pop(pg)
+                    names.follow(host.address, pg.socket)
                     names.prefer(host.name, host.address)
                     self._target.handshake_s = monotonic() - began
                     return pg
@@ -158,7 +159,9 @@ class _HostRace:
             return []
         # With both settings, libpq connects to `hostaddr`, and uses `host` for TLS, Kerberos and the password file.
         address = f" hostaddr={host.address}" if host.address else ""
-        pg = pq.PGconn.connect_start(host.conninfo + address.encode())
+        # libpq would wait for the earlier host. A standby must not overtake that, only to be refused afterwards.
+        demand = " target_session_attrs=read-write" if self._pending or self._resolving else ""
+        pg = pq.PGconn.connect_start(host.conninfo + (address + demand).encode())
         self._pending[pg] = _Attempt(host, now)
         return [pg]
 
@@ -171,13 +174,17 @@ class _HostRace:
             host = resolving.host
             try:
                 addresses = resolving.look_up.result()
+            except names.LookUpBlockedError:
+                addresses = []
             except OSError as error:
                 raise_interruption(error)
                 self._note_failure(host, error.strerror or str(error))
                 continue
             if b"load_balance_hosts=random" in host.conninfo.split():
                 addresses.sort(key=lambda _: chance.random())
-            self._untried.extendleft(host._replace(address=address) for address in reversed(addresses))
+            found = [host._replace(address=address) for address in addresses if names.is_numeric(address)]
+            # A test may block or fake Python's sockets. libpq has its own, so it then looks the name up itself.
+            self._untried.extendleft(reversed(found or [host._replace(name="")]))
             self._next_at = now
 
     def _stop_awaiting(self, resolving: _Resolving) -> None:

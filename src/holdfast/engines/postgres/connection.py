@@ -186,11 +186,15 @@ class PostgresConnection:
             raise errors.read_only(self.where, "default_transaction_read_only is on")
         if self.pooled and not self.allows_transactions(until):
             raise errors.statement_pooling(self.where)
+        host, port = self._place
+        schema_key = port, self._database, schema
         if exists != b"t":
+            names.check_server(host, {schema_key: None})
             self._create_schema(until)
         state = self._row(self.target.history.state_query(schema), until)
         if (layout := state[0].decode() or "unknown") != str(LAYOUT):
             raise other_layout(f'the PostgreSQL schema "{schema}"', layout, LAYOUT)
+        names.check_server(host, {schema_key: history.schema_in(state)})
         lineage = [self._value_if_allowed(text, until) for text in self.target.history.lineage_queries(state)]
         if self.target.history.life not in (self.life, history.life_in(state)):
             # This opening was overtaken. Its outdated view would look like a restored backup.

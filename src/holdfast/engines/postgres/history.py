@@ -64,6 +64,12 @@ def life_in(state: list[bytes]) -> bytes:
     return life
 
 
+def schema_in(state: list[bytes]) -> bytes:
+    """Return what identifies the schema in a result of `STATE`. A restart or a failover does not change it."""
+    _, _, _, _, _, schema, *_ = state
+    return schema
+
+
 def _differ(new: bytes, last: bytes) -> bool:
     return bool(new and last) and new != last
 

@@ -19,6 +19,8 @@ from collections.abc import Collection
 from functools import partial
 from typing import NamedTuple
 
+from ..._insides.interruptions import raise_interruption
+from ..._transport import names
 from ..._transport.operations import as_operation
 from ..._transport.redis.nodes.handshake import GET_SYNCING, is_synced
 from ..._transport.redis.protocol import ErrorReply, ScriptCall, bulk, pack
@@ -27,6 +29,7 @@ from ..._util import clock
 from ..._util.messages import get_logger
 from ...continuity import DRIFT, RECENT_S, Continuity, Covers
 from ...contract import Request
+from ...errors import OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from .keys import RedisKeys
 from .marker_scripts import COMPARE, KEPT_S, LIFT, NOTE, TOUCH, MarkerField
@@ -106,6 +109,13 @@ class Markers:
         found = yield from sight(compare, known)
         if not isinstance(found, Sighting):
             return found
+        # The process outlasts a flush, and the marker outlasts a restart or a failover.
+        marker = place.where, self._keys.marker(place.part)
+        try:
+            names.check_server(names.host_in(place.where), {place.where: found.run or None, marker: found.born})
+        except Unavailable as error:
+            raise_interruption(error)
+            return OutcomeUnknown(str(error))  # requests may have been sent along with the check
         return (yield from self.judge(place, known, found._replace(peer=place.peer)))
 
     def judge(self, place: Place, known: Sighting, found: Sighting) -> Commands[Sighting | Exception]:

@@ -68,6 +68,7 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
     thread: threading.Thread | None = None
     last_error = ""  # why the last attempt to connect to ZooKeeper failed
     other_addresses: Sequence[str] = ()  # of the host that is tried next; they race with the one that kazoo has chosen
+    host = ""  # the name that was tried last
     address = ""  # the winner of the last race
     _handshake_s = CONNECT_S
 

@@ -296,6 +296,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         of_host = [ip for name, ip, its_port in self._round if (name, its_port) == (host, port)]
         # Those before `hostip` have had their turn in this round.
         later = of_host[of_host.index(hostip) + 1 :]
+        self.handler.host = host
         self.handler.other_addresses = [ip for ip in later if not self._is_shunned(ip, port)]
         try:
             timeouts = base._connect(host, hostip, port)

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ... import model
+from ..._transport import names
 from ..._util.clock import monotonic
 from ..._util.contexts import BackgroundThread
 from ..._util.messages import get_logger
@@ -193,11 +194,27 @@ class ZooKeeperSession:
         state.check_confirmed(confirmed)
         _refuse_stray_server(client, config)
         if state.checked(stat, wrote=False) is None:
+            self._check_server(client, None)
             stat = yield from self._create_parents(cells)
         # The znode of the cells is never deleted, so another one means that the data was lost.
         life = stat and (stat.czxid, stat.ctime)
+        self._check_server(client, life)
         self.continuity.saw(life)
         yield from self._look_for_a_restore(client.last_zxid, repr(life))
+
+    def _check_server(self, client: Any, life: object) -> None:
+        """Raise `Unavailable` if a remembered address has led to an ensemble with another ``life``."""
+        key = self.target.where, self.target.chroot, self.state.space
+        try:
+            names.check_server(client.handler.host, {key: life})
+        except Unavailable as error:
+            client.handler.last_error = str(error)
+            if len(client.hosts) > 1:
+                shun_server(client)
+            raise
+        for host, _ in client.hosts:  # so that a member is recognized even if this client has never used it
+            with contextlib.suppress(Unavailable):
+                names.check_server(host.strip(), {key: life})
 
     def _create_parents(self, cells: str) -> Operation[Any]:
         """Create those of holdfast's parent znodes that are missing, and return the stat of the znode ``cells``."""

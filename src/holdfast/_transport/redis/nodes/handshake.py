@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from ....errors import Misuse, OutcomeUnknown, Unavailable, Unsupported
+from ... import names
 from ..protocol import ACL_HELP, ErrorReply, pack, reply_or_error
 from .group import K, NodeGroup, ServerIdentity
 
@@ -38,9 +39,10 @@ def identify_in(group: NodeGroup[K], replies: list[Any], where: str) -> ServerId
     last = reply_or_error(replies[-1])
     if isinstance(last, OutcomeUnknown):
         raise Unavailable(f"the server at {where} did not answer on a new connection: {last}")
-    if not group.history_key or isinstance(last, Exception):
-        return identity
-    return identity._replace(history=dict(zip(last[::2], map(int, last[1::2]), strict=True)))
+    if group.history_key and not isinstance(last, Exception):
+        identity = identity._replace(history=dict(zip(last[::2], map(int, last[1::2]), strict=True)))
+    names.check_server(names.host_in(where), {where: identity.run_id}, former=identity.history or ())
+    return identity
 
 
 def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
