@@ -88,6 +88,7 @@ SLEEPERS = {
     "a first use under a handler": "old = signal.signal(15, print); hold(); signal.signal(15, old)" + SLEEP,
     "a second lease": "hold().release(); hold()" + SLEEP,
     "a later thread": "hold().release(); in_thread(hold)" + SLEEP,
+    "an ignored SIGURG": "signal.signal(signal.SIGURG, signal.SIG_IGN); hold().release(); hold()" + SLEEP,
     "a restored default": "hold().release(); signal.signal(15, signal.getsignal(15)); hold()" + SLEEP,
     "an event loop": ON_LOOP.format("pass"),
     "a loop with a handler": ON_LOOP.format("asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, print)"),
@@ -186,11 +187,11 @@ asyncio.run(main())
 
 def test_an_ordinary_process_keeps_the_handler_and_gets_nothing_else(redis_url: str) -> None:
     program = """
-import multiprocessing
+import multiprocessing, sys
 hold().release()
 assert is_caught()
 hold()
-assert "holdfast-sigterm" not in [thread.name for thread in threading.enumerate()]
+assert "holdfast._clients.worker_signals" not in sys.modules
 assert signal.set_wakeup_fd(-1) == -1 and signal.getsignal(signal.SIGURG) is signal.SIG_DFL
 """
     assert exit_code(program, redis_url) == 0

@@ -7,6 +7,7 @@ handler, a thread reads Python's wakeup descriptor, and repeats the signal.
 
 from __future__ import annotations
 
+import _thread
 import contextlib
 import os
 import signal
@@ -15,8 +16,8 @@ import threading
 import time
 
 from .._insides.default_action import StandIn
+from .._insides.interruptions import raise_interruption
 from .._insides.signal_actions import handler_address
-from .._util.contexts import try_start_thread
 from .._util.thread_queue import is_background
 from ..core.renewal.registry import ClaimRegistry
 
@@ -123,9 +124,13 @@ class WorkerSignals:
             if not self._pipe:
                 reader, writer = os.pipe()
                 os.set_blocking(writer, False)
-                if not try_start_thread(lambda: self._repeat(reader), "holdfast-sigterm"):
+                try:
+                    # This thread never ends. `threading` must not list it, since a program may join all it lists.
+                    _thread.start_new_thread(self._repeat, (reader,))
+                except RuntimeError as error:  # at the limit of threads, or while Python exits
                     os.close(reader)
                     os.close(writer)
+                    raise_interruption(error)
                     return False
                 self._pipe = reader, writer
             self._has_descriptor = self._set_descriptor(self._pipe[1])
