@@ -230,7 +230,6 @@ class SimulatedSystem(System):
 
     def __init__(self, server: SessionServer, host: int, threads: Threads, random: Random, inbox: str) -> None:
         self.monotonic, self.random = threads.clock.now, random.random
-        self.thread_id = lambda: threads.ident(threads.scheduler.running)
         self.threads = threads
         self._server, self._host, self._inbox = server, host, inbox
         self._sockets: list[Libpq | _WakeSocket] = []
@@ -250,6 +249,9 @@ class SimulatedSystem(System):
     def _close_sockets(self) -> None:
         for socket in self._sockets:
             socket.finish()
+
+    def thread_id(self) -> int:
+        return self.threads.ident(self.threads.scheduler.running)
 
     def new_inbox(self) -> str:
         return self._inbox

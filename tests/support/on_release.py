@@ -87,6 +87,27 @@ def postgres_url():
     return urlsplit(url)._replace(path=f"/{database}").geturl()
 
 
+SERVE_CONSUL = """
+import pathlib, sys
+from holdfast.lab.servers.consul import ConsulServer
+
+with ConsulServer(pathlib.Path(sys.argv[1])) as server:
+    print(server.url, flush=True)
+    sys.stdin.read()
+"""
+
+
+@pytest.fixture
+def consul_url(tmp_path_factory):
+    """An empty Consul. Few programs need one, so a process with today's code starts it for each."""
+    command = [sys.executable, "-c", SERVE_CONSUL, str(tmp_path_factory.mktemp("consul"))]
+    environment = {**os.environ, "PYTHONPATH": str(ROOT / "src")}
+    with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
+        url = server.stdout.readline().strip()
+        assert url, "Consul did not start"
+        yield url
+
+
 if __name__ == "__main__":
     if len(sys.argv) < 2 or sys.argv[1] not in RELEASES:
         sys.exit(f"name one of the releases {', '.join(RELEASES)}, and then any arguments for pytest")

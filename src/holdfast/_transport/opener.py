@@ -12,6 +12,7 @@ from .._util.clock import monotonic
 from .._util.contexts import NewThread, daemon_thread, try_start_thread
 from .._util.thread_queue import ThreadQueue
 from ..errors import Unavailable
+from . import green_sockets
 
 LONGEST_S = 15.0
 """The timeout of the one opening that may outlive its caller."""
@@ -89,12 +90,14 @@ class Opener(Generic[C]):
         server: str,
         *,
         may_outlive: bool = True,
+        opens_python_sockets: bool = True,
         now: Callable[[], float] = monotonic,
         new_queue: Callable[[], ThreadQueue[None]] = ThreadQueue,
         new_thread: NewThread = daemon_thread,
     ) -> None:
         self._server = server
         self._may_outlive = may_outlive
+        self._opens_python_sockets = opens_python_sockets
         self._now = now
         self._new_queue = new_queue
         self._new_thread = new_thread
@@ -130,7 +133,9 @@ class Opener(Generic[C]):
                     opening.dismissed.put(None)
 
     def _start(self, opening: _Opening[C], connect: Callable[[float], C], timeout_s: float) -> bool:
-        """Run an opening with the caller's context variables. Return False if no thread can be started."""
+        """Run an opening with the caller's context variables. Return False if the caller has to connect itself."""
+        if self._opens_python_sockets and green_sockets.are_bound_to_threads():
+            return False
         if len(self._running) >= MOST_THREADS:
             raise Unavailable(f"no connection to {self._server}: {MOST_THREADS} attempts to connect have not ended")
         context = copy_context()

@@ -63,7 +63,7 @@ class ShrinkingPool(ConnectionPool[C]):
         self._last_s = last_s
         self._halved_at = -math.inf
         self._reviewing = threading.Lock()  # only the pool's thread takes it, so no interruption leaves it taken
-        self._closing: ThreadQueue[None] = ThreadQueue()
+        self._closing: ThreadQueue[None] | None = None
 
     def lend(
         self,
@@ -109,7 +109,8 @@ class ShrinkingPool(ConnectionPool[C]):
 
     def close(self) -> None:
         super().close()
-        self._closing.put(None)
+        if self._closing is not None:
+            self._closing.put(None)
 
     def _usable(self, idle: C | None, timeout_s: float, connect_s: float) -> C:
         try:
@@ -149,7 +150,10 @@ class ShrinkingPool(ConnectionPool[C]):
         # The need is read after each release, because a call that saw the mutex taken has started no thread.
         while self._needs_reviews() and self._reviewing.acquire(blocking=False):
             try:
-                self._closing.wait(REVIEW_S)
+                # A pool may be older than gevent's patch, and a wait on a queue of that age stops all greenlets.
+                self._closing = ThreadQueue()
+                if not self.closed:  # `close` may have missed the new queue
+                    self._closing.wait(REVIEW_S)
                 descriptors.check()
                 self._close_unused()
                 self._grow()

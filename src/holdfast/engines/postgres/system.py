@@ -28,7 +28,6 @@ class System:
 
     monotonic: Callable[[], float] = staticmethod(clock.monotonic)
     random: Callable[[], float] = staticmethod(chance.random)
-    thread_id: Callable[[], int] = staticmethod(threading.get_ident)
     connect = staticmethod(connecting.connect)
     cancel = staticmethod(connecting.cancel)
     ready_sockets = staticmethod(connecting.ready_sockets)
@@ -47,13 +46,17 @@ class System:
         may_outlive = max_connections >= ROOMY
         return Opener(
             f"PostgreSQL at {where}",
+            opens_python_sockets=False,
             may_outlive=may_outlive,
             now=self.monotonic,
             new_queue=self.queue,
             new_thread=self.thread,
         )
 
-    # These look their classes up at each call, since gevent may patch `threading` after this module was imported.
+    # These look their names up at each call, since gevent may patch `threading` after this module was imported.
+
+    def thread_id(self) -> int:
+        return threading.get_ident()
 
     def thread_local(self) -> Any:
         return threading.local()

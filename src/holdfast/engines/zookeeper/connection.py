@@ -22,6 +22,7 @@ from typing import Any
 from ..._insides.interruptions import raise_interruption
 from ..._insides.rlocks import is_owned
 from ..._transport import dialing, names
+from ..._transport.green_sockets import shut_down
 from ..._util.chance import chance
 from ..._util.clock import monotonic
 from ...continuity import Continuity
@@ -431,8 +432,7 @@ def break_connection(client: Any) -> None:
     plain = sock.sock if type(sock) is BufferedSocket else sock
     if plain is not None:
         with contextlib.suppress(OSError):  # the connection may be broken already
-            # The shutdown method of a TLS socket would wait for an answer.
-            socket.socket.shutdown(plain, socket.SHUT_RDWR)
+            shut_down(plain)
 
 
 def all_hosts_name_one_server(client: Any) -> bool:

@@ -4,9 +4,9 @@
 
 from __future__ import annotations
 
+import threading
 from datetime import datetime, timedelta
 from functools import partial
-from threading import get_ident
 from types import SimpleNamespace
 from typing import Any
 
@@ -83,7 +83,7 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
             super().remove_job(job_id, jobstore)
 
     def _is_processing(self) -> bool:
-        return self._processing_thread == get_ident()
+        return self._processing_thread == threading.get_ident()
 
     def _may_run(self) -> bool:
         return self._candidate is not None and self._candidate.leads and self.state != base.STATE_STOPPED
@@ -96,7 +96,7 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         if candidate is None or not self._may_run():
             return None
         wait_s: float | None
-        self._processing_thread = get_ident()
+        self._processing_thread = threading.get_ident()
         try:
             wait_s = super()._process_jobs()
             self._not_stored = None

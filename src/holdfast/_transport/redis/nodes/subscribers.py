@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import socket
 import threading
 from collections.abc import Callable, Generator, Mapping, Sequence
 from functools import partial
@@ -16,6 +15,7 @@ from ...._util.contexts import BackgroundThread
 from ...._util.messages import get_logger
 from ...._util.pauses import GrowingPause
 from ....errors import Unavailable
+from ...green_sockets import shut_down
 from ...operations import run
 from ..connections import RedisConnection
 from ..protocol import pack
@@ -184,8 +184,7 @@ class Subscriber(Generic[K]):
         """Shut the socket down, so that the thread opens a new connection."""
         if self.connection is not None:
             with contextlib.suppress(OSError):
-                # `SSLSocket.shutdown` would also discard the TLS state that the reading thread still uses.
-                socket.socket.shutdown(self.connection.sock, socket.SHUT_RDWR)
+                shut_down(self.connection.sock)
 
     def stop(self) -> None:
         """Tell the thread to close its connection and end, without waiting until it has."""

@@ -17,6 +17,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 from ...._insides.interruptions import raise_interruption
 from ...._transport import dialing, handshakes, http_dialing
+from ...._transport.green_sockets import peek, shut_down
 from ...._transport.opener import Opener
 from ...._transport.shrinking_pool import ShrinkingPool
 from ...._transport.tls import reason
@@ -294,7 +295,7 @@ class HttpConnection:
         with contextlib.suppress(BlockingIOError, ssl.SSLWantReadError):
             size += 0 if response.isclosed() else len(response.fp.peek())
             size += sock.pending() if isinstance(sock, ssl.SSLSocket) else 0
-            size += len(socket.socket.recv(sock, BACKLOG, socket.MSG_PEEK))  # `ssl.SSLSocket.recv` cannot peek
+            size += len(peek(sock, BACKLOG))
         sock.settimeout(timeout_s)
         return size >= BACKLOG
 
@@ -318,8 +319,7 @@ class HttpConnection:
         found = self._http.sock
         if found is not None:
             with contextlib.suppress(OSError):  # the reply may have ended meanwhile
-                # `ssl.SSLSocket.shutdown` would remove the TLS layer while the other thread reads through it.
-                socket.socket.shutdown(found, socket.SHUT_RDWR)
+                shut_down(found)
 
     def close(self) -> None:
         self.closed = True
