@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import _socket
 import socket
 from typing import Any
 
@@ -26,8 +25,7 @@ def peek(sock: socket.socket, size: int) -> bytes:
 
 
 def _call_below_tls(sock: object, method: str, *arguments: int) -> Any:
-    if isinstance(sock, _socket.socket):
-        return getattr(_socket.socket, method)(sock, *arguments)
-    if hasattr(socket.socket, method):  # gevent's class, which is the base of its TLS sockets
-        return getattr(socket.socket, method)(sock, *arguments)
-    return getattr(sock, method)(*arguments)  # eventlet's wrapper of a socket without TLS
+    # This is the base of TLS sockets, also under gevent and eventlet. eventlet's `socket.socket` is only a wrapper.
+    if isinstance(sock, socket.SocketType):
+        return getattr(socket.SocketType, method)(sock, *arguments)
+    return getattr(sock, method)(*arguments)
