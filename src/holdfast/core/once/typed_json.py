@@ -75,7 +75,7 @@ class _Packer:
             return self._pack_row(value) if _is_table(kind) else self._pack_model(value)
         if has_fields(kind):
             attributes: dict[str, object] = getattr(value, "__dict__", {})  # `__post_init__` may have set more
-            if "_sa_instance_state" in attributes:  # checked first, since reading a field may send a query
+            if hasattr(kind, "__mapper__"):  # checked first, since reading a field may send a query
                 raise TypeError(f"a row of SQLAlchemy, such as this {kind.__name__}, cannot be stored")
             fields = {name: getattr(value, name) for name in declared_fields(kind)}
             return ["dataclass", _name_of(kind), self._pack_fields(kind, attributes | fields)]

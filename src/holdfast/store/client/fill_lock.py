@@ -8,7 +8,7 @@ cases:
 - A caller has waited for the lock until its own timeout.
 - The lock holder fails to compute the value, and the lock passes to the next waiter. The other waiters see the new
   holder within a few seconds, and stop waiting. This keeps them from queuing up just to fail one after the other.
-- The fills of this process keep being cancelled: see `Caller.skips_fill_lock`.
+- The fills of this process keep being cancelled: see `FlightCaller.skips_fill_lock`.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ class _Flight(Generic[L]):
         self.cancelled_fills = 0
 
 
-class Caller(Generic[L]):
+class FlightCaller(Generic[L]):
     """One caller's part in a flight."""
 
     def __init__(self, flight: _Flight[L]) -> None:
@@ -86,13 +86,13 @@ class _Flights(Generic[L]):
         self._guard = threading.RLock()
 
     @contextlib.contextmanager
-    def _using(self, key: Key, new: Callable[[], L]) -> Generator[Caller[L]]:
+    def _using(self, key: Key, new: Callable[[], L]) -> Generator[FlightCaller[L]]:
         """Keep the flight of ``key`` during the block, and count the block's failure."""
         data = key_of(key)
         with self._guard:
             flight = self._locks.get(data) or self._locks.setdefault(data, _Flight(new()))
             flight.arrivals += 1
-            caller = Caller(flight)
+            caller = FlightCaller(flight)
             flight.users += 1
         try:
             yield caller
@@ -122,8 +122,8 @@ class SingleFlight(_Flights[Any]):
         self._stuck_s = stuck_s
 
     @contextlib.contextmanager
-    def enter(self, key: Key, wait_s: float, extra_s: float = 0.0) -> Generator[Caller[Any]]:
-        """Hold the lock of ``key``. The block runs without the lock once `Caller.timeouts_s` has ended."""
+    def enter(self, key: Key, wait_s: float, extra_s: float = 0.0) -> Generator[FlightCaller[Any]]:
+        """Hold the lock of ``key``. The block runs without the lock once `FlightCaller.timeouts_s` has ended."""
         with self._using(key, threading.RLock) as caller:
             lock = caller.flight.lock
             try:
@@ -182,8 +182,8 @@ class AsyncSingleFlight(_Flights[_TaskQueue]):
     """A guard that lets only one task at a time fill or update a key."""
 
     @contextlib.asynccontextmanager
-    async def enter(self, key: Key, wait_s: float, extra_s: float = 0.0) -> AsyncGenerator[Caller[Any]]:
-        """Hold the lock of ``key``. The block runs without the lock once `Caller.timeouts_s` has ended."""
+    async def enter(self, key: Key, wait_s: float, extra_s: float = 0.0) -> AsyncGenerator[FlightCaller[Any]]:
+        """Hold the lock of ``key``. The block runs without the lock once `FlightCaller.timeouts_s` has ended."""
         with self._using(key, _TaskQueue) as caller:
             queue = caller.flight.lock
             turn = queue.join()
