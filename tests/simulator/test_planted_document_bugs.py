@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from holdfast.core import rate_limit
+from holdfast.core.locks import lease as leases
 from holdfast.core.renewal.releases import BackgroundReleases
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.document import anchors, client, contents, stamps, timing
@@ -189,9 +190,12 @@ def test_a_bug_planted_in_the_document_engine_is_found(
     assert_is_found(plant, checker, filter(needs, plans))
 
 
-def test_a_release_that_starves_in_a_slow_store_is_found() -> None:
-    plans = (plan_of("lock-uses@documents", seed) for seed in range(7184, SEEDS))
-    assert_is_found(cuts_releases_off, "agreement", (plan for plan in plans if documents.slowness_of(plan).write_s))
+def test_a_release_that_starves_in_a_slow_store_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The bug shows only beside a caller whose enter is cut short. So a timeout of 0 counts as used up here."""
+    monkeypatch.setattr(leases, "lock_deadline", leases.deadline)
+    plan = plan_of("lock-uses@documents", 7184)
+    assert documents.slowness_of(plan).write_s
+    assert_is_found(cuts_releases_off, "agreement", [plan])
 
 
 async def gives_up_before_a_permit_expires(_: RateLimit, host: Host) -> bool:

@@ -135,15 +135,15 @@ def test_a_thread_passes_a_stuck_update_even_if_the_queue_has_moved_before(
 ) -> None:
     now = [0.0]
     monkeypatch.setattr(single_flight, "monotonic", lambda: now[0])
-    timeouts_s = single_flight.Caller.timeouts_s
+    timeouts_s = single_flight.FlightCaller.timeouts_s
     waiters: list[object] = []
 
-    def briefly(caller: single_flight.Caller[Any], wait_s: float, extra_s: float) -> Iterator[float]:
+    def briefly(caller: single_flight.FlightCaller[Any], wait_s: float, extra_s: float) -> Iterator[float]:
         for _ in timeouts_s(caller, wait_s, extra_s):
             waiters.append(caller)
             yield 0.001
 
-    monkeypatch.setattr(single_flight.Caller, "timeouts_s", briefly)
+    monkeypatch.setattr(single_flight.FlightCaller, "timeouts_s", briefly)
     with ShardedStore.cache([f"sqlite:///{tmp_path}/a.db"], within_s=60, keep=False) as store:
         updates = store._open().updates
         with ThreadPoolExecutor() as pool, updates.enter("k", 600) as ahead:
