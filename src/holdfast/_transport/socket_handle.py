@@ -33,10 +33,11 @@ def _copy(fd: int) -> socket.socket:
 
 def _identity(fd: int) -> object:
     try:
-        if sys.platform == "win32":  # a socket is no file there
-            with _copy(fd) as copy:
-                return copy.getsockname(), copy.getpeername()
-        found = os.fstat(fd)
+        if sys.platform != "win32":  # a socket is no file there
+            found = os.fstat(fd)
+            if found.st_ino:  # on macOS, it is 0 for every TCP socket
+                return found.st_dev, found.st_ino
+        with _copy(fd) as copy:
+            return copy.getsockname(), copy.getpeername()
     except OSError:
         return None
-    return found.st_dev, found.st_ino
