@@ -79,20 +79,37 @@ def dns(monkeypatch):
     return socket.getaddrinfo
 
 
-@pytest.fixture
-def stranger(tmp_path):
-    """The URL of another Redis."""
+@contextlib.contextmanager
+def redis_in(folder, *options):
     if not shutil.which("redis-server"):
         pytest.skip("needs redis-server")
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
-    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as server:
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", *options]
+    with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, text=True) as server:
         try:
             assert any("Ready to accept" in line for line in server.stdout)
             yield f"redis://127.0.0.1:{port}"
         finally:
             server.kill()
+
+
+@pytest.fixture
+def stranger(tmp_path):
+    """The URL of another Redis."""
+    with redis_in(tmp_path) as url:
+        yield url
+
+
+@pytest.mark.since("0.3.0")
+def test_each_database_is_recognized_after_a_restart_in_an_outage_of_dns(tmp_path, dns):
+    with Relay("127.0.0.1", 0, "") as relay:
+        for _ in range(2):
+            with redis_in(tmp_path, "--appendonly", "yes", "--appendfsync", "always") as relay.url:
+                for database in (1, 2):
+                    with holdfast.connect(f"redis://restarted.test:{relay.port}/{database}") as client:
+                        client.lock("job").acquire(timeout_s=30).release()
+            dns.addresses = []
 
 
 @pytest.mark.since("0.2.0")

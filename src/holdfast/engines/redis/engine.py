@@ -133,7 +133,7 @@ class RedisEngine:
         self.continuity = Continuity()
         # Nothing confirms a signal, and a cluster forwards it from a node whose marker was not checked.
         self.continuity.signals_admit = not (self.acks or self._is_overseen or is_cluster)
-        self._markers = Markers(self._keys, self.continuity)
+        self._markers = Markers(self._keys, self.continuity, self.deployment.identity)
         self.continuity.board = self._markers
 
         self._choice = LayoutChoice(expects_older)

@@ -66,9 +66,10 @@ class Markers:
     This is also the engine's `LossBoard`.
     """
 
-    def __init__(self, keys: RedisKeys, continuity: Continuity) -> None:
+    def __init__(self, keys: RedisKeys, continuity: Continuity, database: str = "") -> None:
         self.continuity = continuity
         self._keys = keys
+        self._database = database  # each database of a server has its own marker under the same key
         self._known: dict[int | None, Sighting] = {}  # the last sighting, by the marker's slot
         # The ``run`` and ``former`` of the last sighting. They are by node, since its marker's slot may move away.
         self._processes: dict[str, tuple[bytes, bytes]] = {}
@@ -110,7 +111,7 @@ class Markers:
         if not isinstance(found, Sighting):
             return found
         # The process outlasts a flush, and the marker outlasts a restart or a failover.
-        marker = place.where, self._keys.marker(place.part)
+        marker = place.where, self._database, self._keys.marker(place.part)
         try:
             names.check_server(names.host_in(place.where), {place.where: found.run or None, marker: found.born})
         except Unavailable as error:
