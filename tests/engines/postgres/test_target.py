@@ -10,6 +10,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from holdfast._util.secret_url import SecretUrl
 from holdfast.engines import engine_for
+from holdfast.engines.postgres.connecting import connect
 from holdfast.engines.postgres.engine import Postgres, PostgresEngine
 from holdfast.errors import HoldfastError, Misuse
 
@@ -49,6 +50,25 @@ def test_hosts_are_shuffled_wherever_that_is_set(source: str, monkeypatch: pytes
     firsts = {hosts(f"postgresql:///db{query}")[0] for _ in range(40)}
     assert len(firsts) == 2
     assert all(b"load_balance_hosts=random" in first for first in firsts)
+
+
+@pytest.mark.parametrize("source", ["hostaddr", "environment", "service"])
+def test_a_list_of_ports_fits_hosts_from_anywhere(source: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    (tmp_path / "services").write_text("[mine]\nhost=a,b\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    monkeypatch.setenv("PGHOST", "a,b" if source == "environment" else "")
+    query = {"hostaddr": "&hostaddr=127.0.0.2,127.0.0.3", "environment": "", "service": "&service=mine"}[source]
+    attempts = hosts(f"postgresql:///db?port=1,2{query}")
+    assert [conninfo_to_dict(attempt.decode())["port"] for attempt in attempts] == ["1", "2"]
+    with pytest.raises(Misuse, match="2 hosts and 3 ports"):
+        hosts(f"postgresql:///db?port=1,2,3{query}")
+
+
+def test_too_few_ports_in_the_environment_are_explained(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("PGHOST", ",".join([str(tmp_path)] * 3))
+    monkeypatch.setenv("PGPORT", "1,2")
+    with pytest.raises(HoldfastError, match="2 port numbers to 3 hosts"):
+        connect(Postgres("postgresql:///db"), 30)
 
 
 def test_a_listen_url_is_another_way_to_the_same() -> None:

@@ -215,8 +215,11 @@ def parse_url(url: str) -> dict[str, Any]:
     ports = str(params.get("port", "")).split(",")
     if any("@" in host for host in hosts) or not all(port == "" or is_port(port) for port in ports):
         raise Misuse(f"the host or port in this postgresql:// URL is not valid; {_ESCAPING_HINT}")
-    if len(ports) > 1 and len(ports) != len(hosts):
-        raise Misuse(f"the URL has {len(hosts)} hosts and {len(ports)} ports: give one port, or one for each host")
+    if len(ports) > 1:
+        # The hosts may also come from hostaddr, a service or the environment.
+        count = len(hosts if params.get("host") else each_host({**params, "port": ""}))
+        if count != len(ports):
+            raise Misuse(f"the URL has {count} hosts and {len(ports)} ports: give one port, or one for each host")
     return dict(params)
 
 
@@ -278,7 +281,7 @@ def _where(params: Mapping[str, Any]) -> str:
     ports = str(port).split(",")
     places: list[str] = []
     for number, name in enumerate(str(host).split(",")):
-        own_port = ports[number] if len(ports) > 1 else ports[0]  # a single port is that of all hosts
+        own_port = ports[number] if number < len(ports) else ports[0]  # a single port is that of all hosts
         places.append(f"{name}:{own_port or 5432}")
     return ",".join(places)
 
