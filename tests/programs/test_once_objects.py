@@ -105,6 +105,20 @@ def test_a_duplicate_gets_the_columns_of_a_committed_row(hf, session, statements
     assert statements.count("SELECT") == (1 if expires else 0)
 
 
+@pytest.mark.since("0.3.0")
+def test_the_first_caller_reads_its_committed_rows_after_the_session_has_closed(hf, session):
+    bookings = hf.once("webhook").call(lambda: [save(session, Booking(seats=seats)) for seats in (2, 3)])
+    session.close()
+    assert [booking.model_dump() for booking in bookings] == [{"id": 1, "seats": 2}, {"id": 2, "seats": 3}]
+
+
+def test_a_change_of_the_returned_row_is_committed(hf, session):
+    booking = hf.once("webhook").call(save, session, Booking(seats=2))
+    booking.seats += 1
+    session.commit()
+    assert session.connection().scalar(text("SELECT seats FROM booking")) == 3
+
+
 @pytest.mark.fails_on("0.2.0", "0.3.0")
 def test_a_returned_dataclass_of_sqlalchemy_is_not_loaded(hf, session, statements):
     hf.once("webhook").call(save, session, Ticket(id=1))
