@@ -92,6 +92,20 @@ def test_a_slow_name_server_can_confirm_a_new_server(dns: NameServer) -> None:
     names.check_server("db.test", {"run": 2})
 
 
+def test_a_stranger_is_refused_although_the_name_server_has_answered_since_its_reply(dns, monkeypatch) -> None:
+    monkeypatch.setattr(names, "REFUTED_S", 600)
+    names.addresses("db.test", 60)
+    names.check_server("db.test", {"run": 1})
+    dns.records["db.test"] = socket.gaierror(socket.EAI_AGAIN, "try again")
+    guess, *_ = names.addresses("db.test", 60)
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
+        names.follow(guess, client.fileno())
+        dns.records["db.test"] = ["127.0.0.2"]
+        names.LookUp(names._names["db.test"]).run()
+        with pytest.raises(Unavailable, match="another server"):
+            names.check_server("db.test", {"run": 2})
+
+
 def test_a_deleted_name_leads_nowhere(dns: NameServer, dial: Dial) -> None:
     dial()
     del dns.records["db.test"]

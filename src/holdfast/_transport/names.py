@@ -41,6 +41,9 @@ LATE_ANSWER_S = 5.0
 Otherwise a slow name server could never confirm a new server, and one whose answers vary would end each connection.
 """
 
+REFUTED_S = 0.5
+"""Servers are still checked for this long after a guess was refuted, since a stranger's reply may have been read."""
+
 ASK_AGAIN_S = 1.0
 """The pause between the look-ups of a name while a connection rests on a guess."""
 
@@ -71,6 +74,7 @@ class _Name:
         self.look_up: LookUp | None = None
         self.fresh_until = 0.0  # see `LATE_ANSWER_S`
         self.is_guessed = False  # whether the last answer has served as a guess
+        self.refuted_until = 0.0  # see `REFUTED_S`
         self.traits: dict[Hashable, object] = {}  # see `check_server`
         self.unconfirmed: dict[SocketHandle, str] = {}  # the address of each connection that rests on a guess
         self.is_followed = False  # whether a thread repeats the look-up for those
@@ -79,6 +83,7 @@ class _Name:
         """End the connections that rest on a guess which the latest answer refutes. The others are confirmed."""
         for handle, address in self.unconfirmed.copy().items():
             if address not in self.addresses:
+                self.refuted_until = monotonic() + REFUTED_S
                 handle.shut_down()
             self.unconfirmed.pop(handle, None)
 
@@ -275,7 +280,7 @@ def is_awaited(host: str) -> bool:
 def is_guessed(host: str) -> bool:
     """Return whether a connection to ``host`` may rest on a guess."""
     name = _names.get(host)
-    return name is not None and name.is_guessed
+    return name is not None and (name.is_guessed or monotonic() < name.refuted_until)
 
 
 def refuse_guess(host: str) -> None:

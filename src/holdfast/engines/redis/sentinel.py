@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 from ..._insides.interruptions import raise_interruption
 from ..._transport.connection_pool import IDLE_S
+from ..._transport.names import check_server, host_in, is_numeric
 from ..._transport.redis.connections import RedisConnection, SharedRedisConnection
 from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
 from ..._transport.redis.nodes.subscribers import Subscriber
@@ -205,7 +206,10 @@ class PrimarySearch:
     def _opinion(self, sentinel: RedisTarget, share: float) -> Generator[Query, list[Any], Opinion | Exception | None]:
         """Ask one Sentinel. Return None if it does not know the service."""
         commands = [pack("SENTINEL", verb, self._addresses.service) for verb in ("MASTER", "GET-MASTER-ADDR-BY-NAME")]
-        state, address = yield from self._ask(sentinel, commands, share)
+        has_name = not is_numeric(host_in(sentinel.where))
+        if has_name:
+            commands.insert(0, pack("SENTINEL", "MYID"))
+        *own_id, state, address = yield from self._ask(sentinel, commands, share)
         if isinstance(address, Exception) or not address:
             return address or None
         self._continuity.is_reached = True
@@ -216,7 +220,21 @@ class PrimarySearch:
         # Until a failover ends, its Sentinel names the new primary, but has the flags of the old one.
         flags = fields[b"flags"].split(b",") if [fields.get(b"ip"), fields.get(b"port")] == address else []
         where = f"{address[0].decode()}:{int(address[1])}"
+        if has_name and (refusal := self._refuse_stranger(sentinel, own_id[0], fields.get(b"runid") or where)):
+            return refusal
         return Opinion(where, int(fields.get(b"config-epoch", -1)), flags, int(fields.get(b"num-slaves", 1)))
+
+    def _refuse_stranger(self, sentinel: RedisTarget, own_id: object, primary: object) -> Unavailable | None:
+        """Return the error if a remembered address has led to a Sentinel of another deployment."""
+        # The id outlasts a failover, but an old Sentinel or an ACL may hide it.
+        known_id = own_id if isinstance(own_id, bytes) else None
+        service = sentinel.where, self._addresses.service
+        try:
+            check_server(host_in(sentinel.where), {sentinel.where: known_id, service: primary})
+        except Unavailable as error:
+            raise_interruption(error)
+            return error
+        return None
 
     def _only_service(self) -> Generator[Query, list[Any], str]:
         """Return the name of the service that the Sentinels watch. Raises `Misuse` unless there is exactly one."""
