@@ -132,6 +132,7 @@ async def _get_or_fill(
 
     found: bytes | None
     has_waited = False
+    found: bytes | None
     while (found := await _run(store.get, key)) is None:
         store_map = await _run(store.map)
         name = f"{store_map.store} {key}"
