@@ -503,3 +503,11 @@ def test_a_failed_request_ends_the_patience_unless_its_timeout_cut_it_short(stag
     stage.down = True
     assert stage.finish(stage.acquire(timeout_s=timeout_s)).outcome[0] is Unavailable
     assert lobby.answers.has_lost_patience == has_lost_patience
+
+
+def test_a_rate_limit_is_overloaded_by_more_callers_than_get_a_permit_in_time(stage):
+    permits = Turnstile("semaphore", "x", 20)
+    lobby = overloaded(stage, permits, until=0)
+    for size, is_overloaded in (40, False), (1, True):
+        crowd(stage, size, permits, guards=False, timeout_s=TTL_S)
+        assert (stage.time < lobby.overload.until) is is_overloaded

@@ -48,11 +48,12 @@ class Overload:
         self.cancelled_after_s = waited_s
         self._cancelled_at = now
 
-    def set_most_waiters(self, now: float, timeout_s: float, room: int) -> None:
-        """Set the limit by the timeout of the newest caller, of whose kind ``room`` can hold together."""
+    def set_most_waiters(self, now: float, timeout_s: float, room: int, held_s: float = 0.0) -> None:
+        """Set the limit by the timeout of the newest caller, of whose kind ``room`` can hold together, for ``held_s``."""
         if now < self._cancelled_at + LASTS_S:
             timeout_s = min(timeout_s, max(self.cancelled_after_s, LEAST_CANCELLED_S))
-        hand_over_s = max(HAND_OVER_S, min(self.round_trips_s.copy()))  # a copy, since other threads change it
+        round_trip_s = min(self.round_trips_s.copy())  # a copy, since other threads change it
+        hand_over_s = max(HAND_OVER_S, round_trip_s, held_s)
         # In a longer queue each claim would be admitted just after its caller has left, and nobody would be served.
         served_in_time = room * (1 + timeout_s / hand_over_s)
         self.most_waiters = min(self._long_queue, max(SHORT_QUEUE, served_in_time))

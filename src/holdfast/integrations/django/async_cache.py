@@ -16,7 +16,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from importlib import import_module
-from typing import Any
+from typing import Any, cast
 
 from ...errors import HoldfastError
 from ...store.client.blocking import ShardedStore
@@ -130,9 +130,7 @@ async def _get_or_fill(
             await _run(store.set, key, data, ttl_s=ttl_s)
         return data
 
-    found: bytes | None
     has_waited = False
-    found: bytes | None
     while (found := await _run(store.get, key)) is None:
         store_map = await _run(store.map)
         name = f"{store_map.store} {key}"
@@ -154,4 +152,4 @@ async def _get_or_fill(
                     _filling.reset(before)
             caller.finish(has_value=ttl_s != 0)
             return data
-    return found
+    return cast(bytes, found)
