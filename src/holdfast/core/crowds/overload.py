@@ -49,7 +49,7 @@ class Overload:
         self._cancelled_at = now
 
     def set_most_waiters(self, now: float, timeout_s: float, room: int, held_s: float = 0.0) -> None:
-        """Set the limit by the timeout of the newest caller, of whose kind ``room`` can hold together, for ``held_s``."""
+        """Set the limit by the newest caller's timeout. ``room`` of its kind can hold together, for ``held_s``."""
         if now < self._cancelled_at + LASTS_S:
             timeout_s = min(timeout_s, max(self.cancelled_after_s, LEAST_CANCELLED_S))
         round_trip_s = min(self.round_trips_s.copy())  # a copy, since other threads change it
