@@ -50,13 +50,17 @@ class Servers:
             self.opened.append(Connection(where))
             return [self.opened[-1], [self.roles[where]], self.pings.get(where, b"PONG")]
         if not self.named_by[where]:
-            return [Unavailable(f"{where} is down")] * 2
+            return [Unavailable(f"{where} is down")] * len(query.bodies)
         host, port = self.named_by[where].split(":")
         state = {"ip": host, "port": port, "flags": "master", "config-epoch": "1", "num-slaves": "1"}
         state |= self.states.get(where, {})
         if "refuses" in state:
-            return [ErrorReply("NOPERM"), [host.encode(), port.encode()]]
-        return [[word.encode() for pair in state.items() for word in pair], [host.encode(), port.encode()]]
+            return [ErrorReply("NOPERM"), ErrorReply("NOPERM"), [host.encode(), port.encode()]]
+        return [
+            where.encode(),
+            [word.encode() for pair in state.items() for word in pair],
+            [host.encode(), port.encode()],
+        ]
 
     def find(self) -> str:
         """Find the primary. All connections are closed but the one to it."""
