@@ -212,9 +212,10 @@ def test_waiters_need_no_connection_each_when_a_subscription_fails_or_all_are_ca
                 waiters.append(asyncio.create_task(lock.acquire()))
                 await kinds.get()
                 await asyncio.sleep(0.01)
-            for waiter in waiters:
-                waiter.cancel()
-            await asyncio.wait(waiters)
+            while waiters:  # on Python 3.11, redis-py loses a cancellation that comes while it sends a command
+                for waiter in waiters:
+                    waiter.cancel()
+                _, waiters = await asyncio.wait(waiters, timeout=10)
             await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
             assert not server.client.exists(KEYS.queue)
             assert sum(each["user"] == "app" for each in server.client.client_list()) < 10
