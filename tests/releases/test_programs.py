@@ -12,6 +12,7 @@ FILES = sorted(on_release.PROGRAMS.glob("*.py"))
 PUBLIC_MODULES = (
     "holdfast.aio",
     "holdfast.fence",
+    "holdfast.compat",
     "holdfast.hooks",
     "holdfast.integrations",
     "holdfast.placement",
