@@ -16,8 +16,10 @@ from celery.signals import task_retry
 
 import holdfast
 from holdfast import AcquireTimeout, Misuse, Unavailable
-from holdfast.integrations.celery import locked
+from holdfast._runtime.threads import drive
+from holdfast.integrations.celery import _left_by_dead_worker, locked
 from holdfast.lab.servers import eventually
+from holdfast.model import Claim, Turnstile
 from holdfast.sync import Client
 from holdfast.sync.eviction import find_claims
 
@@ -138,3 +140,13 @@ def test_an_eager_task_waits_and_a_call_raises_the_error(monkeypatch: pytest.Mon
             threads.submit(plain).result()
     thread.join()
     assert results == ["plain"]
+
+
+def test_a_redelivered_task_also_waits_for_its_run_that_died_in_the_queue() -> None:
+    with holdfast.connect("memory://redelivered") as client:
+        session = client.session
+        for run, ttl_s, task_id in (("first", 1000, b"t"), ("second", 2000, b"t"), ("other", 3000, b"u")):
+            claim = Claim(run, 1, ttl_s, payload=task_id)
+            drive(session.call(session.engine.enter(Turnstile("lock", "x", 1), claim, False)))
+        assert 1000 < _left_by_dead_worker(client, "x", "t") < 2001
+        assert _left_by_dead_worker(client, "x", "u") == 0

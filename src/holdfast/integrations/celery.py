@@ -254,7 +254,11 @@ def _left_by_dead_worker(client: Client, name: str, task_id: str) -> float:
         return 0.0
     session = client.session
     found = drive(session.call(session.engine.look(Turnstile("lock", name, 1))))
-    return max((claim.remaining_s for claim in found.admitted if claim.payload == task_id.encode()), default=0.0)
+    earlier_runs = [claim for claim in found.claims if claim.payload == task_id.encode()]
+    if not any(claim.admitted for claim in earlier_runs):
+        return 0.0
+    # A run that died while it waited is ahead in the queue too.
+    return lock_options.gone_within_s(client.capabilities, max(claim.remaining_s for claim in earlier_runs))
 
 
 _HEADER = "holdfast_queued"

@@ -1,5 +1,7 @@
 """A member's loop does each step at once, without waiting for a poll, and leaves nothing behind."""
 
+from dataclasses import replace
+
 import pytest
 
 from holdfast import HoldfastError, LeaseLost, Misuse, model
@@ -374,6 +376,32 @@ def test_closing_the_client_ends_a_leave_that_waits(stage):
     stage.until(1.5)
     stage.run(stage.session.close())
     assert stage.finish(leaving).outcome == (None, 1.5)
+
+
+@pytest.mark.parametrize(
+    ("engine", "stays_s"),
+    [({"expiry_lag_s": 1.6}, 4.5), ({"ttl_s": 3.0}, 8.0)],
+    ids=["etcd", "zookeeper"],
+)
+def test_a_former_self_is_awaited_if_it_outlasts_its_listed_time(new_stage, engine, stays_s):
+    def with_ttl_left(look):
+        snapshot = look()
+        return replace(snapshot, claims=tuple(claim._replace(remaining_s=3.0) for claim in snapshot.claims))
+
+    stage = new_stage(**engine)
+    join(stage, ["me"], ttl_s=stays_s)
+    membership = Membership(stage.session, MEMBERS, 3, INFO, stage.mailbox())
+    stage.run(membership.join())
+    stage.answers["look"] = [with_ttl_left]
+    assert stage.outcome(membership.check_name_is_free()) == (None, pytest.approx(stays_s, abs=0.2))
+
+
+def test_a_member_in_a_crash_loop_waits_for_the_last_of_its_former_selves(stage):
+    for life, ttl_s in enumerate([0.25, 2.25, 1.25]):
+        join(stage, ["me"], life=life, ttl_s=ttl_s)
+    membership = Membership(stage.session, MEMBERS, 3, INFO, stage.mailbox())
+    stage.run(membership.join())
+    assert stage.outcome(membership.check_name_is_free()) == (None, 2.26)
 
 
 @pytest.mark.parametrize(("ttl_s", "outcome"), [(0.25, (None, 0.26)), (9000, (Misuse, 1.25))])

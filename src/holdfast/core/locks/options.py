@@ -224,6 +224,16 @@ def refuse_acquire_options(options: Mapping[str, Any]) -> None:
         raise TypeError(f"acquire() has no option {name!r}: use {OTHER_NAMES.get(name, instead)}")
 
 
+def gone_within_s(engine: Capabilities, remaining_s: float) -> float:
+    """Return how long a dead process's claim may stay after a listing that has shown ``remaining_s``."""
+    # A claim that ends with its client's session is listed with its TTL at most, but the session is longer.
+    if engine.ttl_s is not None:  # ZooKeeper: 1.5 TTLs and up to 4 s, and then a tick, by default of 2 s
+        return 1.5 * remaining_s + 6.0
+    if engine.expiry_lag_s:  # etcd: 1.25 TTLs
+        return 1.25 * remaining_s + engine.expiry_lag_s
+    return remaining_s
+
+
 def ttl_of(engine: Capabilities, ttl_s: float | None) -> float:
     """Return ``ttl_s``, or the engine's default for None. Raises `Misuse` if the engine does not support it."""
     if ttl_s is None:

@@ -23,7 +23,7 @@ from ...model import ClaimView, Snapshot, Turnstile, check_name
 from ..claim_state import ClaimState
 from ..groups.group import join
 from ..locks.lease import try_acquire
-from ..locks.options import check_payload, check_ttl
+from ..locks.options import check_payload, check_ttl, gone_within_s
 from ..session import Session
 
 log = get_logger("holdfast.partitions")
@@ -193,7 +193,8 @@ class Membership:
     async def check_name_is_free(self) -> None:
         """Raise `Misuse` if an earlier member has the same name and outlives its current lease.
 
-        A member that crashed keeps its name until its lease expires, so this waits for that.
+        A member that crashed keeps its name until its lease expires, so this waits for that. One that crashed
+        during this wait has left a claim too, so the wait lasts until the last of them has expired.
         """
         assert self._claim_state is not None
         session = self._session
@@ -208,8 +209,10 @@ class Membership:
             if not former:
                 return
             now = session.runtime.now()
+            remaining_s = max(claim.remaining_s for claim in former)
+            gone_s = gone_within_s(session.engine.capabilities, min(remaining_s, 2 * self._ttl_s))
             if not wait_until:
-                wait_until = now + min(former[0].remaining_s, 2 * self._ttl_s) + 0.2
+                wait_until = now + gone_s + 0.2
             elif asked_at >= wait_until:
                 raise Misuse(
                     f"cannot join partitions({self._turnstile.name!r}), because there is already a live "
@@ -218,7 +221,7 @@ class Membership:
                 )
             pause_s = max(SAME_NAME_CHECK_S, SAME_NAME_CHECK_S / 10 * len(snapshot.claims))
             left_s = max(0.0, wait_until - now)
-            await session.runtime.sleep(min(pause_s, former[0].remaining_s + 0.01, left_s + 0.01))
+            await session.runtime.sleep(min(pause_s, gone_s + 0.01, left_s + 0.01))
 
     def renew_with(self, partitions: Iterable[ClaimState]) -> None:
         """Have the member and its ``partitions`` renewed in one batch, if that saves the engine writes."""
