@@ -69,14 +69,16 @@ def test_a_failover_is_told_when_it_is_new() -> None:
     )
     assert follow.changes(None, Overview(0.0, failovers=(old,))) == []
     told = follow.changes(Overview(0.0, failovers=(old,)), Overview(0.0, failovers=(new, old)))
-    assert told == [StatusEvent(0.0, "election:x", "failover", "b leads (why), took 1.5 s")]
+    assert told == [StatusEvent(0.0, "election:x", "failover", "b leads (why), took 1.5 s once noticed")]
 
 
 def test_a_failover_that_went_on_is_told_by_its_last_step() -> None:
     begun = FailoverChange("b leads", "why", "b:1", (ChangeStep("admitted", 1.0), ChangeStep("leads", 1.5)))
     later = begun._replace(steps=(*begun.steps, ChangeStep("CMD started", 3.0)))
     was, now = (Overview(0.0, failovers=(Failover("election", "x", change),)) for change in (begun, later))
-    assert follow.changes(was, now) == [StatusEvent(0.0, "election:x", "failover", "b leads: CMD started, took 2 s")]
+    assert follow.changes(was, now) == [
+        StatusEvent(0.0, "election:x", "failover", "b leads: CMD started, took 2 s once noticed")
+    ]
     assert follow.changes(now, now) == []
 
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from holdfast import Misuse
+from holdfast._commands.status.overview import Failover
 from holdfast.core.partitions import assigner, stored_shares
 from holdfast.core.partitions.membership import partition_turnstile
 from holdfast.core.partitions.worker import Preference
@@ -267,3 +268,11 @@ def test_two_assignments_are_a_pause_apart_that_grows_with_the_group(stage):
     stage.remove("b1", MEMBERS)
     look(stage, view, 1)
     assert act(stage, view) == (1.001, ASSIGNS)
+
+
+def test_members_that_join_are_a_start_unless_one_has_gone(stage):
+    join(stage, "abcdefg")
+    assert Failover("partitions", "p", assign(stage).history[-1]).is_start
+    join(stage, "hijklmn")
+    stage.remove("a1", MEMBERS)
+    assert not Failover("partitions", "p", assign(stage).history[-1]).is_start

@@ -84,9 +84,9 @@ def command(
         for start in range(0, len(parts), PAGE):
             click.echo("".join(parts[start : start + PAGE]), nl=False)
     elif failovers:
-        print_failovers(view, prefix, exact=exact)
+        print_failovers(view.without_starts(), prefix, exact=exact)
     else:
-        print_overview(view, pages, None if everything else _rows(), prefix, exact=exact)
+        print_overview(view.without_starts(), pages, None if everything else _rows(), prefix, exact=exact)
 
 
 def _rows() -> int:

@@ -40,6 +40,9 @@ NARROW = 90
 FAILOVERS = 5
 """How many failovers are shown."""
 
+UNTIMED = "without any wait for a lease to expire"
+"""What the duration of a failover leaves out, since nobody records when a process died."""
+
 MANY = 1000
 """If this many locks are left out, a hint says how to filter them by name."""
 
@@ -69,7 +72,7 @@ class StatusTables:
             ("partitions", view.partitions, self.partitions(view.partitions)),
             ("locks", locks, self.locks(locks, view.unseen, has_more_marks=view.has_more_marks)),
             ("rate limits", rates, self.rate_limits(rates, view.unseen.rate_limits)),
-            ("last failovers", last, self.failovers(last)),
+            (f"last failovers (timed {UNTIMED})", last, self.failovers(last)),
         ):
             if is_present:
                 yield Lines(Text(title, style="bold"), *(indented(line) for line in part))
@@ -341,4 +344,4 @@ def story(failover: Failover) -> Iterator[str]:
         after = "" if before is None else f"+{exact(step.at - before)}"
         yield f"  {clock(step.at, date=True, millis=True)}  {after:>9}  {printable(step.what)}"
         before = step.at
-    yield f"  took {exact(change.took_s)}"
+    yield f"  took {exact(change.took_s)}, {UNTIMED}"

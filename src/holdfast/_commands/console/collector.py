@@ -197,7 +197,7 @@ class StatusCollector:
 
     def _publish_fleet(self, view: Overview) -> None:
         """Publish ``view`` without its locks, which are sent separately."""
-        fleet = document(view, everything=True)
+        fleet = document(view.without_starts(), everything=True)
         del fleet["locks"]
         self._publish("places", {partitions["name"]: partitions.pop("places") for partitions in fleet["partitions"]})
         self._publish("fleet", {"at": view.at, "has_more_marks": self._has_more_marks, **fleet})

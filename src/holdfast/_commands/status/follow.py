@@ -236,7 +236,7 @@ def _failovers(was: Overview | None, now: Overview) -> Iterator[tuple[str, str, 
         before = known.get(_identity(failover))
         if before != failover:
             news = f" ({change.why})" if before is None else f": {change.steps[-1].what}"
-            yield failover.address, "failover", f"{change.what}{news}, took {duration(change.took_s)}"
+            yield failover.address, "failover", f"{change.what}{news}, took {duration(change.took_s)} once noticed"
 
 
 def _identity(failover: Failover) -> tuple[str, str, tuple[ChangeStep, ...]]:

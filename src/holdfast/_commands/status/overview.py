@@ -72,6 +72,15 @@ class Failover:
         """When the failover was completed, in seconds since 1970 by a client's clock."""
         return self.change.steps[-1].at if self.change.steps else 0.0
 
+    @property
+    def is_start(self) -> bool:
+        """Whether nobody was replaced: an election got its first leader, or members of partitions only joined."""
+        # The reason's text is all that the records of every release say about it.
+        if self.kind == "election":
+            return self.change.why == "nobody led before"
+        reasons = self.change.why.partition(", and ")[0].split(", ")  # a shortened list names the departures first
+        return all(reason.endswith(" joined") for reason in reasons)
+
 
 @dataclass(frozen=True, slots=True)
 class Overview:
@@ -99,6 +108,9 @@ class Overview:
 
     has_more_marks: bool = False
     """Whether there are records of `once` that neither ``locks`` nor ``unseen`` has."""
+
+    def without_starts(self) -> Overview:
+        return replace(self, failovers=tuple(failover for failover in self.failovers if not failover.is_start))
 
     @property
     def is_empty(self) -> bool:
