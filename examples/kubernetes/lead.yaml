@@ -12,12 +12,17 @@ spec:
       labels: {app: scheduler}
     spec:
       terminationGracePeriodSeconds: 20 # above --grace, so that the next one leads at once
+      volumes:
+        - {name: liveness, emptyDir: {}} # it outlasts a restart of the container
       containers:
         - name: scheduler
           image: registry.example/scheduler:1 # with the program, holdfast and its extras cli and redis
           command: [holdfast, lead, scheduler, --grace, "8", --state, /tmp/lead, --, /usr/bin/scheduler]
           env:
             - {name: HOLDFAST_URL, value: "redis://locks"}
+            - {name: HOLDFAST_LIVENESS_DIR, value: /tmp/liveness} # a restarted container frees the lease of the killed one
+          volumeMounts:
+            - {name: liveness, mountPath: /tmp/liveness}
           readinessProbe: # it stands by, or it leads and its program is ready: an update waits for this, pod by pod
             exec: {command: [holdfast, probe, /tmp/lead]}
             periodSeconds: 10

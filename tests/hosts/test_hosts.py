@@ -185,6 +185,20 @@ def test_a_time_limit_ends_a_holder_and_a_waiter_and_frees_the_lock(name: str, s
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("name", ["gunicorn, sync", "gunicorn, gevent with preload", "Celery, prefork"])
+def test_with_a_liveness_dir_a_killed_worker_passes_its_lock_on(
+    name: str, start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOLDFAST_LIVENESS_DIR", str(tmp_path / "liveness"))
+    host = HOSTS[name]
+    view = start(host)
+    os.kill(host.wait_for("enter", host.send("killed", 600.0, stalled=True))["pid"], signal.SIGKILL)
+    eventually(lambda: not view.claims("killed"))
+    take_turns(host, view, 600.0, 0.5)
+    assert view.holders(f"kept:{host.master.pid}")
+
+
+@pytest.mark.slow
 def test_a_celery_process_that_is_replaced_gives_back_what_it_kept(start: Start) -> None:
     host = Celery(f"{CELERY} --max-tasks-per-child 1", needs="celery")
     view = start(host)

@@ -48,6 +48,19 @@ def test_a_lock_and_its_cell_pass_to_the_process_that_waits(
 
 
 @pytest.mark.live
+def test_a_liveness_dir_frees_the_lock_of_a_killed_holder(
+    redis_url: str, connect: Callable[..., Any], start_peer: StartPeer, tmp_path: Path
+) -> None:
+    name = "line\r\n\x1a"  # Windows would change these in a file that is opened as text
+    peer = start_peer(redis_url, liveness_dir=str(tmp_path))
+    peer.do("acquire", name, 600)
+    lock = connect(redis_url, liveness_dir=tmp_path).lock(name)
+    assert lock.try_acquire() is None
+    peer.process.kill()
+    lock.acquire(timeout_s=100).release()
+
+
+@pytest.mark.live
 @on_each_engine
 def test_the_lock_of_a_killed_holder_passes_on(url: str, connect: Callable[..., Any], start_peer: StartPeer) -> None:
     peer = start_peer(url)

@@ -66,6 +66,7 @@ FALLBACKS = (
     Fallback("no process in /proc", "_commands/processes/process_table.py", 'return b""'),
     Fallback("no PID namespace", "_commands/processes/process_table.py", "return None", "def process_space"),
     Fallback("Ctrl-Z without a table", "_commands/processes/supervisor.py", "send(process.pid, signal.SIGSTOP)"),
+    Fallback("a killed verb's leases expire", "_commands/processes/supervisor.py", "keep_leases_after_death(client)"),
     Fallback("the first locale", "_commands/processes/environment.py", "return None if os.environ"),
     Fallback("questions are not seen", "_commands/processes/questions.py", "return False"),
     Fallback("a probe by process id", "_commands/leadership/state_file.py", "return not send(pid, 0)"),

@@ -9,7 +9,9 @@ import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from datetime import timedelta
-from typing import Any, ClassVar
+from functools import partial
+from pathlib import Path
+from typing import Any, ClassVar, cast
 
 from .._insides import strands
 from .._runtime.interface import Runtime
@@ -22,7 +24,7 @@ from ..core.locks.sticky import StickyLeases
 from ..core.renewal.helper import RenewalHelper
 from ..core.renewal.renewer import Renewer
 from ..core.session import Session
-from ..errors import Misuse, Unsupported
+from ..errors import Misuse, Unsupported, shown
 from ..hooks import Hook
 from ..model import check_name
 from . import open_sessions, termination
@@ -44,6 +46,7 @@ class CommonClient(pickling.OneInProcess, ABC):
         helper: Callable[[], RenewalHelper] | None = None,
         again: Callable[[], Any] | None = None,
         handle_sigterm: bool | None = None,
+        liveness_dir: str | os.PathLike[str] | None = None,
     ):
         patience_s = in_seconds(patience_s)
         self._engine = engine
@@ -56,6 +59,7 @@ class CommonClient(pickling.OneInProcess, ABC):
         """Makes an equivalent client in a process that unpickles this one."""
         self._held_leases = HeldLeases(strands.running, threading.RLock, blocks=self._blocks)
         self._handle_sigterm = handle_sigterm
+        self._watch_deaths = _death_watch_for(engine, liveness_dir)
         self._closed = False
         self._forget_sessions()
         clients.add(self)
@@ -74,6 +78,8 @@ class CommonClient(pickling.OneInProcess, ABC):
     def _set_up(self, session: Session) -> Session:
         """Tie a new session to this client, and to the end of this process."""
         session.renewer.helper = self._helper and self._helper()
+        if self._watch_deaths is not None:
+            self._watch_deaths(session)
         session.sticky_leases = StickyLeases(session)
         session.held_leases = self._held_leases
         # A session stays alive through its claims, and through every object of the API that can still use it.
@@ -107,6 +113,21 @@ class CommonClient(pickling.OneInProcess, ABC):
         if self._again is None:
             raise Misuse("only a client that connect() returned can be passed to another process")
         return pickling.reduce("client", self._again, self._closed)
+
+
+def _death_watch_for(engine: Engine, liveness_dir: str | os.PathLike[str] | None) -> Callable[[Session], None] | None:
+    """Return what sets a session up for ``liveness_dir``, or None if there is nothing to do."""
+    given = os.environ.get("HOLDFAST_LIVENESS_DIR", "") if liveness_dir is None else liveness_dir
+    folder = cast(object, os.fspath(given) if isinstance(given, os.PathLike) else given)
+    if not isinstance(folder, str) or "\0" in folder:
+        raise Misuse(f"liveness_dir must be the path of a folder, not {shown(liveness_dir)}")
+    ends_with_process = engine.capabilities.scope == "process" or engine.capabilities.engine == "sqlite"
+    if not folder or ends_with_process:
+        return None
+    with forks.importing():
+        from .._liveness.watch import watch_deaths
+
+    return partial(watch_deaths, Path(folder).absolute())
 
 
 def whoami() -> str:

@@ -155,8 +155,19 @@ def renewal_overdue_s(client: ClientBase) -> float:
 
 
 def lifeline_of(client: ClientBase) -> int | None:
-    """Return the descriptor that keeps the client's locks while any process has it open, if the engine has one."""
-    return client.session.runtime.link.lifeline
+    """Return the descriptor that keeps the client's locks while any process has it open, if there is one."""
+    liveness = client.session.renewer.liveness
+    return client.session.runtime.link.lifeline if liveness is None else liveness.lifeline
+
+
+def uses_liveness_dir(client: ClientBase) -> bool:
+    return client.session.renewer.liveness is not None
+
+
+def keep_leases_after_death(client: ClientBase) -> None:
+    """Leave the client's leases to expire if this process dies, in spite of ``liveness_dir``."""
+    if (liveness := client.session.renewer.liveness) is not None:
+        liveness.make_void()
 
 
 # -- evictions

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Generator, Iterable, Sequence
 from datetime import timedelta, tzinfo
@@ -356,6 +357,7 @@ def connect(
     renewer: RenewerKind = "here",
     hang_s: float | timedelta = HANG_S,
     handle_sigterm: bool | None = None,
+    liveness_dir: str | os.PathLike[str] | None = None,
 ) -> Client:
     """Return a client for an engine. The client connects when it is first used.
 
@@ -374,6 +376,9 @@ def connect(
       has not run for ``hang_s`` seconds.
     - ``handle_sigterm``: if False, this client leaves signals alone, and its leases expire after SIGTERM instead of
       being released. The default is True, unless the environment variable HOLDFAST_HANDLE_SIGTERM is 0.
+    - ``liveness_dir``: a local folder. If this process dies, another one that uses the folder frees its locks at once,
+      even if this one's children are still at work. The default is HOLDFAST_LIVENESS_DIR; without that, or with ``""``,
+      a dead process's leases expire.
 
     Raises `Misuse` for a bad argument, and `Unsupported` if the engine's package is not installed.
     """
@@ -381,8 +386,12 @@ def connect(
     hang_s = in_seconds(hang_s)
     engine = resolve(target, namespace, scope)
     helper = helper_for(renewer, target, namespace, engine, hang_s)
-    # In a pickle, earlier releases refuse None for the first, and do not know the second.
-    optional: dict[str, Any] = {"patience_s": patience_s, "handle_sigterm": handle_sigterm}
+    # In a pickle, earlier releases refuse None for the first, and do not know the others.
+    optional: dict[str, Any] = {
+        "patience_s": patience_s,
+        "handle_sigterm": handle_sigterm,
+        "liveness_dir": liveness_dir,
+    }
     again = partial(
         connect,
         target_or_default(target),
@@ -402,4 +411,5 @@ def connect(
         helper=helper,
         again=again,
         handle_sigterm=handle_sigterm,
+        liveness_dir=liveness_dir,
     )

@@ -57,6 +57,16 @@ def kinds_of_faults(folder: Path) -> set[str]:
 
 
 @pytest.mark.slow
+def test_all_workloads_keep_their_promises_with_a_liveness_dir(on: Commands) -> None:
+    on.environment["HOLDFAST_LIVENESS_DIR"] = str(on.folder / "liveness")
+    options = ("--for", "12s", "--ttl", "2s", "--members", "3", "--seed", "5", "--faults", "pause,kill")
+    done = stormed(on, "--engine", "redis", *options)
+    assert done.code == 0, done.out + done.err
+    assert kinds_of_faults(on.folder / "out" / "redis") & {"kill", "killed"}
+    assert (on.folder / "liveness").is_dir()
+
+
+@pytest.mark.slow
 def test_all_workloads_keep_their_promises_on_the_embedded_engine(on: Commands) -> None:
     done = stormed(on, "--engine", "sqlite", *QUICK, "--faults", "pause,kill,step,evict")
     assert done.code == 0, done.out + done.err

@@ -21,7 +21,7 @@ class Guard:
     """A process in a session of its own, which waits for the end of a pipe that only this process keeps open.
 
     It reads its notes only then, so that a command costs it nothing. ``lifeline`` stays open until it has finished,
-    and with it the locks of an embedded engine. ``since`` is the tick at which this process was started.
+    and with it the locks that a death would free. ``since`` is the tick at which this process was started.
     """
 
     def __init__(self, lifeline: int | None, since: int) -> None:

@@ -22,7 +22,14 @@ from ..._util.messages import get_logger
 from ..._util.thread_queue import ThreadQueue
 from ...errors import LeaseLost
 from ...sync.lifetime import ClientBase
-from ..core_access import ClaimState, end_as_evicted, lifeline_of, obeying_evictions
+from ..core_access import (
+    ClaimState,
+    end_as_evicted,
+    keep_leases_after_death,
+    lifeline_of,
+    obeying_evictions,
+    uses_liveness_dir,
+)
 from .child import EVICTED, EVICTED_GRACE_S, Child, Limits
 from .guard import Guard
 from .process_table import PACE_S, TAGS_VARIABLE, Family, ProcessTable, has_table, look_up, send
@@ -65,6 +72,7 @@ class Supervisor:
         self._needs_guard = False
         self._is_at_terminal = False
         self._is_single = False
+        self._lends_lifeline = False
         self._adopts = False  # whether orphans of the commands become children of this process
 
     @contextlib.contextmanager
@@ -80,6 +88,9 @@ class Supervisor:
         self._is_at_terminal = terminal_group() is not None
         # With process 1, the kernel ends all others.
         self._needs_guard = self._has_table and os.getpid() != 1
+        self._lends_lifeline = is_single or uses_liveness_dir(client)
+        if not self._has_table:  # no guard could tell when the commands have ended
+            keep_leases_after_death(client)
         self._adopts = sys.platform == "linux" and (is_single or self._is_at_terminal)
         if self._adopts:
             import ctypes
@@ -123,8 +134,8 @@ class Supervisor:
             self._children.add(child)
             self._follow(child)
         tags = f"{environment.get(TAGS_VARIABLE, '')} {child.tag}".lstrip()
-        # SQLite keeps the locks of a killed client while its lifeline is open, also where there is no guard.
-        copies = [os.dup(lifeline)] if lifeline is not None and self._is_single else []
+        # A killed client keeps its locks while its lifeline is open, also where there is no guard.
+        copies = [os.dup(lifeline)] if lifeline is not None and self._lends_lifeline else []
         # Without a table, a command is known only by its pid. A handler that interrupts its start cannot wait for that.
         puts_off = not (self._has_table or shares_group) and threading.current_thread() is threading.main_thread()
         try:

@@ -31,6 +31,8 @@ RENEWAL_POLL_S = 0.005
 
 WAIT_TRIES = 3
 
+TICKET_PREFIX = "attached:"
+
 TICKET_TTLS = 2
 """A ticket lasts this many TTLs of its lease, so that it is still there when a lease without renewals has expired."""
 
@@ -236,7 +238,7 @@ async def attach(session: Session, detached: Detached) -> None:
     Raises `LeaseLost` if it has ended, or has been attached before. After any other error, the call can be repeated.
     """
     claim_state = detached.claim_state
-    turnstile = Turnstile("lock", f"attached:{claim_state.claim.id}", 1)
+    turnstile = Turnstile("lock", TICKET_PREFIX + claim_state.claim.id, 1)
     ticket = session.new_claim_state(turnstile, 1, detached.ticket_s, guards=False)
     ticket.life = None
     try:

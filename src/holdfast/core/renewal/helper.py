@@ -1,9 +1,11 @@
-"""The interface to the second renewer."""
+"""The interfaces to the second renewer, and to the watch for dead processes."""
 
 from __future__ import annotations
 
+from collections.abc import Coroutine
 from typing import Protocol
 
+from ...model import Turnstile
 from ..claim_state import ClaimState
 
 
@@ -31,3 +33,30 @@ class RenewalHelper(Protocol):
 
     def abandon(self) -> None:
         """In a forked child, close the inherited connection. The helper keeps working for the parent."""
+
+
+class Liveness(Protocol):
+    """Lets other processes remove a session's claims if it dies, and does the same for them."""
+
+    loop: Coroutine[object, None, None] | None
+    """The coroutine that watches the others, or None while it has to be started."""
+
+    @property
+    def lifeline(self) -> int | None:
+        """The session counts as alive while any process has this descriptor open."""
+        ...
+
+    async def start(self, give_up_at: float) -> None:
+        """Remove the claims of those that are dead by now, and start the loop."""
+
+    def note(self, claim_id: str, turnstile: Turnstile) -> None:
+        """Have a claim removed if this process dies."""
+
+    def strike(self, claim_id: str) -> None:
+        """Undo `note`."""
+
+    def make_void(self) -> None:
+        """Leave all claims, also later ones, to expire if this process dies."""
+
+    def close(self) -> None:
+        """Leave it to the others to remove what is still noted."""

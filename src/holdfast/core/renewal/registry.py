@@ -20,7 +20,7 @@ from ..claim_state import ClaimState
 from ..listeners import nudge
 from ..patience import Patience
 from .due import DueRenewals
-from .helper import RenewalHelper
+from .helper import Liveness, RenewalHelper
 from .log_lines import ClaimWarnings
 from .losses import LossWatch
 from .recent_releases import RecentReleases
@@ -51,6 +51,7 @@ class ClaimRegistry(ABC):
         self.runtime = runtime
         self.continuity = patience.continuity
         self.helper: RenewalHelper | None = None
+        self.liveness: Liveness | None = None
         self.session: Callable[[], object] = object
         """A weak reference to the session, which the renewer's thread must not keep alive."""
         self.on_filed: Callable[[ClaimRegistry], None] | None = None
@@ -240,6 +241,11 @@ class ClaimRegistry(ABC):
                         unreleased.pop(claim_id, None)
                 if live.get(claim_id) is claim_state:  # a client that attaches what it has detached has two with one id
                     live.pop(claim_id, None)
+            if self.liveness is not None:  # this comes before an enter is sent, and before `detach` returns
+                if claim_id in live or claim_id in unreleased:
+                    self.liveness.note(claim_id, claim_state.turnstile)
+                else:
+                    self.liveness.strike(claim_id)
             if claim_state.phase is phase and claim_state.agenda.leave_at == leave_at:
                 break
         if self.on_filed is not None:

@@ -94,6 +94,8 @@ class Renewer(ClaimRegistry):
         if self._loop is cancelled:
             self._was_cancelled = True
             self._loop = None
+        if self.liveness is not None and self.liveness.loop is cancelled:
+            self.liveness.loop = None
         self._renewals.clear()
         self._releases.forget_calls()
         self.losses.forget_call()
@@ -336,6 +338,8 @@ class Renewer(ClaimRegistry):
                 pass
         await self._releases.send_all()
         self.is_closed = True
+        if self.liveness is not None:
+            self.liveness.close()
         if self.on_filed is not None:
             self.on_filed(self)
         await self._recent.finish(CLOSE_S)
@@ -371,6 +375,7 @@ class Renewer(ClaimRegistry):
             # The child must neither release the parent's lease nor report events about it.
             claim_state.handle = None
             claim_state.life = None
+        self.liveness = None
         self.claim_states.clear()
         self.unreleased.clear()
         self._releases.forget_calls()

@@ -15,7 +15,7 @@ import os
 import sys
 import time
 import weakref
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 from ..._util import descriptors, forks
@@ -61,6 +61,7 @@ MAX_OPEN = 64
 """The most lock files of other processes that are kept open for the next check."""
 MAX_DENIALS = 100
 """How often Windows may refuse to open a lock file. It does so while another process deletes the file."""
+_READ_WRITE = os.O_RDWR | getattr(os, "O_BINARY", 0)
 
 
 def _is_at(path: Path, fd: int) -> bool:
@@ -73,9 +74,9 @@ def _is_at(path: Path, fd: int) -> bool:
 def _create(path: Path, mode: int) -> int:
     for _ in range(MAX_DENIALS if sys.platform == "win32" else 0):
         with contextlib.suppress(PermissionError):
-            return os.open(path, os.O_RDWR | os.O_CREAT, mode)
+            return os.open(path, _READ_WRITE | os.O_CREAT, mode)
         time.sleep(0.005)
-    return os.open(path, os.O_RDWR | os.O_CREAT, mode)
+    return os.open(path, _READ_WRITE | os.O_CREAT, mode)
 
 
 class LivenessLock:
@@ -181,17 +182,24 @@ def dead_processes(folder: Path, among: list[str] | None = None) -> Iterator[str
     if among is None:
         found = clients(folder)
         among = chance.sample(found, min(MAX_STALE_CHECKS, len(found)))
+    with contextlib.closing(dead_files(folder, among)) as files:
+        for inbox, _ in files:
+            yield inbox
+
+
+def dead_files(folder: Path, among: list[str]) -> Generator[tuple[str, int]]:
+    """Yield each dead process's id and its locked file, which is deleted when the caller asks for the next."""
     for inbox in among:
         path = folder / (inbox + SUFFIX)
         try:
-            fd = os.open(path, os.O_RDWR)
+            fd = os.open(path, _READ_WRITE)
         except OSError:
             continue
         is_needed = True
         try:
             # The file may have been deleted meanwhile, and made anew by a process that was only about to lock it.
             if _try_lock(fd, shared=False) and _is_at(path, fd):
-                yield inbox
+                yield inbox, fd
                 # The caller has now cleaned up after the dead process, so its lock file is no longer needed.
                 is_needed = False
         finally:

@@ -1,0 +1,266 @@
+"""With ``liveness_dir``, a dead process's claims pass on, and nothing else does. No lease here expires in time."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import gc
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+import holdfast
+from holdfast import aio
+from holdfast._liveness import claim_file
+from holdfast.engines.sqlite.liveness import clients
+from holdfast.lab.servers import eventually
+from tests.support.commands import Commands, is_running
+from tests.support.engines import DOCUMENT_STORES, ON_SESSIONS, SHARED
+from tests.support.peer import Peer
+
+pytestmark = pytest.mark.live
+posix = pytest.mark.skipif(os.name == "nt", reason="needs signals, forks, or the deletion of an open file")
+
+TTL_S = 600
+STORES = [pytest.param(store, marks=pytest.mark.slow) for store in DOCUMENT_STORES]
+StartPeer = Callable[..., Peer]
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("HOLDFAST_LIVENESS_DIR", str(tmp_path / "liveness"))
+    return tmp_path / "liveness"
+
+
+@pytest.fixture
+def holder(start_peer: StartPeer, redis_url: str) -> Peer:
+    peer = start_peer(redis_url)
+    peer.do("acquire", "x", TTL_S)
+    return peer
+
+
+def kill(peer: Peer) -> None:
+    peer.process.kill()
+    peer.process.wait()
+
+
+def is_free(url: str, name: str = "x", **options: Any) -> bool:
+    """Return whether a successor gets the lock at its first try."""
+    with holdfast.connect(url, **options) as hf:
+        lease = hf.lock(name).try_acquire()
+        if lease is not None:
+            lease.release()
+        return lease is not None
+
+
+@pytest.mark.parametrize("engine", [*(engine for engine in SHARED if engine != "sqlite"), *STORES])
+def test_a_sibling_removes_what_a_dead_process_held_and_waited_for(
+    engine: str, request: pytest.FixtureRequest, start_peer: StartPeer, connect: Any, observer: Any, caplog: Any
+) -> None:
+    url = request.getfixturevalue(f"{engine}_url")
+    ttl_s = None if engine in (*ON_SESSIONS, "quorum") else TTL_S
+    hf = connect(url)
+    view = observer(url)
+    victim = start_peer(url, owner="victim")
+    mine = hf.lock("mine").acquire()
+    token = victim.do("acquire", "x", ttl_s)
+    victim.do("evaluate", "peer.permits.append(peer.lease)")
+    if hf.capabilities.fair:
+        victim.order("acquire", "mine", ttl_s)
+        eventually(lambda: view.waiters("mine"))
+    kill(victim)
+    lease = hf.lock("x").acquire(timeout_s=60)
+    assert lease.token > token
+    eventually(lambda: "victim has ended without releasing" in caplog.text)
+    assert [claim.token for claim in view.claims("mine")] == [mine.token]
+    lease.release()
+    mine.release()
+
+
+def test_each_kind_of_claim_goes_and_what_outlives_its_process_stays(
+    holder: Peer, redis_url: str, observer: Any, folder: Path
+) -> None:
+    odd_name = "a:\0\n ÿ".ljust(511, "z")
+    with holdfast.connect(redis_url) as hf:
+        text = hf.lock("attached", ttl_s=TTL_S).acquire().detach()
+    for lease in ("peer.lease", f"hf.attach({text!r})", "hf.election('e', 600).campaign()"):
+        holder.do("evaluate", f"peer.permits.append({lease})")
+    holder.do("evaluate", "hf.lock('sticky', ttl_s=600, sticky=True).acquire().release()")
+    holder.do("take_permit", odd_name, 2, TTL_S)
+    holder.do("join", "g", "", TTL_S)
+    holder.do("share", "p", 1, TTL_S)
+    eventually(lambda: holder.do("owned"))
+    holder.do("call_within_limit", "r", 1, TTL_S)
+    detached = holder.do("evaluate", "hf.lock('detached', ttl_s=600).acquire().detach()")
+    kill(holder)
+    eventually(lambda: is_free(redis_url) and not clients(folder))
+    view = observer(redis_url)
+    kinds = {"attached": "lock", "sticky": "lock", "e": "election", "g": "group", "p": "partitions", "p/0": "partition"}
+    assert [name for name, kind in {**kinds, odd_name: "semaphore"}.items() if view.claims(name, kind)] == []
+    assert view.holders("rate:r", "semaphore")
+    with holdfast.connect(redis_url) as hf:
+        hf.attach(detached).release()
+        with pytest.raises(holdfast.LeaseLost, match="attached before"):
+            hf.attach(text)
+
+
+def test_a_record_of_once_stays_even_if_its_writer_died_before_detaching_it(redis_url: str) -> None:
+    program = (
+        "import holdfast, os, sys; from holdfast.core.locks import detaching\n"
+        "detaching.let_go = lambda *_: os._exit(7)\n"
+        "holdfast.connect(sys.argv[1]).once('x', ttl_s=600)(lambda: 'first')()"
+    )
+    assert subprocess.run([sys.executable, "-c", program, redis_url], check=False).returncode == 7
+    assert is_free(redis_url)
+    with holdfast.connect(redis_url) as hf:
+        assert hf.once("x")(lambda: "second")() == "first"
+
+
+@posix
+def test_a_lease_that_another_process_has_attached_since_stays(holder: Peer, redis_url: str, observer: Any) -> None:
+    text = holder.do("evaluate", "peer.lease.detach()")
+    holder.do("evaluate", f"peer.permits.append(hf.attach({text!r}))")
+    holder.signal(signal.SIGSTOP)
+    with holdfast.connect(redis_url, liveness_dir="") as hf:
+        assert hf.evict(f"attached:{observer(redis_url).claims('x')[0].id}")
+        with hf.attach(text):
+            kill(holder)
+            assert not is_free(redis_url)
+
+
+@posix
+def test_a_stopped_process_and_a_copied_or_deleted_file_free_nothing(
+    holder: Peer, redis_url: str, folder: Path
+) -> None:
+    holder.signal(signal.SIGSTOP)
+    assert not is_free(redis_url)
+    assert not is_free(redis_url, liveness_dir=shutil.copytree(folder, folder.with_name("copy")))
+    shutil.rmtree(folder)
+    assert not is_free(redis_url)
+
+
+@posix
+def test_only_a_client_of_the_same_kernel_and_engine_uses_a_file(holder: Peer, redis_url: str, folder: Path) -> None:
+    kill(holder)
+    assert not is_free(redis_url, liveness_dir="")
+    assert is_free(redis_url, namespace="other")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(claim_file, "boot_id", lambda: "another machine")
+        assert not is_free(redis_url)
+    assert is_free(redis_url)
+
+
+@posix
+def test_a_forked_child_neither_frees_its_parent_nor_keeps_it_alive(redis_url: str) -> None:
+    program = """if True:
+        import holdfast, os, sys
+        hf = holdfast.connect(sys.argv[1], renewer="process")
+        lease = hf.lock("x", ttl_s=600).acquire()
+        if not os.fork():
+            sys.exit()
+        os.wait()
+        if not os.fork():
+            own = hf.lock("child", ttl_s=600).acquire()
+            print(flush=True)
+        sys.stdin.read()
+    """
+    command = [sys.executable, "-c", program, redis_url]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        assert parent.stdout is not None
+        assert parent.stdout.readline()
+        assert not is_free(redis_url)
+        parent.kill()
+        eventually(lambda: is_free(redis_url))
+        assert not is_free(redis_url, "child")
+
+
+def test_a_removal_that_fails_is_repeated(holder: Peer, redis_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    kill(holder)
+    with holdfast.connect(redis_url) as hf:
+        with monkeypatch.context() as patch:
+            patch.setattr(hf.session, "call_many", Mock(side_effect=holdfast.Unavailable("down")))
+            assert hf.lock("x").try_acquire() is None
+        hf.lock("x").acquire(timeout_s=60).release()
+
+
+def test_a_file_that_cannot_be_written_frees_nothing(redis_url: str, folder: Path, caplog: Any) -> None:
+    with holdfast.connect(redis_url) as hf, hf.lock("held"):
+        lease = hf.lock("x", ttl_s=TTL_S).acquire()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(claim_file, "_write_at", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+            lease.detach()
+        assert not any(path.stat().st_size for path in folder.iterdir())
+        assert not is_free(redis_url, "held")
+    assert caplog.text.count("cannot be used") == 1
+
+
+def test_locks_work_without_a_usable_folder(redis_url: str, folder: Path, caplog: Any) -> None:
+    folder.touch()
+    assert is_free(redis_url)
+    assert "cannot be used" in caplog.text
+
+
+@pytest.mark.parametrize("wrong", [True, 0, b"x", "a\0"])
+def test_what_is_no_path_is_refused(wrong: Any) -> None:
+    with pytest.raises(holdfast.Misuse, match="liveness_dir"):
+        holdfast.connect("memory://", liveness_dir=wrong)
+
+
+def test_nothing_piles_up(redis_url: str, folder: Path) -> None:
+    folder.mkdir()
+    for name in (claim_file.PREFIX + "before-a-reboot", "not-ours"):
+        (folder / f"{name}.alive").touch()
+        os.utime(folder / f"{name}.alive", (1e9, 1e9))
+    hf = holdfast.connect(redis_url)
+    for number in range(20):
+        hf.lock(f"x{number}").acquire().release()
+    assert 0 < sum(path.stat().st_size for path in folder.iterdir()) <= 2 * claim_file.ROW_BYTES
+    del hf
+    eventually(lambda: gc.collect() >= 0 and clients(folder) == ["not-ours"])
+
+
+def test_the_watch_goes_on_after_all_tasks_were_cancelled(holder: Peer, redis_url: str, folder: Path) -> None:
+    async def main() -> None:
+        async with aio.connect(redis_url, liveness_dir=folder) as hf:
+            assert await hf.lock("x").try_acquire() is None
+            others = asyncio.all_tasks() - {asyncio.current_task()}
+            for task in others:
+                task.cancel()
+            await asyncio.wait(others)
+            assert await hf.lock("x").try_acquire() is None
+            kill(holder)
+            await (await hf.lock("x").acquire(timeout_s=60)).release()
+
+    asyncio.run(main())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has the guard")
+@pytest.mark.parametrize(
+    ("verb", "kind"),
+    [("run", "lock"), ("lead", "election"), pytest.param("each", "partitions", marks=pytest.mark.slow)],
+)
+def test_a_verb_is_dead_only_once_its_command_has_ended(
+    verb: str, kind: str, redis_url: str, tmp_path: Path, folder: Path, caplog: Any
+) -> None:
+    script = "trap '' TERM; echo $$ > pid; mv pid began; while [ -e gate ]; do sleep 0.05; done"
+    (tmp_path / "items").write_text("one\n")
+    with contextlib.closing(Commands(tmp_path, redis_url)) as commands, (tmp_path / "items").open() as items:
+        process = commands.start(verb, "x", "--ttl", "600", "--", "sh", "-c", script, "{}", stdin=items)
+        eventually((tmp_path / "began").exists)
+        process.kill()
+        process.wait()
+        assert is_free(redis_url, "other")
+        # On a slow machine, the guard may have killed the command by now.
+        assert clients(folder) or not is_running(int((tmp_path / "began").read_text()))
+        commands.gate.unlink()
+        eventually(lambda: is_free(redis_url, "other") and not clients(folder))
+    assert f"{kind}:" in caplog.text
