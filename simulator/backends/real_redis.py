@@ -34,6 +34,10 @@ _LAST_MESSAGE = pack("PUBLISH", _LAST_CHANNEL, "")
 _SCRIPT_CALL = re.compile(rb"\$7\r\nEVALSHA\r\n\$40\r\n(\w{40})\r\n|\$4\r\nEVAL\r\n\$(\d+)\r\n")
 _NO_SCRIPT = b"0" * 40
 
+# The real server has one subscriber, to all channels. So the scripts' count of subscribers reads a set instead.
+_COUNT = b"redis.pcall('PUBLISH', channel, '')"
+_SIMULATED_COUNT = b"(1 - redis.call('SISMEMBER', 'absent', channel))"
+
 _COPY = """
 redis.call('SELECT', ARGV[2])
 for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('DEL', key) end
@@ -52,7 +56,7 @@ def edited(source: bytes, constants: Mapping[str, float]) -> bytes:
     """Return a script as a run executes it: each ``local NAME = number`` has the value that the run drew."""
     for name, value in constants.items():
         source = re.sub(rb"(?m)^(local %b = '?)\d+" % name.encode(), rb"\g<1>%a" % value, source)
-    return source
+    return source.replace(_COUNT, _SIMULATED_COUNT)
 
 
 class RealRedis(RedisServer):
@@ -148,6 +152,8 @@ class Database:
         self._read_s = self._shown_s = 0.0
         self._constants = constants
         self._scripts: dict[bytes, bytes] = {}  # the hash by which clients call a script, and that of its edited text
+        self.absent: list[str] = []
+        """The channels on which scripts count no subscriber. Messages to them are published all the same."""
         self.forget()
 
     def execute(self, payload: bytes, count: int) -> tuple[list[Any], Published]:
@@ -155,7 +161,12 @@ class Database:
         # Requests that have piled up during a halt must not see a clock that stands still.
         before_s, self._read_s = self._read_s, self._wall()
         self._shown_s = self._read_s if self._read_s < before_s else max(self._read_s, self._shown_s + self._request_s)
-        return self._real.execute(self._number, self._shown_s, self._with_edited_scripts(payload), count)
+        payload = self._with_edited_scripts(payload)
+        if not self.absent:
+            return self._real.execute(self._number, self._shown_s, payload, count)
+        payload = pack("SADD", "absent", *self.absent) + payload + pack("DEL", "absent")
+        replies, published = self._real.execute(self._number, self._shown_s, payload, count + 2)
+        return replies[1:-1], published
 
     def _with_edited_scripts(self, payload: bytes) -> bytes:
         parts: list[bytes] = []

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, TypeVar
 
 from holdfast._transport.redis.protocol import CHANNELS, ErrorReply, ReplyParser, following, pack, parse_signals
 from holdfast.contract import Request
+from holdfast.engines.redis.absence import Absence
 from holdfast.engines.redis.async_calls import AsyncRedisCalls
 from holdfast.engines.redis.engine import CAPABILITIES, RedisEngine
 from holdfast.errors import OutcomeUnknown, Unavailable
@@ -26,6 +27,9 @@ T = TypeVar("T")
 
 URL = "redis://127.0.0.1:1/0"
 """What the engine takes for its identity. No connection is opened to it."""
+
+MISCOUNTED_SHARES = (0.0, 0.3, 1.0)
+"""By seed, how often the server counts no subscriber for a client that listens, or one for a client that does not."""
 
 _CELLS, _SCRATCH, _COPIES = range(3)
 
@@ -51,10 +55,14 @@ class Redis(SingleServer):
         self._scratch.is_measured = False
         self._copies = [self._database(_COPIES)]
         self._reader = RedisEngine(URL, now=self.clock.now, expects_older=self.expects_older)
+        self._processes: dict[str, Process] = {}
+        self._miscounts = Random(environment.plan.seed)
+        self._miscounted_share = MISCOUNTED_SHARES[environment.plan.seed % len(MISCOUNTED_SHARES)]
         self.channels: dict[bytes, str] = {}
         """The address of each watched turnstile, by the channel on which its changes are published."""
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
+        self._processes[inbox] = process
         compacts_marks = host % 2 == 0  # so that both forms of marks meet
         engine = RedisEngine(URL, now=clock.now, expects_older=self.expects_older, compacts_marks=compacts_marks)
         return engine, RedisLink(self, engine, Wire(self, host, clock, process, inbox), clock)
@@ -64,6 +72,8 @@ class Redis(SingleServer):
         if count > 1 and b"}:cell\r\n" in payload:  # a batch may have commands for both databases
             return [self.execute_commands(pack(*words), 1)[0] for words in ReplyParser().feed(payload)]
         database = self._cells if b"}:cell\r\n" in payload else self._copies[self.serving]
+        database.absent = [CHANNELS + inbox for inbox in self._processes if self._draw_absence(inbox)]
+        database.absent.append(Absence.CHANNEL)
         replies, published = database.execute(payload, count)
         for channel, text in published:
             if address := self.channels.get(channel):
@@ -72,6 +82,11 @@ class Redis(SingleServer):
                 for signal in parse_signals(text, None):
                     self.signal(channel.decode().removeprefix(CHANNELS), signal)
         return replies
+
+    def _draw_absence(self, inbox: str) -> bool:
+        is_absent = self._processes[inbox].dead or inbox not in self.inboxes
+        is_miscounted = self._miscounts.random() < self._miscounted_share
+        return is_absent != is_miscounted
 
     def restart(self) -> None:
         self._copies[self.primary].restart()

@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from holdfast.core import recovery
 from holdfast.core.claim_state import ClaimState
+from holdfast.engines.redis.absence import Absence
 from holdfast.model import NEVER_S, ClaimView, Snapshot
 
 from ..backends.base import Backend
@@ -140,9 +141,10 @@ class Agreement:
 
     def _forgotten(self, host: Host, claims: Iterable[tuple[str, ClaimView]]) -> Iterator[Difference]:
         """Yield the claims that a live client made and neither keeps nor passed on, unless they are about to expire."""
-        prefix, kept = f"{host.runtime.inbox}.", host.session.claim_states
+        prefixes = (f"{host.runtime.inbox}.", f"{host.runtime.inbox}{Absence.ID_MARK}.")
+        kept = host.session.claim_states
         for address, claim in claims:
-            is_forgotten = claim.id.startswith(prefix) and claim.id not in kept and claim.id not in host.session.let_go
+            is_forgotten = claim.id.startswith(prefixes) and claim.id not in kept and claim.id not in host.session.let_go
             if is_forgotten and address not in MARKS and claim.remaining_s > self.environment.plan.ttl_s / 5:
                 kind = "has ended, but the engine keeps it"
                 # An engine learns of a step back from a waiter's request, and only then counts the TTL anew.

@@ -94,6 +94,8 @@ class Continuity:
         self.recovery_s: float | None = None
         self.is_reached = False
         """Whether a server of the deployment has ever accepted this client. From then on, the address is not wrong."""
+        self.id_mark = ""
+        """Follows the inbox in a claim's id, and lets the engine pass over a waiter that seems disconnected."""
         self.signals_admit = True
         """If False, a waiter that is signalled its admission asks the engine, because only a reply can be confirmed."""
         self.board: LossBoard | None = None

@@ -328,3 +328,22 @@ def test_no_other_key_is_searched_to_choose_the_layout(server: LiveRedis, connec
     assert server.client.hget("holdfast:{:lock:x}:h", "v") == b"1.1"
     assert "cmdstat_scan" not in server.client.info("commandstats")
     assert server.client.get(LAST_TOKEN).endswith(b" ")  # so a release that does search is not kept from it
+
+
+@pytest.mark.parametrize("release", since("0.3.0"))
+@pytest.mark.parametrize(("order", "kind"), [(("acquire", "x"), "lock"), (("campaign", "x", ""), "election")])
+def test_a_waiter_of_an_earlier_release_follows_a_killed_waiter_without_waiting_for_its_lease(
+    server: LiveRedis, connect: Connect, release: str, order: tuple[str, ...], kind: str
+) -> None:
+    client = connect(server.url)
+    lease = client.lock("x").acquire() if kind == "lock" else client.election("x").campaign()
+    with contextlib.closing(Peer("sync", server.url, launcher=launcher(release))) as old:
+        with contextlib.closing(Peer("sync", server.url)) as killed:
+            killed.order(*order, 3600)
+            eventually(lambda: server.waiters("x", kind) == 1)
+            old.order(*order, 3600)
+            eventually(lambda: server.waiters("x", kind) == 2)
+        _, dead, live = server.claims("x", kind)
+        eventually(lambda: not server.client.pubsub_channels(f"holdfast:{dead.id[:16]}"))
+        lease.release()
+        assert old.answer() == live.token

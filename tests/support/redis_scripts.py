@@ -29,6 +29,9 @@ class ScriptServer:
         self._database = Database(0, lambda: self.now_s, constants, request_s=0)
         self._published: Published = []
 
+    def count_as_absent(self, *channels: str) -> None:
+        self._database.absent = [*channels]
+
     def command(self, *words: str | bytes) -> Any:
         return self.send(pack(*words))
 

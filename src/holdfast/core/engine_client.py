@@ -241,6 +241,9 @@ class EngineClient:
             for mailbox in list(self.watchers.get(signal.key, {}).values()):
                 mailbox.post(signal)
             return
+        if signal.kind == model.MISCOUNTED:
+            self.renewer.continuity.id_mark = ""
+            return
         claim_state = self.claim_states.get(signal.key)
         while claim_state is not None:
             self._deliver_to_claim(claim_state, signal)

@@ -320,6 +320,7 @@ class LockSignal:
     ADMITTED_AND_WANTED = "b"
     WANTED = "w"
     CHECK = "c"
+    ABSENT = "m"
 
 
 _SIGNALS = {
@@ -327,6 +328,7 @@ _SIGNALS = {
     LockSignal.ADMITTED_AND_WANTED.encode(): (model.WANTED, model.ADMITTED),
     LockSignal.WANTED.encode(): (model.WANTED,),
     LockSignal.CHECK.encode(): (model.CHECK,),
+    LockSignal.ABSENT.encode(): (model.MISCOUNTED, model.CHECK),
 }
 """The kinds of signal by the first byte of a message. The rest of the message is the claim's id."""
 

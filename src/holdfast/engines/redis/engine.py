@@ -30,6 +30,7 @@ from ...model import (
     Turnstile,
 )
 from . import cell_scripts, plain_locks
+from .absence import Absence
 from .cell_scripts import ChangeVerb, PutArgument, RedisCellScope, RedisCellValue
 from .compact_marks import is_compact_form_chosen
 from .deployments import (
@@ -133,6 +134,8 @@ class RedisEngine:
         self.continuity = Continuity()
         # Nothing confirms a signal, and a cluster forwards it from a node whose marker was not checked.
         self.continuity.signals_admit = not (self.acks or self._is_overseen or is_cluster)
+        if not is_cluster:  # a node counts only its own subscribers
+            self.continuity.id_mark = Absence.ID_MARK
         self._markers = Markers(self._keys, self.continuity, self.deployment.identity)
         self.continuity.board = self._markers
 

@@ -17,7 +17,7 @@ Redis runs one script at a time, and each script keeps these invariants. The fir
 2. The short form has exactly five fields, by which the scripts recognize it. So a script converts it to the long form
    before adding a field. The holder's plain HDEL then finds nothing, and the client sends ``leave.lua`` instead.
 3. A holder is removed only by a request with its id, or once its lease has ended. The client counts the lease from
-   before it sent its request, so it stops relying on the lock first.
+   before it sent its request, so it stops relying on the lock first. `absence` says when a lease is cut short.
 4. The hash does not expire before any of its leases or tombstones. `LockTime` has the margins.
 5. Waiters exist only behind a holder, which is then WANTED. They are a doubly linked list, in the order of their
    tokens. An expired waiter stays until its turn comes, or until it or the waiter behind it asks.

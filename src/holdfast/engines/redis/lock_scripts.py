@@ -12,6 +12,7 @@ from ..._transport.redis.protocol import LockSignal
 from ..._transport.redis.script import Script
 from ..._util.lua_files import read_lua
 from . import lock_layout
+from .absence import Absence
 from .token_layout import TokenKey
 
 _TABLES = (
@@ -28,6 +29,7 @@ _TABLES = (
     lock_layout.LockTombstone,
     lock_layout.LockValue,
     lock_layout.LockWay,
+    Absence,
     LockSignal,
     TokenKey,
 )

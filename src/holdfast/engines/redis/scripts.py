@@ -26,7 +26,7 @@ Every script keeps these invariants:
   ``enter.lua`` and the function ``admit_waiters`` admit.
 * So a claim holds exactly if its token is at most ``admitted_up_to``. It is then in the set of holders, and otherwise
   in both sets of waiters. The counts and the load are those of the sets.
-* A claim is removed only if it leaves, or if its lease has ended.
+* A claim is removed only if it leaves, or if its lease has ended. `absence` says when a lease is cut short.
 * The hash exists only while it has a claim. All keys expire, but only after ``last_end``.
 
 Each tombstone is a key of its own, so that it can expire on its own. Its value is the reply to the leave that wrote it.
@@ -46,6 +46,7 @@ from ... import contract
 from ..._transport.redis.protocol import LockSignal
 from ..._transport.redis.script import Script
 from ..._util.lua_files import LuaArgument, LuaKey, read_lua
+from .absence import Absence
 from .first_release import LayoutWish
 from .lock_layout import LockReply, LockValue
 from .token_layout import TokenKey
@@ -146,7 +147,9 @@ class RepliedCapacity:
     EXCLUSIVE_LOCK = -1  # the layout of `lock_scripts`, which has its own script for counting
 
 
-_TABLES = (QueueKey, QueueField, QueueLayout, QueueLimit, Announcing, TurnstileReply, LockReply, LockSignal, LockValue)
+_TABLES = (
+    QueueKey, QueueField, QueueLayout, QueueLimit, Announcing, TurnstileReply, LockReply, LockSignal, LockValue, Absence
+)  # fmt: skip
 
 ENTER = Script(read_lua(__name__, "turnstile/enter.lua", *_TABLES, TurnstileEnter, TokenKey, LayoutWish))
 LEAVE = Script(read_lua(__name__, "turnstile/leave.lua", *_TABLES, TurnstileLeave))

@@ -6,6 +6,8 @@
 --   * The waiter keeps its own lease. If that has ended, its client does not rely on it, and the next `expire_holder`
 --     passes the lock on.
 
+--#include _absence.lua
+
 -- Pass the lock on and return the reply, or change nothing and return nil.
 local function fast_leave(key, id)
   local call = redis.call
@@ -17,6 +19,7 @@ local function fast_leave(key, id)
   local record, behind = unpack(call('HMGET', key, record_field, LockField.BEHIND .. successor))
   local renewed_at = record:sub(LockRecord.RENEWED_AT, LockRecord.RENEWED_AT_END)
   local ttl_ms, channel = cmsgpack.unpack(record:sub(LockRecord.TERMS))
+  if is_absent(successor, channel) then return nil end
   local admitted_at = cmsgpack.pack(read_clock())
   if behind then
     call('HDEL', key, LockField.RECORD .. id, LockField.BEHIND .. successor, LockField.AHEAD .. behind)

@@ -1,6 +1,7 @@
 -- Changes the holder and the waiters in the long form. Each function updates both the hash and `lock`, which is the
 -- table that `read_lock` returns.
 
+--#include _absence.lua
 --#include lock/_records.lua
 local call = redis.call
 
@@ -21,6 +22,26 @@ local function set_holder(lock, id, record, renewed_at, ttl_ms)
     LockField.RECORD .. id, record)
 end
 
+-- Cut the lease of an absent waiter to the grace, and return its record.
+local function cut_lease(key, id, record, now)
+  if remaining_ms(now, lease_of(record)) <= Absence.GRACE_MS then return record end
+  signal(LockSignal.ABSENT, id, record)
+  record = renewed(record, cmsgpack.pack(Absence.GRACE_MS, Absence.CHANNEL), now)
+  call('HSET', key, LockField.RECORD .. id, record)
+  return record
+end
+
+-- Cut the leases of the absent waiters from `id` on. The first other waiter has to learn when they end.
+local function cut_absent_waiters(key, id, now)
+  for _ = 1, Absence.MOST_WAITERS do
+    if not id then return end
+    local record, behind = unpack(call('HMGET', key, LockField.RECORD .. id, LockField.BEHIND .. id))
+    if not is_absent(id, channel_of(record)) then return signal(LockSignal.CHECK, id, record) end
+    cut_lease(key, id, record, now)
+    id = behind
+  end
+end
+
 -- Remove the holder, and admit the first waiter whose lease has not ended. Without such a waiter, the lock is free.
 local function pass_on(lock, now)
   call('HDEL', lock.key, LockField.RECORD .. lock.holder)
@@ -39,6 +60,11 @@ local function pass_on(lock, now)
     local renewed_at, ttl_ms = lease_of(record)
     if renewed_at > now then renewed_at = now end
     if remaining_ms(now, renewed_at, ttl_ms) > 0 then
+      if is_absent(id, channel_of(record)) then
+        record = cut_lease(lock.key, id, record, now)
+        renewed_at, ttl_ms = lease_of(record)
+        cut_absent_waiters(lock.key, behind, now)
+      end
       local admitted_at = cmsgpack.pack(now)
       set_holder(lock, id, record .. admitted_at, renewed_at, ttl_ms)
       signal(lock.is_wanted and LockSignal.ADMITTED_AND_WANTED or LockSignal.ADMITTED, id, record)

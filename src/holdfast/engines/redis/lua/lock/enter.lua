@@ -25,6 +25,10 @@ if known_record then
   -- covers only the writes of its own connection, and the first attempt came on another.
   call('HDEL', key, LockField.ABSENT)
   call('HSET', key, LockField.LAYOUT, LockValue.LAYOUT)
+  -- Only a renewal restores a lease that was cut.
+  if channel_of(known_record) == Absence.CHANNEL then
+    return waiting_status(known_record:sub(LockRecord.TOKEN, LockRecord.TOKEN_END), 0)
+  end
   return settle_status(lock, id, known_record, now)
 end
 if lock.holder and not lock.is_wanted then

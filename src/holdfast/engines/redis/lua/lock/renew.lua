@@ -23,16 +23,6 @@ if is_complete then return table.concat(statuses, ' ') end
 --#include lock/_status.lua
 local call = redis.call
 
--- Return a record whose lease begins now, with the TTL and the channel of `new_terms`.
-local function renewed(record, new_terms, now)
-  local is_unchanged = record:sub(LockRecord.TERMS, LockRecord.TOKEN_END + #new_terms) == new_terms
-  if is_unchanged then return now .. record:sub(LockRecord.TOKEN) end
-  local token = record:sub(LockRecord.TOKEN, LockRecord.TOKEN_END)
-  local _, _, owner, payload, admitted_at = cmsgpack.unpack(record:sub(LockRecord.TERMS))
-  local other_terms = cmsgpack.pack(owner, payload) .. (admitted_at and cmsgpack.pack(admitted_at) or '')
-  return now .. token .. new_terms .. other_terms
-end
-
 -- Store a renewed record, and keep the hash for its lease. This works on a server that is out of memory too.
 local function store_renewal(key, field, record, ttl_ms)
   keep_hash(key, ttl_ms + LockTime.MARGIN_MS)

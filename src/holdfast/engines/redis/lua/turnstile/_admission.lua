@@ -1,5 +1,7 @@
 -- How claims are removed, and waiters take their place.
 
+--#include _absence.lua
+
 local call = redis.call
 local BATCH = QueueLimit.BATCH
 
@@ -47,18 +49,42 @@ local function admit(queue, waiter, ends_at)
   queue.admitted_up_to = waiter.token
 end
 
+-- Cut the leases of the absent waiters at the front to the grace. The first other waiter has to learn when they end.
+local function cut_absent_waiters(queue, renewed_id)
+  local grace_end = queue.now + Absence.GRACE_MS
+  for _, id in ipairs(call('ZRANGE', queue.waiters, '0', Absence.MOST_WAITERS - 1)) do
+    if id == renewed_id then return end
+    local waiter = unpack_claim(id, read_record(queue, id))
+    if not is_absent(id, waiter.channel) then return signal(queue.outbox, waiter.channel, LockSignal.CHECK, id) end
+    queue.absent_up_to = waiter.token
+    if tonumber(call('ZSCORE', queue.waiter_ends, id)) > grace_end then
+      signal(queue.outbox, waiter.channel, LockSignal.ABSENT, id)
+      waiter.channel = Absence.CHANNEL
+      rewrite_record(queue, waiter)
+      call('ZADD', queue.waiter_ends, grace_end, id)
+    end
+  end
+end
+
 -- Admit up to a batch of the waiters that fit, in the order of their tokens. Signal them, and store the summary.
-local function admit_waiters(queue)
+-- The optional `renewed_id` is a claim that the reply may tell of its admission, so its lease must stay whole.
+local function admit_waiters(queue, renewed_id)
   local had_holders = queue.holder_count > 0
   local admitted = {}
   while queue.waiter_count > 0 do
     local fits, waiter = consider_first_waiter(queue)
+    local turn_at = fits and queue.now or holder_end(queue, '0')
+    local is_due = turn_at <= queue.now + Absence.GRACE_MS and waiter.token > (queue.absent_up_to or 0)
+    if is_due and is_absent(waiter.id, waiter.channel) then
+      cut_absent_waiters(queue, renewed_id)
+      waiter = unpack_claim(waiter.id, read_record(queue, waiter.id))
+    end
     local ends_at = call('ZSCORE', queue.waiter_ends, waiter.id)
     if not fits or #admitted == tonumber(BATCH) then
       -- A waiter that fits has to renew now, which admits the next batch. Any other has to learn of a holder's lease
       -- that ends before the waiter would renew by itself.
       local renews_by = ends_at - waiter.ttl * QueueLimit.UNRENEWED_SHARE
-      local must_ask_again = fits or holder_end(queue, '0') < renews_by
+      local must_ask_again = fits or turn_at < renews_by
       if must_ask_again then signal(queue.outbox, waiter.channel, LockSignal.CHECK, waiter.id) end
       break
     end

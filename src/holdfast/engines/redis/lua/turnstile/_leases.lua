@@ -16,6 +16,10 @@ local function holder_status(queue, claim)
   return LockReply.ADMITTED .. string.format('%.0f', claim.token) .. ending
 end
 
+local function waiting_status(claim, check_in_ms)
+  return string.format('%s%.0f%s%d', LockReply.WAITING, claim.token, LockReply.ASK_IN_MS, check_in_ms)
+end
+
 -- Nobody is signalled when a lease ends, so each waiter is told when to ask again. A waiter with `rank` waiters ahead
 -- of it asks when the nearest of them expires, or when `rank` + 1 holders have expired.
 local function waiter_status(queue, claim, rank)
@@ -28,5 +32,5 @@ local function waiter_status(queue, claim, rank)
     check_at = queue.now
   end
   local check_in_ms = check_at == math.huge and TurnstileReply.NEVER or math.max(0, math.ceil(check_at - queue.now))
-  return string.format('%s%.0f%s%d', LockReply.WAITING, claim.token, LockReply.ASK_IN_MS, check_in_ms)
+  return waiting_status(claim, check_in_ms)
 end

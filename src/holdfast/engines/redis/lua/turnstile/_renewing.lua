@@ -18,7 +18,7 @@ local function renew(queue, claim, ttl, channel)
   -- capacity.
   local may_have_room = claim.capacity or queue.load < queue.capacity
   if not is_holder and may_have_room and consider_first_waiter(queue) then
-    admit_waiters(queue)
+    admit_waiters(queue, claim.id)
     is_holder = call('ZSCORE', queue.holders, claim.id)
   end
   store_summary(queue)

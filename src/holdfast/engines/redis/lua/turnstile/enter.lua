@@ -30,6 +30,8 @@ local function enter_again(queue, claim)
   -- another. After the HDEL, even a full server allows that.
   call('HDEL', queue.hash, QueueField.ABSENT)
   store_summary(queue)
+  -- Only a renewal restores a lease that was cut.
+  if claim.channel == Absence.CHANNEL then return waiting_status(claim, 0) end
   if call('ZSCORE', queue.holders, claim.id) then return holder_status(queue, claim) end
   return waiter_status(queue, claim, call('ZRANK', queue.waiters, claim.id))
 end

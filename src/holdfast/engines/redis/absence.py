@@ -1,0 +1,25 @@
+"""How the scripts pass over waiters that have died.
+
+Before a waiter is admitted, an empty message to its channel counts the subscribers. Without one, the waiter is
+*absent*. Its lease is cut to the grace, and so are those of the absent waiters right behind it, which thus end together.
+
+Proxies count wrongly, so a client must never learn of an admission while the lease is cut. It has three ways to learn:
+
+- A signal. The cut replaces the claim's channel, so not even the scripts of earlier releases reach the client.
+- A renewal. That restores the lease and the channel.
+- A repeated enter. That replies WAITING, and asks for a renewal. Earlier releases would reply ADMITTED, so only claims
+  with a mark in their id are cut.
+
+A client that receives the signal ABSENT has proof that the count is wrong. It renews, and marks no further ids.
+"""
+
+from __future__ import annotations
+
+from ..._transport.redis.protocol import CHANNELS
+
+
+class Absence:
+    ID_MARK = "~"
+    CHANNEL = f"{CHANNELS}absent"  # has no subscriber
+    GRACE_MS = 1000
+    MOST_WAITERS = 256  # that one step cuts, since the server does nothing else meanwhile
