@@ -64,6 +64,8 @@ class Environment:
         slow = plan.base_s * slow_of(plan), self.breaches.slowed
         route = partial(Route, self.scheduler, self.random, plan.base_s, slowest, one_connection, *slow)
         self.steps = Steps(self.scheduler, plan.hosts)
+        self.cut_claims: set[str] = set()
+        """The ids of the waiters whose leases the engine has cut short, because they seemed disconnected."""
         self.on_answer: list[Callable[[int, str, float], None]] = []
         """The checks that `answered` calls."""
         self.host_steps = [HostSteps(self.steps, self.scheduler, host, self.answered) for host in range(plan.hosts + 1)]

@@ -13,7 +13,7 @@ from holdfast.engines.redis.absence import Absence
 from holdfast.engines.redis.async_calls import AsyncRedisCalls
 from holdfast.engines.redis.engine import CAPABILITIES, RedisEngine
 from holdfast.errors import OutcomeUnknown, Unavailable
-from holdfast.model import Snapshot, Turnstile
+from holdfast.model import MISCOUNTED, Snapshot, Turnstile
 
 from ..clocks import Clock
 from ..constants import Choices, of_scripts
@@ -80,6 +80,8 @@ class Redis(SingleServer):
                 self.announce(address)
             else:
                 for signal in parse_signals(text, None):
+                    if signal.kind == MISCOUNTED:
+                        self.environment.cut_claims.add(signal.key)
                     self.signal(channel.decode().removeprefix(CHANNELS), signal)
         return replies
 

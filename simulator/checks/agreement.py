@@ -144,7 +144,9 @@ class Agreement:
         prefixes = (f"{host.runtime.inbox}.", f"{host.runtime.inbox}{Absence.ID_MARK}.")
         kept = host.session.claim_states
         for address, claim in claims:
-            is_forgotten = claim.id.startswith(prefixes) and claim.id not in kept and claim.id not in host.session.let_go
+            is_forgotten = (
+                claim.id.startswith(prefixes) and claim.id not in kept and claim.id not in host.session.let_go
+            )
             if is_forgotten and address not in MARKS and claim.remaining_s > self.environment.plan.ttl_s / 5:
                 kind = "has ended, but the engine keeps it"
                 # An engine learns of a step back from a waiter's request, and only then counts the TTL anew.

@@ -38,7 +38,9 @@ class Deadlines:
         if kind not in ("enter", "renew", "hold") or host >= len(environment.hosts):
             return
         self._seen[kind] += 1
-        if self._seen[kind] <= SAMPLES or took_s > SLOW_SHARE * environment.plan.least_ttl_s:
+        claim_states = environment.hosts[host].session.claim_states
+        may_hold_cut_lease = kind == "hold" and not environment.cut_claims.isdisjoint(claim_states)
+        if self._seen[kind] <= SAMPLES or may_hold_cut_lease or took_s > SLOW_SHARE * environment.plan.least_ttl_s:
             environment.scheduler.at(environment.scheduler.now, None, self._compare, environment.hosts[host])
 
     def _compare(self, host: Host) -> None:
@@ -50,6 +52,8 @@ class Deadlines:
             for theirs in queue.claims:
                 mine = claim_states.get(theirs.id)
                 if mine is None or mine.validity.deadline == NEVER_S or mine.token != theirs.token:
+                    continue
+                if theirs.id in environment.cut_claims and not mine.admitted:  # it is compared once it holds
                     continue
                 self.verdict.checked += 1
                 address, relies_s = mine.turnstile.address, host.clock.true(mine.validity.deadline) - now

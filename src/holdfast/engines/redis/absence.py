@@ -1,7 +1,7 @@
 """How the scripts pass over waiters that have died.
 
 Before a waiter is admitted, an empty message to its channel counts the subscribers. Without one, the waiter is
-*absent*. Its lease is cut to the grace, and so are those of the absent waiters right behind it, which thus end together.
+*absent*. Its lease is cut to the grace, and so are those of the absent waiters right behind it, so all end together.
 
 Proxies count wrongly, so a client must never learn of an admission while the lease is cut. It has three ways to learn:
 
