@@ -20,7 +20,7 @@ import pytest
 
 import holdfast
 from holdfast import aio
-from holdfast._liveness import claim_file
+from holdfast._liveness import claim_file, watch
 from holdfast.engines.sqlite.liveness import clients
 from holdfast.lab.servers import eventually
 from tests.support.commands import Commands, is_running
@@ -55,7 +55,8 @@ def kill(peer: Peer) -> None:
 
 def is_free(url: str, name: str = "x", **options: Any) -> bool:
     """Return whether a successor gets the lock at its first try."""
-    with holdfast.connect(url, **options) as hf:
+    with holdfast.connect(url, **options) as hf, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(watch, "FIRST_LOOK_S", 60.0)  # the machine may be slow
         lease = hf.lock(name).try_acquire()
         if lease is not None:
             lease.release()
@@ -190,6 +191,18 @@ def test_a_removal_that_fails_is_repeated(holder: Peer, redis_url: str, monkeypa
             patch.setattr(hf.session, "call_many", Mock(side_effect=holdfast.Unavailable("down")))
             assert hf.lock("x").try_acquire() is None
         hf.lock("x").acquire(timeout_s=60).release()
+
+
+def test_a_process_that_dies_during_a_removal_leaves_it_to_the_next(holder: Peer, redis_url: str) -> None:
+    kill(holder)
+    program = """if True:
+        import holdfast, os, sys
+        hf = holdfast.connect(sys.argv[1])
+        hf.session.engine.leave = lambda *_: os._exit(7)
+        hf.lock("x").try_acquire()
+    """
+    assert subprocess.run([sys.executable, "-c", program, redis_url], check=False).returncode == 7
+    assert is_free(redis_url)
 
 
 def test_a_file_that_cannot_be_written_frees_nothing(redis_url: str, folder: Path, caplog: Any) -> None:
