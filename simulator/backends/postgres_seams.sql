@@ -17,6 +17,9 @@ BEGIN
   RETURN true;
 END $$;
 
+-- The lock of `attend` only saves time. Without it, the list of connections decides.
+CREATE FUNCTION sim.pg_try_advisory_lock(integer, integer) RETURNS boolean LANGUAGE sql AS 'SELECT false';
+
 CREATE FUNCTION sim.pg_advisory_unlock(key bigint) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
   RAISE NOTICE 'unlock %', key;
@@ -71,7 +74,8 @@ BEGIN
   INSERT INTO holdfast.turnstile OVERRIDING SYSTEM VALUE SELECT * FROM unnest(dump[1]::holdfast.turnstile[]);
   INSERT INTO holdfast.claim SELECT * FROM unnest(dump[2]::holdfast.claim[]);
   INSERT INTO holdfast.tombstone SELECT * FROM unnest(dump[3]::holdfast.tombstone[]);
-  INSERT INTO holdfast.client SELECT * FROM unnest(dump[4]::holdfast.client[]);
+  -- `attend` relies on its rows being lost whenever commits are.
+  INSERT INTO holdfast.client SELECT * FROM unnest(dump[4]::holdfast.client[]) WHERE left(inbox, 1) <> '-';
   INSERT INTO holdfast.mark SELECT * FROM unnest(dump[5]::holdfast.mark[]);
 END $$;
 

@@ -128,7 +128,7 @@ class Session:
             verb, _, rest = statement.partition(b" ")
             if verb == b"UNLISTEN":
                 self.channels.discard(rest.strip(b'"'))
-            elif b".tie(" in rest:
+            elif b".tie(" in rest or b".attend(" in rest:
                 results += self._execute([Command(statement)]).results
             elif verb not in (b"SET", b"BEGIN", b"ROLLBACK"):  # the real session keeps its own settings
                 results.append(real.once(statement))

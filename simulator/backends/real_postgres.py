@@ -31,6 +31,7 @@ VACUUM_AFTER = 3000
 
 _ADAPT = """
 ALTER FUNCTION holdfast.tie SET search_path = sim, pg_catalog;
+ALTER FUNCTION holdfast.attend SET search_path = sim, pg_catalog;
 ALTER FUNCTION holdfast.look SET search_path = sim, pg_catalog;
 """
 _DRAWN = {

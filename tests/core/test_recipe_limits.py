@@ -68,7 +68,7 @@ RECIPES = {
     "hand-over": (lambda engine: requests_turnstile(engine, LOCK), {"groups"}),
     "group": (lambda engine: group.group_turnstile(engine, "n"), {"groups"}),
     "rate limit": (lambda engine: rate_limit.rules(engine, "n", 1, 12), {"weighted", "ttl_s", "tied"}),
-    "once": (lambda engine: once.check_marks(engine, 12), {"weighted", "ttl_s", "tied"}),
+    "once": (lambda engine: once.check_marks(engine, 12), {"weighted", "ttl_s"}),
     "once_per": (lambda engine: once.periods(engine, "n", 60, None, None, False), {"cells"}),
 }
 

@@ -100,7 +100,7 @@ def test_the_current_pause_is_the_longest_that_has_not_ended(stage, age_s, ended
     ("capabilities", "keeps_marks", "shares"),
     [
         ({}, True, True),
-        ({"tied": True}, False, True),
+        ({"tied": True}, True, True),
         ({"weighted": False}, False, False),
         ({"ttl_s": 9}, False, False),
     ],

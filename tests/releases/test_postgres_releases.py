@@ -140,3 +140,23 @@ def test_a_pause_counts_from_the_date_that_an_earlier_release_gave_the_loss(
         pause = drive(recovery.current_pause(hf.session.renewer))
         assert pause.why == "promoted"
         assert pause.left_s < 450
+
+
+@pytest.mark.parametrize("waiters_api", ["sync", "aio"])
+def test_a_role_that_cannot_upgrade_revision_6_waits_and_lists_records(
+    server: PostgresServer, schema: str, waiters_api: str
+) -> None:
+    url = url_of(server, schema, "guest")
+    older = Peer("sync", url_of(server, schema, "keeper"), launcher=launcher("0.3.0"), patience_s=PATIENCE_S)
+    with closing(older):
+        token = older.do("acquire", "x", 600.0)
+        server.sql(grants(schema, "guest").partition("may run: ")[2])
+        with closing(Peer(waiters_api, url, patience_s=PATIENCE_S)) as waiter:
+            waiter.order("acquire", "x", 600.0)
+            eventually(lambda: server.sql(f"SELECT waiting FROM {schema}.turnstile") == [(1,)])
+            older.do("release")
+            assert waiter.answer() > token
+    with holdfast.connect(url, patience_s=PATIENCE_S) as guest:
+        guest.once("a").call(lambda: 1)
+        assert listed_records(guest) == ["done:a"]
+    assert server.sql(f"SELECT to_regproc('{schema}.revision_7')") == [(None,)]

@@ -211,7 +211,7 @@ async def current_pause(session: Session) -> Pause | None:
 def shares_pause(client: ClientBase) -> bool:
     """Return whether the engine has a place where clients note a pause and its end."""
     has_board = client.session.renewer.continuity.board is not None
-    return has_board or recovery.keeps_marks(client.capabilities) or client.capabilities.tied
+    return has_board or recovery.keeps_marks(client.capabilities)
 
 
 def end_pause(client: ClientBase) -> None:

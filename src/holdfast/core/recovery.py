@@ -48,12 +48,7 @@ class Caller(Protocol):
 def keeps_marks(engine: Capabilities) -> bool:
     """Return whether an engine can keep a claim that outlives its client, and then expires."""
     # A quorum's node that has lost its data stays out for the longest TTL, which would be that of a mark.
-    return engine.weighted and engine.ttl_s is None and not engine.tied
-
-
-def _keeps_loss_marks(engine: Capabilities) -> bool:
-    # An engine that ties claims to a connection does not tie marks.
-    return keeps_marks(engine) or engine.tied
+    return engine.weighted and engine.ttl_s is None
 
 
 async def share(caller: Caller) -> None:
@@ -62,7 +57,7 @@ async def share(caller: Caller) -> None:
     with contextlib.suppress(HoldfastError):
         if continuity.board is not None:
             await _call(caller, continuity.board.share())
-        elif _keeps_loss_marks(caller.engine.capabilities):
+        elif keeps_marks(caller.engine.capabilities):
             await _learn_of_end(caller)
             undated = continuity.undated()
             for loss in undated:
@@ -80,7 +75,7 @@ async def current_pause(caller: Caller) -> Pause | None:
     if continuity.board is not None:
         await _call(caller, continuity.board.share())
         return continuity.pause()
-    if not _keeps_loss_marks(caller.engine.capabilities):
+    if not keeps_marks(caller.engine.capabilities):
         return continuity.pause()
     ended_s = await _learn_of_end(caller)
     mark = await _find(caller, LOSS)
@@ -100,7 +95,7 @@ async def end_pause(caller: Caller) -> None:
     engine = caller.engine.capabilities
     if caller.continuity.board is not None:
         await _call(caller, caller.continuity.board.end_pause())
-    elif _keeps_loss_marks(engine):
+    elif keeps_marks(engine):
         # The mark also ends a loss that an idle client notices only now, so it must be gone before the next loss.
         kept_s = max(ENDED_KEPT_S, caller.continuity.longest_pause_s)
         await _replace(caller, ENDED, await _find(caller, ENDED), kept_s, b"%d" % math.ceil(kept_s))

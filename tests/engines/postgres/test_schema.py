@@ -159,7 +159,7 @@ def test_only_the_owner_replaces_outdated_functions_and_the_others_keep_their_tu
 
     take(database)
     run(grants("holdfast", "stranger").partition("may run: ")[2])
-    run("DROP FUNCTION holdfast.revision_6")
+    run("DROP FUNCTION holdfast.revision_7")
     assert connect(stranger) == (True, False)
     assert connect(database) == (True, True)
 

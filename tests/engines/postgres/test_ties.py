@@ -11,9 +11,11 @@ from typing import Any
 import psycopg
 import pytest
 
+import holdfast
 from holdfast.engines.postgres import listener
 from holdfast.lab.proxy import TcpProxy, existing, listening
 from holdfast.lab.servers import eventually
+from holdfast.lab.servers.postgres import PostgresServer
 from tests.support.client_control import renew_now
 from tests.support.pauses import pause
 from tests.support.peer import OLDER_RELEASE, Peer
@@ -131,3 +133,13 @@ def test_the_functions_are_upgraded_beside_a_running_client_of_an_older_release(
     older.do("acquire", "x", 60.0)
     older.signal(signal.SIGKILL)
     client.lock("x").acquire(timeout_s=30).release()
+
+
+def test_a_record_of_once_outlives_the_connection_of_its_client(
+    postgres_session: PostgresServer, postgres_url: str
+) -> None:
+    with holdfast.connect(postgres_url + TIED, patience_s=50.0) as first:
+        assert first.once("charge").call(lambda: "first") == "first"
+    eventually(lambda: not postgres_session.sql("SELECT 1 FROM pg_stat_activity JOIN holdfast.client USING (pid)"))
+    with holdfast.connect(postgres_url + TIED, patience_s=50.0) as second:
+        assert second.once("charge").call(lambda: "second") == "first"

@@ -104,7 +104,8 @@ def queue(
 
 def test_clients_use_turn_locks_and_give_them_back(queue: Queue) -> None:
     pass_through(queue.join())
-    assert queue.server.sql("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'") == [(0,)]
+    # A turn lock has one key, and the lock of a listening connection has two.
+    assert queue.server.sql("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1") == [(0,)]
 
 
 def test_a_client_whose_connections_end_keeps_its_place(queue: Queue) -> None:

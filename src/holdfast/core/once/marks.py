@@ -21,9 +21,8 @@ QUEUED = "queued:"  # a task of Celery waits in its queue
 
 def check_marks(engine: Capabilities, keep_s: float) -> None:
     if not keeps_marks(engine):
-        how = " with ends_with_connection" if engine.tied else ""
         raise Unsupported(
-            f"the {engine.engine} engine{how} does not support once per key, because it cannot keep a record that "
+            f"the {engine.engine} engine does not support once per key, because it cannot keep a record that "
             "outlives its client and then expires; use another engine"
         )
     check_ttl(engine, keep_s, "keep_s")

@@ -6,7 +6,7 @@
 -- schema created by that release lacks the column claim.capacity and the file turns.sql, and its functions refuse a
 -- different capacity. The first newer client that owns an outdated schema upgrades it. It adds the column and installs
 -- the files in `_REPLACEABLE` (see `extension` in schema.py). After a change of what one of them does, add the next
--- function after `revision_6`.
+-- function after `revision_7`.
 
 -- Return the status of the claim with the token `p_token`. SqlReply describes the format.
 --
@@ -65,6 +65,7 @@ DECLARE
   old_frontier bigint := queue.frontier;
   newly_admitted bigint := 0;
   renewal_at bigint;
+  has_shortened boolean := false;
   now bigint := @schema@.now_us();
   inboxes text[] := '{}';
   ids bytea[] := '{}';
@@ -79,7 +80,12 @@ BEGIN
     queue.frontier := waiter.token;
     newly_admitted := newly_admitted + 1;
     IF now - waiter.token > Micros.SHORT_WAIT THEN PERFORM @schema@.note_admission(queue.id, waiter.token, now); END IF;
-    IF waiter.inbox <> '' THEN
+    IF NOT has_shortened AND @schema@.is_absent(waiter.inbox, waiter.token) THEN
+      PERFORM @schema@.shorten_absent(queue.id, waiter.token, now + Micros.ABSENCE);
+      has_shortened := true;
+      queue.next_end := least(queue.next_end, now + Micros.ABSENCE);
+      queue.tail_end := queue.next_end;
+    ELSIF waiter.inbox <> '' THEN  -- nobody listens to an inbox with SqlAbsence.PREFIX
       inboxes := inboxes || ltrim(waiter.inbox, SqlTurn.INBOX_PREFIX);
       ids := ids || waiter.id;
     END IF;

@@ -35,8 +35,10 @@ from .schema import (
     UNLOCK,
     Statement,
     extension,
+    has_marks,
     has_turns,
     is_current,
+    may_attend,
     script,
 )
 from .system import System
@@ -99,7 +101,8 @@ class PostgresConnection:
         self.idle_since = 0.0
         self.pooled = False
         self._always_begins = False
-        self._is_current = True  # whether the schema has this release's tables and functions
+        self._has_marks = True
+        self._may_attend = False
         self.has_turns = CAN_CANCEL
         """Whether the functions of turns.sql can be used."""
         self.turn: TurnLock | None = None
@@ -173,9 +176,9 @@ class PostgresConnection:
             " pg_catalog.current_setting('transaction_read_only'),"
             f" pg_catalog.to_regclass('\"{schema}\".meta') IS NOT NULL,"
             " pg_catalog.strpos(pg_catalog.current_setting('search_path'), 'pg_catalog') > 1,"
-            f" {is_current(schema)}"
+            f" {is_current(schema)}, {may_attend(schema)}"
         )
-        pid, recovers, read_only, exists, catalog_is_late, current = self._row(facts, until)
+        pid, recovers, read_only, exists, catalog_is_late, current, attends = self._row(facts, until)
         # A pooler announces a process id of its own. So does a proxy that only routes the requests to cancel.
         self.pooled = int(pid) != self.pg.backend_pid and not self.target.direct
         self._pipelines = not self.target.drops_replies
@@ -202,10 +205,18 @@ class PostgresConnection:
         self.life = self.target.history.meet(self._place, state, lineage)
         if exists == b"t" and current != b"t":
             self.query(extension(schema), until)
-            turns, current = self._row(f"SELECT {has_turns(schema)}, {is_current(schema)}", until)
+            features = f"SELECT {has_turns(schema)}, {has_marks(schema)}, {may_attend(schema)}"
+            turns, marks, attends = self._row(features, until)
             self.has_turns &= turns == b"t"
-            self._is_current = current == b"t"
+            self._has_marks = marks == b"t"
+        self._may_attend = attends == b"t" or exists != b"t"
         self.target.avoided = avoided
+
+    def attendance(self, inbox: str, *, has_listened: bool) -> list[str]:
+        """Return the commands, if any, after which the server notices that this listening connection has closed."""
+        if self.pooled or not self._may_attend:
+            return []
+        return [f"SELECT \"{self.target.schema}\".attend('{inbox}', {has_listened})"]
 
     def allows_transactions(self, until: float) -> bool:
         """Return False behind a pooler in statement mode, which may also close the connection."""
@@ -347,7 +358,7 @@ class PostgresConnection:
         if prepared is not None:
             self.pg.send_query_prepared(prepared, values, statement.formats, statement.result_format)
         else:
-            text = statement.text(self.target.schema, is_current=self._is_current)
+            text = statement.text(self.target.schema, has_marks=self._has_marks)
             self.pg.send_query_params(text, values, statement.types, statement.formats, statement.result_format)
 
     def receive(self) -> list[tuple[Any, Any]]:

@@ -50,6 +50,11 @@ BEGIN
     replies := replies
       || CASE WHEN renewed_token IS NULL THEN SqlReply.GONE ELSE @schema@.standing(queue, renewed_token, now) END;
   END LOOP;
+  IF SqlReply.GONE = ANY (replies) THEN
+    -- A client that can call but cannot listen again would lose one turn after another. It no longer counts as absent.
+    DELETE FROM @schema@.client WHERE inbox = SqlAbsence.PREFIX || p_inboxes[array_position(replies, SqlReply.GONE)]
+      AND @schema@.has_closed(inbox);
+  END IF;
   RETURN array_to_string(replies, ' ');
 END $$;
 

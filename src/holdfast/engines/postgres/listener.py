@@ -219,6 +219,8 @@ class PostgresListener:
             old = self._confirmed - self._channels.keys()
         if new or old:
             commands = [f'LISTEN "{channel}"' for channel in new] + [f'UNLISTEN "{channel}"' for channel in old]
+            if self.channel in new and not self.target.ends_with_connection:
+                commands += connection.attendance(self._inbox, has_listened=self._connection is not None)
             self._execute(connection, commands, until)
             with self._changed:
                 self._confirmed = (self._confirmed | new) - old

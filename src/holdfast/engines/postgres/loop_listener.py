@@ -30,6 +30,7 @@ class LoopListener:
     ) -> None:
         self._connected = connected
         self._system = system
+        self._inbox = inbox
         self.deliver: Deliver = lambda signal: None
         self.resync: Callable[[], None] = lambda: None
         # By channel, the address of its turnstile, or "" for the inbox.
@@ -47,6 +48,7 @@ class LoopListener:
         shared = await self._connected(timeout_s)
         shared.on_notification = self._deliver
         commands = [f'LISTEN "{channel}"' for channel in self._channels]
+        commands += shared.connection.attendance(self._inbox, has_listened=self.shared is not None)
         await self._send(shared, commands, timeout_until(until, self._system.monotonic()))
         self.shared = shared
         self._resubscriptions = 0

@@ -57,6 +57,16 @@ class SqlTurn:
     """The key of a claim's turn lock is: its token XOR (the turnstile's id << KEY_SHIFT)."""
 
 
+class SqlAbsence:
+    """What absence.sql adds for waiters whose listening connection has closed."""
+
+    PREFIX = "-"
+    """The first character of a claim's inbox, while its lease is shortened."""
+    ALL_PREFIXES = SqlTurn.INBOX_PREFIX + PREFIX
+    LOCK_CLASS = 0x686F6C64  # "hold" in ASCII
+    """The first key of the advisory lock that a listening connection holds."""
+
+
 class SqlSignal:
     """A notification is one of these letters and a claim's id in hex, on the channel of the claim's inbox."""
 
@@ -102,6 +112,8 @@ class Micros:
     """A shorter wait is not recorded, which spares quick hand-overs a write."""
     TIED_CHECK = SECOND // 2
     """How often a waiter checks while a claim may end with its connection, which can close at any time."""
+    ABSENCE = SECOND
+    """How long an absent waiter has to come back."""
     CLOCK_LAG = SECOND
     """How far a fast path's time may be behind the row's last use. Beyond that, the clock may have been set back."""
     LEAST_CLIENT_TTL = 60 * SECOND
@@ -135,7 +147,8 @@ class SqlCleanup:
 
 
 _TABLES = {
-    table.__name__: table for table in (SqlReply, SqlTurn, SqlSignal, SqlChange, SqlKind, Micros, SqlLimit, SqlCleanup)
+    table.__name__: table
+    for table in (SqlReply, SqlTurn, SqlAbsence, SqlSignal, SqlChange, SqlKind, Micros, SqlLimit, SqlCleanup)
 }
 _COMMENT_OR_NAME = re.compile(r"--.*|\b(?P<table>[A-Z][A-Za-z]+)\.(?P<name>[A-Z_]+)\b")
 

@@ -45,7 +45,7 @@ class Statement:
 
     In ``sql``, @schema@ stands for the schema. With ``rows``, it returns a list of rows instead of a single value.
     The reply of a function that ``grants`` also has the columns of `WITNESS`. ``older_sql`` replaces ``sql`` in a
-    schema that could not be upgraded.
+    schema from before revision 6.
     """
 
     __slots__ = ("formats", "grants", "name", "older_sql", "result_format", "rows", "sql", "types")
@@ -72,8 +72,8 @@ class Statement:
         )
         self.older_sql = older_sql or self.sql
 
-    def text(self, schema: str, *, is_current: bool = True) -> bytes:
-        return (self.sql if is_current else self.older_sql).replace("@schema@", f'"{schema}"').encode()
+    def text(self, schema: str, *, has_marks: bool = True) -> bytes:
+        return (self.sql if has_marks else self.older_sql).replace("@schema@", f'"{schema}"').encode()
 
 
 ENTER = Statement("enter", (BYTEA, BYTEA, BOOL, INT8, INT8, INT8, TEXT, TEXT, BOOL, BYTEA, BYTEA), grants=True)
@@ -182,7 +182,9 @@ def _text(name: str) -> str:
     return with_constants(resources.files(__name__.rpartition(".")[0]).joinpath(name).read_text("utf-8"))
 
 
-_REPLACEABLE = "\n".join(map(_text, ("marks.sql", "cleanup.sql", "admission.sql", "leases.sql", "turns.sql")))
+_REPLACEABLE = "\n".join(
+    map(_text, ("marks.sql", "cleanup.sql", "absence.sql", "admission.sql", "leases.sql", "turns.sql"))
+)
 """What an upgrade installs. All of it can be run again."""
 
 _TRIGGER = (
@@ -204,7 +206,18 @@ def script(schema: str) -> bytes:
 
 def is_current(schema: str) -> str:
     """Return an SQL expression that is true if the schema has all columns and functions of this release."""
+    return _has(schema, "revision_7()")
+
+
+def has_marks(schema: str) -> str:
+    """Return an SQL expression that is true if the schema needs no ``older_sql``."""
     return _has(schema, "revision_6()")
+
+
+def may_attend(schema: str) -> str:
+    """Return an SQL expression that is true if the schema has the function ``attend``, and the role may call it."""
+    function = f"pg_catalog.to_regprocedure('\"{schema}\".attend(text,boolean)')"
+    return f"pg_catalog.has_function_privilege({function}, 'EXECUTE')"
 
 
 def has_turns(schema: str) -> str:
@@ -282,6 +295,8 @@ BEGIN
   PERFORM set_config('lock_timeout', '300ms', true);
   PERFORM pg_advisory_xact_lock({LOCK_KEY});
   IF NOT {is_current(schema)} THEN
+    -- This waits for a running dump. It comes first, so that calls do not wait with it.
+    ALTER TABLE @schema@.client ADD IF NOT EXISTS first_token bigint;
     -- The trigger needs this table. Calls lock it first, so taking it before the others avoids deadlocks with them.
     LOCK @schema@.turnstile IN EXCLUSIVE MODE;
     -- An operator may have created `mark` in order to publish it. It needs the privileges all the same.

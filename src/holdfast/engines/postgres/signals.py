@@ -19,6 +19,9 @@ from .target import Postgres
 POLL_S = 0.2
 """How often a client without signals checks its claims."""
 
+_TIED = 8
+"""The place of ``p_tied`` among the arguments of an enter."""
+
 
 class SignalPoller:
     """A thread that stands in for signals by calling ``resync`` every `POLL_S`."""
@@ -154,7 +157,8 @@ class SignalSource:
         call: tuple[object, Sequence[bytes]] = request.body  # type: ignore[assignment]
         _, arguments = call
         claim = arguments[1].decode()  # both statements take the turnstile, and then the claim's id
-        if request.op == "enter" and outcome.state in (State.ADMITTED, State.WAITING):
+        is_tied = request.op == "enter" and arguments[_TIED] == b"t"  # a mark is not, and never leaves
+        if is_tied and outcome.state in (State.ADMITTED, State.WAITING):
             self._tied.add(claim)
         else:
             self._tied.discard(claim)

@@ -30,21 +30,18 @@ CREATE OR REPLACE FUNCTION @schema@.notify_next(p_turnstile bigint, p_token bigi
 $$;
 
 -- Return the token of an existing claim whose client has retried `enter`. Also switch the claim to NOTIFY, because the
--- session that held its turn lock may have ended.
+-- session that held its turn lock may have ended. Restore a lease that `shorten_absent` has shortened.
 CREATE OR REPLACE FUNCTION @schema@.sent_again(p_turnstile bigint, p_id bytea) RETURNS bigint LANGUAGE sql AS $$
-  UPDATE @schema@.claim SET inbox = ltrim(inbox, SqlTurn.INBOX_PREFIX)
+  UPDATE @schema@.claim SET inbox = ltrim(inbox, SqlAbsence.ALL_PREFIXES),
+      ends = CASE WHEN left(inbox, 1) = SqlAbsence.PREFIX THEN @schema@.now_us() + ttl ELSE ends END
     WHERE turnstile = p_turnstile AND id = p_id RETURNING token
 $$;
 
 -- Register the calling connection for the client `p_inbox`. That client's claims end when this connection closes, if
--- they are marked as `tied`. Also remove the registrations whose connections and claims have both ended.
+-- they are marked as `tied`.
 CREATE OR REPLACE FUNCTION @schema@.tie(p_inbox text) RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
   SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout';
-  DELETE FROM @schema@.client WHERE missed + ttl < @schema@.now_us();
-  UPDATE @schema@.client SET missed = @schema@.now_us()
-    WHERE missed IS NULL AND NOT EXISTS (SELECT FROM pg_stat_get_activity(NULL) backend WHERE backend.pid = client.pid);
-  INSERT INTO @schema@.client SELECT p_inbox, pid, backend_start FROM pg_stat_get_activity(pg_backend_pid())
-  ON CONFLICT (inbox) DO UPDATE SET pid = excluded.pid, started = excluded.started, missed = NULL
+  SELECT @schema@.register(p_inbox, 0)
 $$;
 
 -- Return whether this run of the server has seen the client's registered connection close. A restart or a failover ends
@@ -161,7 +158,7 @@ BEGIN
   UPDATE @schema@.turnstile SET
     load = queue.load, admitted = queue.admitted, waiting = queue.waiting,
     first = queue.first, frontier = queue.frontier, wanted = queue.wanted, told = queue.told,
-    tail_end = queue.tail_end, buried = queue.buried, touched = now
+    next_end = queue.next_end, tail_end = queue.tail_end, buried = queue.buried, touched = now
   WHERE address = p_address;
   RETURN existed;
 END $$;
@@ -248,8 +245,11 @@ BEGIN
   EXCEPTION WHEN lock_not_available OR query_canceled OR deadlock_detected THEN
     -- Ignore the error. However the wait ended, the query below finds out who holds the lock.
   END;
+  -- The client would rely on its whole lease. So the claim must not have been shortened, or have expired after that.
   SELECT queue.waiting INTO waiters FROM @schema@.turnstile queue
-    WHERE queue.address = p_address AND queue.frontier = split_part(turn, ' ', SqlTurn.TOKEN_WORD)::bigint;
+    WHERE queue.address = p_address AND queue.frontier = split_part(turn, ' ', SqlTurn.TOKEN_WORD)::bigint
+      AND (SELECT left(inbox, 1) FROM @schema@.claim WHERE turnstile = queue.id AND token = queue.frontier)
+        <> SqlAbsence.PREFIX;
   RETURN CASE
     WHEN waiters > 0 THEN SqlSignal.ADMITTED_AND_WANTED
     WHEN waiters = 0 THEN SqlSignal.ADMITTED
@@ -269,6 +269,7 @@ DECLARE
   now bigint := @schema@.now_us();
   turn_lock bigint := p_token # (p_queue << SqlTurn.KEY_SHIFT);
   next_token bigint;
+  next_inbox text;
   ignored boolean;
 BEGIN
   IF current_setting('transaction_isolation') <> 'read committed' THEN PERFORM @schema@.refuse_isolation(); END IF;
@@ -281,8 +282,9 @@ BEGIN
     -- just the next claim, and `load` and `admitted` stay. `await_turn` tells that claim whether others wait.
     -- The capacity and the channel need no check. They change only while the queue is empty, so they are still as
     -- `enter_in_turn` found them.
-    SELECT token INTO next_token FROM @schema@.claim
+    SELECT token, inbox INTO next_token, next_inbox FROM @schema@.claim
       WHERE turnstile = p_queue AND token > p_token ORDER BY token LIMIT 1;
+    IF @schema@.is_absent(next_inbox, next_token) THEN RETURN @schema@.leave(p_address, p_id, p_bury, p_stone); END IF;
     UPDATE @schema@.turnstile SET
       waiting = waiting - 1, first = next_token, frontier = next_token, touched = greatest(touched, now),
       wanted = CASE WHEN waiting > 1 THEN next_token ELSE wanted END,
@@ -313,3 +315,4 @@ END $$;
 CREATE OR REPLACE FUNCTION @schema@.revision_4() RETURNS void LANGUAGE sql AS '';
 CREATE OR REPLACE FUNCTION @schema@.revision_5() RETURNS void LANGUAGE sql AS '';
 CREATE OR REPLACE FUNCTION @schema@.revision_6() RETURNS void LANGUAGE sql AS '';
+CREATE OR REPLACE FUNCTION @schema@.revision_7() RETURNS void LANGUAGE sql AS '';

@@ -75,7 +75,7 @@ CREATE TABLE @schema@.claim (
   ttl bigint NOT NULL,
   since bigint NOT NULL,               -- when the claim entered, or was admitted: see `note_admission`
   ends bigint NOT NULL,                -- the claim is live before this time
-  inbox text NOT NULL,                 -- names the client's NOTIFY channel; may begin with SqlTurn.INBOX_PREFIX
+  inbox text NOT NULL,                 -- names the client's NOTIFY channel; may have one of SqlAbsence.ALL_PREFIXES
   tied boolean NOT NULL,               -- whether the claim ends when its client's connection closes
   owner bytea NOT NULL,
   payload bytea NOT NULL,
@@ -94,14 +94,15 @@ CREATE TABLE @schema@.tombstone (
   PRIMARY KEY (turnstile, id)
 );
 
--- The clients whose claims end when their LISTEN connection closes. `pid` and `started` identify that connection.
+-- The clients' LISTEN connections, identified by `pid` and `started`. The rows of `attend` have SqlAbsence.PREFIX.
 -- The table is unlogged, so it is empty after a crash and on a promoted standby: see `has_closed`.
 CREATE UNLOGGED TABLE @schema@.client (
   inbox text PRIMARY KEY,
   pid integer NOT NULL,
   started timestamptz NOT NULL,
   ttl bigint NOT NULL DEFAULT Micros.LEAST_CLIENT_TTL,  -- none of the client's claims has a longer TTL
-  missed bigint  -- when `tie` first found that the connection is gone
+  missed bigint,  -- when `register` first found that the connection is gone
+  first_token bigint  -- the lowest token of a claim that may count as absent: see `attend`
 );
 
 CREATE FUNCTION @schema@.now_us() RETURNS bigint LANGUAGE sql VOLATILE AS $$
