@@ -29,7 +29,7 @@ from .base import Heal, nothing
 from .green_threads import Threads
 from .postgres_client import SimulatedSystem
 from .postgres_links import AsyncioClient, ThreadedClient
-from .postgres_sessions import Session
+from .postgres_sessions import SHORTENED, Session
 from .real_postgres import Command, Executed
 from .single_server import SingleServer
 
@@ -248,12 +248,14 @@ class Postgres(SingleServer):
             Command(statement.text(SCHEMA), list(values), statement.types, statement.formats, statement.result_format)
             for statement, values in calls
         ]
+        commands.append(Command(SHORTENED))  # a look may admit an absent waiter
         commands = [Command(b"BEGIN"), self._become(0, b"", [], False, 0.0), *commands, Command(b"ROLLBACK")]
         results = self.real.execute(self.wall(), commands).results
         for result in results:
             if result.status == ERROR:
                 raise RuntimeError(result.error_message.decode())
-        return [request.parse(rows_of(result)) for request, result in zip(requests, results[2:-1], strict=True)]
+        self.environment.cut_claims.update(row.octets(0).decode() for row in rows_of(results[-2]))
+        return [request.parse(rows_of(result)) for request, result in zip(requests, results[2:-2], strict=True)]
 
 
 class PostgresWithTurns(Postgres):

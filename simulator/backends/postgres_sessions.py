@@ -8,6 +8,8 @@ from random import Random
 from typing import Any, NamedTuple, Protocol
 
 from holdfast.engines.postgres.connection import ERROR, READ_COMMITTED, SQLSTATE, SYNC
+from holdfast.engines.postgres.names import SqlSignal
+from holdfast.engines.postgres.schema import rows_of
 
 from ..clocks import Clock
 from ..environment import Environment
@@ -23,6 +25,7 @@ WAKE_S = 0.0002
 
 _BLOCKS = b"SIM01"
 _DEADLOCK = Command(b"SELECT sim.deadlock()")
+SHORTENED = b"SELECT convert_from(id, 'UTF8') FROM holdfast.claim WHERE left(inbox, 1) = '-'"
 _SETTINGS = Command(
     b"SELECT current_setting('holdfast.turn'), current_setting('synchronous_commit'), txid_current_if_assigned()"
 )
@@ -174,6 +177,9 @@ class Session:
                 self._unlock(int(what))
             elif verb == b"ran" and METER.ran is not None:
                 METER.ran.add(what)
+        if any(one.extra.startswith(SqlSignal.CHECK.encode()) for one in executed.notifications):
+            shortened = rows_of(server.real.command(SHORTENED))
+            server.environment.cut_claims.update(row.octets(0).decode() for row in shortened)
         # The order in which one statement notifies several claims depends on its plan.
         for one in sorted(executed.notifications, key=lambda one: (one.relname, one.extra[1:])):
             for session in (*others, self):
