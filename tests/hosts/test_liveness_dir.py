@@ -216,6 +216,24 @@ def test_a_file_that_cannot_be_written_frees_nothing(redis_url: str, folder: Pat
     assert caplog.text.count("cannot be used") == 1
 
 
+@posix
+@pytest.mark.parametrize("use", ["note('claim', Turnstile('lock', 'x', 1))", "close()"])
+def test_a_file_that_took_over_a_closed_descriptor_is_left_alone(use: str, folder: Path, tmp_path: Path) -> None:
+    program = f"""if True:
+        import os, pathlib, sys
+        from holdfast._liveness.claim_file import ClaimFile
+        from holdfast.model import Turnstile
+        claims = ClaimFile(pathlib.Path(sys.argv[1]), "prefix", "owner")
+        os.closerange(3, 1000)
+        os.dup2(os.open(sys.argv[2], os.O_RDWR), claims.lifeline)
+        claims.{use}
+    """
+    own_file = tmp_path / "own"
+    own_file.write_bytes(b"data")
+    subprocess.run([sys.executable, "-c", program, folder, own_file], check=True)
+    assert own_file.read_bytes() == b"data"
+
+
 def test_locks_work_without_a_usable_folder(redis_url: str, folder: Path, caplog: Any) -> None:
     folder.touch()
     assert is_free(redis_url)

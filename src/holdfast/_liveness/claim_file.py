@@ -19,6 +19,7 @@ import threading
 from pathlib import Path
 
 from .._insides.interruptions import raise_interruption
+from .._util import descriptors
 from .._util.messages import get_logger
 from .._util.private_files import is_shared, make_folder
 from ..engines.sqlite.clock import boot_id
@@ -105,6 +106,7 @@ class ClaimFile:
     def _write(self, data: bytes, offset: int) -> None:
         lock = self._lock
         try:
+            descriptors.check()  # the descriptor's number may belong to a file of the program by now
             if lock is not None and _write_at(lock.fd, data, offset) != len(data):
                 raise OSError("a write was cut short")
         except OSError as error:
@@ -116,6 +118,7 @@ class ClaimFile:
         # Either step is enough. Windows deletes no open file, and the folder may have become read-only.
         if (lock := self._lock) is not None:
             with contextlib.suppress(OSError):
+                descriptors.check()
                 os.ftruncate(lock.fd, 0)
                 self._lock = None
             del lock
