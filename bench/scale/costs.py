@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from unittest import mock
 
 import holdfast
+from holdfast.contract import continuity_of
 from holdfast.engines import resolve
 from holdfast.lab.servers.kubernetes import KubernetesServer
 from holdfast.model import Claim, State, Turnstile
@@ -112,13 +113,16 @@ class Holder:
 
     def __init__(self, url: str) -> None:
         self._engine = resolve(url, "", None)
+        continuity = continuity_of(self._engine)
+        self._id_mark = continuity.id_mark if continuity else ""
         self._link = self._engine.blocking_link()
         self._held: list[tuple[Turnstile, Claim]] = []
 
     def take(self, count: int) -> None:
         for name in itertools.islice(NAMES, count):
             inbox = self._link.inbox
-            held = Turnstile("lock", name, 1), Claim(f"{inbox}.{len(self._held) + 1:x}", 1, TTL_S, inbox, "bench")
+            claim_id = f"{inbox}{self._id_mark}.{len(self._held) + 1:x}"
+            held = Turnstile("lock", name, 1), Claim(claim_id, 1, TTL_S, inbox, "bench")
             assert self._link.call(self._engine.enter(*held, False), TIMEOUT_S).state is State.ADMITTED
             self._held.append(held)
 

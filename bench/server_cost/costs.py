@@ -9,6 +9,7 @@ import itertools
 from collections.abc import Callable
 from typing import NamedTuple
 
+from holdfast.contract import continuity_of
 from holdfast.engines import resolve
 from holdfast.model import Claim, Fence, State, Turnstile
 
@@ -34,6 +35,8 @@ class Holdfast:
 
     def __init__(self, url: str) -> None:
         self._engine = resolve(url, "", None)
+        continuity = continuity_of(self._engine)
+        self._id_mark = continuity.id_mark if continuity else ""
         self._links = [self._engine.blocking_link() for _ in range(2)]
         for link in self._links:
             link.listen(lambda signal: None, lambda: None, 30.0)
@@ -46,7 +49,7 @@ class Holdfast:
 
     def _enter(self, name: str, client: int) -> int:
         link = self._links[client]
-        claim = Claim(f"{link.inbox}.{next(self._numbers):x}", 1, TTL_S, link.inbox, "bench")
+        claim = Claim(f"{link.inbox}{self._id_mark}.{next(self._numbers):x}", 1, TTL_S, link.inbox, "bench")
         self._claims[name, client] = claim
         status = link.call(self._engine.enter(Turnstile("lock", name, 1), claim, False), 30.0)
         return status.token if status.state is State.ADMITTED else 0
