@@ -73,6 +73,17 @@ def test_fifty_dead_waiters_cost_one_second_together(contest: Contest) -> None:
     assert contest.remaining_s() == {"live.1": TTL_S, "live.2": TTL_S - 1, "unregistered": TTL_S - 1}
 
 
+def test_a_waiter_that_died_with_the_holder_costs_one_more_second(contest: Contest) -> None:
+    contest.database.advance(TTL_S - 5)
+    for id in ("gone", "live.1", "live.2"):
+        contest.enter(id)
+    assert contest.renew("live.2").check_in_s == TTL_S
+    for wait_s in (5, 1):
+        assert contest.renew("live.1").check_in_s == wait_s
+        contest.database.advance(wait_s)
+    assert contest.renew("live.1").state is State.ADMITTED
+
+
 @pytest.mark.parametrize("dead", [1, 2])
 def test_a_newcomer_checks_when_the_dead_waiters_expire(contest: Contest, dead: int) -> None:
     for number in range(dead):

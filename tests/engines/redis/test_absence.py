@@ -11,6 +11,8 @@ pytest.importorskip("redis")
 
 import holdfast
 from holdfast._transport.redis.protocol import CHANNELS, LockSignal
+from holdfast.core.eviction import remove_claim
+from holdfast.core.locks import detaching
 from holdfast.engines.redis.absence import Absence
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, State, Turnstile
@@ -69,6 +71,18 @@ def test_only_a_renewal_tells_an_absent_waiter_of_its_admission_and_it_restores_
         client.leave(turnstile, claim.id)
 
 
+@both_layouts
+@pytest.mark.parametrize(
+    ("ahead", "holder_s", "check_in_s"), [("absent-one", 5, 5), ("absent-one", 0.125, 0.25), ("other", 5, HOUR_S)]
+)
+def test_only_a_waiter_behind_an_absent_one_watches_the_holder(
+    turnstile: Turnstile, ahead: str, holder_s: float, check_in_s: float
+) -> None:
+    live = claim_of("live")
+    client = released_to(turnstile, Claim("dying", 1, holder_s), claim_of("first"), claim_of(ahead), live)
+    assert client.renew((turnstile, live))[live.id].check_in_s == check_in_s
+
+
 def test_an_absent_waiter_that_its_own_renewal_admits_has_its_whole_lease() -> None:
     turnstile = Turnstile("semaphore", "x", 2)
     claim = claim_of("absent-one")
@@ -81,6 +95,20 @@ def test_an_absent_waiter_that_its_own_renewal_admits_has_its_whole_lease() -> N
 @pytest.mark.parametrize("claim", [claim_of("live"), claim_of(""), Claim("unmarked.1", 1, HOUR_S, "absent-one")])
 def test_other_waiters_keep_their_whole_leases(turnstile: Turnstile, claim: Claim) -> None:
     assert released_to(turnstile, claim).claims(turnstile)[claim.id].remaining_s == HOUR_S
+
+
+def test_the_ticket_of_a_lease_that_is_passed_on_again_is_not_cut(server, monkeypatch: pytest.MonkeyPatch) -> None:
+    remaining_s: list[float] = []
+
+    async def remove_and_look(session, turnstile: Turnstile, claim_id: str) -> None:
+        await remove_claim(session, turnstile, claim_id)
+        remaining_s.extend(claim.remaining_s for claim in (await session.call(session.engine.look(turnstile))).claims)
+
+    with holdfast.connect(server.url) as client:
+        text = client.attach(client.lock("x", ttl_s=HOUR_S).acquire().detach()).detach()
+        monkeypatch.setattr(detaching, "remove_claim", remove_and_look)
+        client.attach(text).release()
+    assert remaining_s[0] > HOUR_S
 
 
 def test_a_client_that_was_miscounted_marks_no_further_ids(server) -> None:

@@ -242,6 +242,8 @@ async def attach(session: Session, detached: Detached) -> None:
     turnstile = Turnstile("lock", TICKET_PREFIX + claim_state.claim.id, 1)
     ticket = session.new_claim_state(turnstile, 1, detached.ticket_s, guards=False)
     ticket.life = None
+    # A ticket waits without a subscription, and cannot queue again. So the engine must not take it for a dead waiter.
+    ticket.describe(ticket.claim._replace(id=ticket.claim.id.replace(session.renewer.continuity.id_mark, "")))
     try:
         await _take_ticket(session, ticket, detached)
         hold_until = await _hold_until(session, detached)

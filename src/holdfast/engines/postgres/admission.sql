@@ -26,10 +26,15 @@ BEGIN
     END IF;
     RETURN pg_catalog.format(SqlReply.ADMITTED, p_token);
   END IF;
-  SELECT token, ends INTO previous FROM @schema@.claim
+  SELECT token, ends, inbox INTO previous FROM @schema@.claim
     WHERE turnstile = queue.id AND token < p_token AND token >= queue.first ORDER BY token DESC LIMIT 1;
   IF NOT FOUND THEN RETURN pg_catalog.format(SqlReply.WAITING, p_token, SqlReply.NEVER); END IF;
   check_at := previous.ends;
+  -- An absent waiter does not notice that a holder has expired, so the waiter behind it has to.
+  IF previous.token > queue.frontier AND @schema@.is_absent(previous.inbox, previous.token) THEN
+    SELECT least(check_at, greatest(min(ends), now + Micros.LEAST_CHECK)) INTO check_at FROM @schema@.claim
+      WHERE turnstile = queue.id AND token >= queue.first AND token <= queue.frontier;
+  END IF;
   IF queue.admitted > 1 THEN
     SELECT count(*) INTO waiters_ahead FROM (
       SELECT FROM @schema@.claim WHERE turnstile = queue.id AND token > queue.frontier AND token < p_token

@@ -114,6 +114,8 @@ class Micros:
     """How often a waiter checks while a claim may end with its connection, which can close at any time."""
     ABSENCE = SECOND
     """How long an absent waiter has to come back."""
+    LEAST_CHECK = SECOND // 4
+    """The least pause of a waiter behind an absent one, since the permits of a rate limit expire all the time."""
     CLOCK_LAG = SECOND
     """How far a fast path's time may be behind the row's last use. Beyond that, the clock may have been set back."""
     LEAST_CLIENT_TTL = 60 * SECOND

@@ -3,6 +3,9 @@
 Before a waiter is admitted, an empty message to its channel counts the subscribers. Without one, the waiter is
 *absent*. Its lease is cut to the grace, and so are those of the absent waiters right behind it, so all end together.
 
+An absent waiter does not notice that the holder has expired. So if that may happen soon, a renewal tells the waiter
+behind it to ask then.
+
 Proxies count wrongly, so a client must never learn of an admission while the lease is cut. It has three ways to learn:
 
 - A signal. The cut replaces the claim's channel, so not even the scripts of earlier releases reach the client.
@@ -22,4 +25,6 @@ class Absence:
     ID_MARK = "~"
     CHANNEL = f"{CHANNELS}absent"  # has no subscriber
     GRACE_MS = 1000
+    LEAST_CHECK_MS = 250  # behind an absent waiter, since the permits of a rate limit expire all the time
+    LEAST_RENEWALS = 2  # of a live claim, in each TTL
     MOST_WAITERS = 256  # that one step cuts, since the server does nothing else meanwhile

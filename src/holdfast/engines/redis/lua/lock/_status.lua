@@ -13,14 +13,21 @@ local function settle_status(lock, id, record, now)
   if lock.holder == id then
     return LockReply.ADMITTED .. token .. (lock.is_wanted and LockReply.WANTED or LockReply.NOT_WANTED)
   end
+  local holder_ms = remaining_ms(now, lock.holder_renewed_at, lock.holder_ttl_ms)
+  local _, own_ttl_ms = lease_of(record)
+  local may_expire_soon = holder_ms < own_ttl_ms / Absence.LEAST_RENEWALS
   while lock.first_waiter ~= id do
     local ahead = call('HGET', lock.key, LockField.AHEAD .. id)
-    local renewed_at, ttl_ms = lease_of(call('HGET', lock.key, LockField.RECORD .. ahead))
+    local ahead_record = call('HGET', lock.key, LockField.RECORD .. ahead)
+    local renewed_at, ttl_ms = lease_of(ahead_record)
     -- If the clock was set back, the lease counts from now.
     if renewed_at > now then renewed_at = now end
     local ahead_ms = remaining_ms(now, renewed_at, ttl_ms)
+    if may_expire_soon and is_absent(ahead, channel_of(ahead_record)) then
+      ahead_ms = math.min(ahead_ms, math.max(holder_ms, Absence.LEAST_CHECK_MS))
+    end
     if ahead_ms > 0 then return waiting_status(token, ahead_ms) end
     remove_waiter(lock, ahead, id)
   end
-  return waiting_status(token, remaining_ms(now, lock.holder_renewed_at, lock.holder_ttl_ms))
+  return waiting_status(token, holder_ms)
 end

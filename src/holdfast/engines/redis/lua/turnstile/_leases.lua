@@ -22,11 +22,16 @@ end
 
 -- Nobody is signalled when a lease ends, so each waiter is told when to ask again. A waiter with `rank` waiters ahead
 -- of it asks when the nearest of them expires, or when `rank` + 1 holders have expired.
-local function waiter_status(queue, claim, rank)
+local function waiter_status(queue, claim, rank, is_renewal)
   local check_at = rank < queue.holder_count and holder_end(queue, rank) or math.huge
   if rank > 0 then
     local id_ahead = unpack(call('ZRANGE', queue.waiters, rank - 1, rank - 1))
     check_at = math.min(check_at, call('ZSCORE', queue.waiter_ends, id_ahead))
+    local first_end = is_renewal and holder_end(queue, '0') or math.huge
+    local may_expire_soon = first_end < queue.now + claim.ttl / Absence.LEAST_RENEWALS
+    if may_expire_soon and is_absent(id_ahead, unpack_claim(id_ahead, read_record(queue, id_ahead)).channel) then
+      check_at = math.min(check_at, math.max(first_end, queue.now + Absence.LEAST_CHECK_MS))
+    end
   elseif queue.load < queue.capacity and consider_first_waiter(queue) then
     -- A full batch has left this waiter out, and its next renewal admits it.
     check_at = queue.now

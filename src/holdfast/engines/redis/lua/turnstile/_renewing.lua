@@ -24,7 +24,8 @@ local function renew(queue, claim, ttl, channel)
   store_summary(queue)
   prolong_keys(queue)
   if is_holder then return holder_status(queue, claim) end
-  return waiter_status(queue, claim, call('ZRANK', queue.waiters, claim.id))
+  local is_renewal = true
+  return waiter_status(queue, claim, call('ZRANK', queue.waiters, claim.id), is_renewal)
 end
 
 -- Return the statuses, separated by spaces. The optional `on_renewed` is called with each queue and its claim.
