@@ -7,13 +7,13 @@ from holdfast.engines.quorum import cell_scripts, scripts
 from holdfast.engines.quorum.rounds import QuorumRound
 
 _KINDS = {
-    script: f"{prefix} {name}"
+    script: f"{prefix} {name.removesuffix('_EVEN_IF_FULL')}"
     for prefix, module in (("node", scripts), ("cell", cell_scripts))
     for name, script in vars(module).items()
     if isinstance(script, Script)
 }
 
-ROUNDS = tuple(_KINDS.values())
+ROUNDS = tuple(dict.fromkeys(_KINDS.values()))
 
 
 def kind_of(round: QuorumRound) -> str:

@@ -22,6 +22,12 @@ MARK = "once"
 No other kind may begin with its first letter, by which a Redis server tells marks from other keys in a listing.
 """
 
+DONE = "done:"
+"""The start of the name of the mark that records a key's success. Its payload has the result."""
+
+LAST_RUN = "once:"
+"""The start of the name of the cell that records the last run of `once_per`."""
+
 PLAIN_LOCK = "redis-py"
 """The kind under which the locks of `compat.RedisLock` are shown. The name is the lock's key in Redis."""
 

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from ...model import DONE
 from ..locks.options import LockSpec
 from ..session import Session
 from .calendar import Periods, periods
-from .marks import BEGUN, DONE, QUEUED, check_marks, remove_mark, set_mark
+from .marks import BEGUN, QUEUED, check_marks, remove_mark, set_mark
 from .names import note_user, refuse_placeholders
 from .per_key import KeyRules, KeyRun, forget
 from .per_period import PeriodRun

@@ -13,9 +13,8 @@ from ..locks.options import check_ttl
 from ..recovery import keeps_marks
 from ..session import Session
 
-# The starts of the names of a key's marks.
+# The starts of the names of a key's marks, beside `DONE`.
 BEGUN = "begun:"  # a call with `at_most_once` has begun
-DONE = "done:"  # the work has succeeded; the payload has its result
 QUEUED = "queued:"  # a task of Celery waits in its queue
 
 

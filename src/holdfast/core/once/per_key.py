@@ -16,14 +16,14 @@ from ...errors import (
     Unavailable,
 )
 from ...hooks.event import count_inside
-from ...model import ClaimView, State, Turnstile, check_name
+from ...model import DONE, ClaimView, State, Turnstile, check_name
 from ..claim_state import ClaimState
 from ..locks import detaching
 from ..locks.options import MAX_PAYLOAD, lock_deadline, timeout_until
 from ..session import Session
 from ..transactions import Transaction, transaction_of
 from . import results
-from .marks import BEGUN, DONE, find_mark, new_mark, remove_mark, set_mark
+from .marks import BEGUN, find_mark, new_mark, remove_mark, set_mark
 from .run import Run, log
 
 DEADLOCK_S = 60.0

@@ -10,12 +10,12 @@ from weakref import WeakKeyDictionary
 
 from ..._util.pauses import GrowingPause
 from ...errors import Misuse, other_layout
-from ...model import check_name
+from ...model import LAST_RUN, check_name
 from .. import cell as cells
 from ..claim_state import ClaimState
 from ..locks.options import deadline
 from ..session import Session
-from .calendar import CELL, HOUR_S, Periods
+from .calendar import HOUR_S, Periods
 from .run import PAUSE_S, Run, log
 
 LAYOUT = 1
@@ -47,7 +47,7 @@ class PeriodRun(Run):
         super().__init__(session, name, None if rules.at_most_once else timeout_s)
         self._until = deadline(session.runtime, timeout_s)
         self._pauses = 0
-        self._cell = check_name(CELL + name)
+        self._cell = check_name(LAST_RUN + name)
         self._rules = rules
         self._at = session.runtime.wall()  # when the call was made
         self._number: int | None = None  # of the period for which it runs

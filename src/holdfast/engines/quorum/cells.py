@@ -49,10 +49,10 @@ def _done(replies: Replies) -> list[int]:
     return [node for node, reply in enumerate(replies) if parts(reply)[:1] == [CopyOutcome.DONE]]
 
 
-def put(cell: QuorumCell, put: PutArguments) -> Operation[CellReply]:
+def put(cell: QuorumCell, put: PutArguments, *, even_if_full: bool = False) -> Operation[CellReply]:
     """Write to a cell, and return the result. Raises `OutcomeUnknown` if some nodes have the write, but no majority."""
     needed = majority(cell.size)
-    body = cell.call(scripts.PUT, put.fence, *_encode(put))
+    body = cell.call(scripts.PUT_EVEN_IF_FULL if even_if_full else scripts.PUT, put.fence, *_encode(put))
 
     def enough(replies: Replies) -> bool:
         done = _done(replies)

@@ -25,7 +25,19 @@ from ..._util import clock
 from ...continuity import Continuity
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, LongLeasesLost, Request
 from ...errors import OutcomeUnknown, Unavailable, Unsupported
-from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, State, Turnstile
+from ...model import (
+    LAST_RUN,
+    CellReply,
+    CellSnapshot,
+    Change,
+    Claim,
+    ClaimStatus,
+    Fence,
+    Page,
+    Snapshot,
+    State,
+    Turnstile,
+)
 from . import cell_openings, cell_reads, cells, listing, protocol, scripts
 from .async_links import AsyncQuorumLink
 from .board import QuorumBoard
@@ -212,7 +224,8 @@ class QuorumEngine:
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
         put = cells.PutArguments(fence, version, op_id, value, changes)
-        return _request("put", lambda nodes: cells.put(self._cell(nodes, cell), put))
+        records_work = cell.startswith(LAST_RUN) and not changes  # which would run again if a full node refused this
+        return _request("put", lambda nodes: cells.put(self._cell(nodes, cell), put, even_if_full=records_work))
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
         return _request("read", lambda nodes: cell_reads.read(self._cell(nodes, cell), keys, with_value))

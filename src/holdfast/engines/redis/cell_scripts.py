@@ -97,5 +97,6 @@ _TABLES = (RedisCellKey, RedisCellField, RedisCellValue, MissingCell, LockReply)
 
 OPEN = Script(read_lua(__name__, "cell/open.lua", *_TABLES, OpenArgument))
 PUT = Script(read_lua(__name__, "cell/put.lua", *_TABLES, PutArgument, ChangeVerb))
+PUT_EVEN_IF_FULL = Script(read_lua(__name__, "cell/put_even_if_full.lua", *_TABLES, PutArgument, ChangeVerb))
 READ = Script(read_lua(__name__, "cell/read.lua", *_TABLES, ReadArgument, RedisCellScope))
 DROP = Script(read_lua(__name__, "cell/drop.lua", *_TABLES))

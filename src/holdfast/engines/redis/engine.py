@@ -17,6 +17,7 @@ from ...continuity import Continuity
 from ...contract import AsyncLink, BlockingLink, Request, with_all_features
 from ...errors import Misuse, OutcomeUnknown
 from ...model import (
+    LAST_RUN,
     PLAIN_LOCK,
     CellReply,
     CellSnapshot,
@@ -315,7 +316,10 @@ class RedisEngine:
         packed += (_NO if value is None else _YES, bulk(value or b""))
         for change in changes:
             packed += (bulk(_verb_of(change)), bulk(change.key), bulk(change.value or b""))
-        call = ScriptCall(cell_scripts.PUT, 11 + PutArgument.PER_CHANGE * len(changes), b"".join(packed))
+        # Work whose record is refused would run again. A full server refuses new work when it opens the cell instead.
+        records_work = cell.startswith(LAST_RUN) and not changes
+        script = cell_scripts.PUT_EVEN_IF_FULL if records_work else cell_scripts.PUT
+        call = ScriptCall(script, 11 + PutArgument.PER_CHANGE * len(changes), b"".join(packed))
         request = Request("put", call, parse_cell_reply)
         return request if self.acks is None else _with_acks(request, self.acks, _is_accepted)
 

@@ -150,8 +150,10 @@ class RepliedCapacity:
 _TABLES = (
     QueueKey, QueueField, QueueLayout, QueueLimit, Announcing, TurnstileReply, LockReply, LockSignal, LockValue, Absence
 )  # fmt: skip
+_ENTER_TABLES = (*_TABLES, TurnstileEnter, TokenKey, LayoutWish)
 
-ENTER = Script(read_lua(__name__, "turnstile/enter.lua", *_TABLES, TurnstileEnter, TokenKey, LayoutWish))
+ENTER = Script(read_lua(__name__, "turnstile/enter.lua", *_ENTER_TABLES))
+ENTER_EVEN_IF_FULL = Script(read_lua(__name__, "turnstile/enter_even_if_full.lua", *_ENTER_TABLES))
 LEAVE = Script(read_lua(__name__, "turnstile/leave.lua", *_TABLES, TurnstileLeave))
 RENEW = Script(read_lua(__name__, "turnstile/renew.lua", *_TABLES, TurnstileRenew))
 RENEW_AND_COMPACT = Script(read_lua(__name__, "turnstile/renew_and_compact.lua", *_TABLES, TurnstileRenew))

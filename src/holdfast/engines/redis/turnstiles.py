@@ -7,7 +7,7 @@ from functools import lru_cache
 
 from ..._transport.redis.protocol import ScriptCall, bulk, pack_inbox, pack_milliseconds
 from ...contract import TOMBSTONE_S, Request
-from ...model import RESIZABLE, Claim, ClaimStatus, Turnstile
+from ...model import DONE, MARK, RESIZABLE, Claim, ClaimStatus, Turnstile
 from . import scripts
 from .compact_marks import is_detached_mark
 from .keys import RedisKeys
@@ -49,8 +49,10 @@ class TurnstileCalls:
             size, claim_id,
             arguments,
         )  # fmt: skip
+        # Work whose record is refused would run again. A full server refuses new work at its lock instead.
+        records_work = turnstile.kind == MARK and turnstile.name.startswith(DONE)
         # The 18 words are the count of keys, 7 keys, the claim's id, and 9 in `arguments`.
-        return ScriptCall(scripts.ENTER, 18, packed)
+        return ScriptCall(scripts.ENTER_EVEN_IF_FULL if records_work else scripts.ENTER, 18, packed)
 
     def _pack_enter_arguments(
         self, nowait: bool, kind: str, capacity: int, announces: bool, weight: int, ttl_s: float, inbox: str,
