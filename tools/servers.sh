@@ -28,6 +28,7 @@ mongod                              mongodb
 minio                               minio-server
 dynalite                            dynalite
 consul                              consul
+promtool                            prometheus            prometheus
 "
 # `make test-windows` needs Wine, which runs programs for x86-64 only on that processor.
 if [ "$(uname -sm)" = "Linux x86_64" ]; then

@@ -2,6 +2,20 @@
 groups:
   - name: holdfast
     rules:
+      - alert: EngineUnavailable
+        expr: sum by (engine) (increase(holdfast_unavailable_total[5m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Calls to {{ $labels.engine }} fail: it is down, full or out of reach. See holdfast doctor."
+      # The series of a killed process vanish, so the past hour shows which elections there are.
+      - alert: NoLeader
+        expr: >-
+          sum by (job, name) (max_over_time(holdfast_leases_held{kind="election"}[1h]))
+          unless sum by (job, name) (holdfast_leases_held{kind="election"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "An election of {{ $labels.job }} has no leader: see holdfast status."
       - alert: LeaseLost
         expr: sum by (kind) (increase(holdfast_lease_events_total{event="lost"}[5m])) > 0
         labels: {severity: critical}
@@ -17,15 +31,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Free locks on {{ $labels.engine }} are held back, since it may have lost data: see holdfast status."
+      # Standbys wait for long, and give up at each deploy. The kind "once" has only outages.
       - alert: LeaseWaitsLong
-        expr: histogram_quantile(0.99, sum by (le, kind) (rate(holdfast_lease_wait_seconds_bucket[5m]))) > 5
+        expr: >-
+          histogram_quantile(0.99,
+          sum by (le, kind) (rate(holdfast_lease_wait_seconds_bucket{kind!~"election|partition|once"}[5m]))) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "One in a hundred waits for a {{ $labels.kind }} for longer than 5 seconds."
       - alert: LeaseGivenUp
         expr: >-
-          sum by (kind) (rate(holdfast_lease_events_total{event="gave_up"}[5m]))
+          sum by (kind) (rate(holdfast_lease_events_total{event="gave_up",kind!~"election|partition|once"}[5m]))
           > 0.01 * sum by (kind) (rate(holdfast_lease_events_total{event=~"held|gave_up"}[5m]))
         for: 5m
         labels: {severity: warning}

@@ -17,7 +17,7 @@ from tests.support.lease_lives import Observed
 
 FILES = ROOT / "examples" / "observing"
 SELECTOR = re.compile(r"(holdfast_\w+)(?:\{(.*?)\})?")
-MATCHER = re.compile(r'(\w+)(=~|=)"([^"]*)"')
+MATCHER = re.compile(r'(\w+)(=~|!~|=)"([^"]*)"')
 
 
 def dashboard() -> dict[str, str]:
@@ -45,7 +45,7 @@ QUERIES: dict[str, Any] = {**dashboard(), **alerts()}
 @pytest.fixture(scope="module")
 def samples() -> list[Sample]:
     observed = Observed()
-    with sync.Client(MemoryEngine(), hooks=observed.hooks) as hf, hf.lock("x"):
+    with sync.Client(MemoryEngine(), hooks=observed.hooks) as hf, hf.lock("x"), hf.election("x").campaign():
         pass
     return [sample for metric in observed.registry.collect() for sample in metric.samples]
 
@@ -66,7 +66,7 @@ def test_a_query_finds_series_and_groups_by_labels_that_they_have(name: str, sam
             if sample.name == series
             and all(
                 label in sample.labels
-                and (re.fullmatch(value, sample.labels[label]) if how == "=~" else value == sample.labels[label])
+                and bool(re.fullmatch(re.escape(value) if how == "=" else value, sample.labels[label])) == (how != "!~")
                 for label, how, value in matchers
             )
         ]
@@ -74,9 +74,11 @@ def test_a_query_finds_series_and_groups_by_labels_that_they_have(name: str, sam
         found += matching
     labels = {label for grouping in re.findall(r"by \((.*?)\)", query) for label in grouping.split(", ")}
     labels |= set(re.findall(r"label_values\(\w+, (\w+)\)", query))
+    if name == "NoLeader":
+        labels -= {"job", "name"}  # Prometheus adds the first, and the option `label` the second
     assert all(labels <= set(sample.labels) for sample in found)
 
 
 def test_the_page_tells_of_the_same_alerts() -> None:
     page = (FILES.parents[1] / "docs" / "observing.md").read_text()
-    assert set(re.findall(r"^\| `(Lease\w+)` ", page, re.MULTILINE)) == set(alerts())
+    assert set(re.findall(r"^\| `([A-Z]\w+)` ", page, re.MULTILINE)) == set(alerts())

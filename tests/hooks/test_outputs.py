@@ -275,7 +275,7 @@ def test_the_page_names_every_kind_of_event_and_every_metric() -> None:
     named = set(re.findall(r"^\| `([\w.]+)", page, re.MULTILINE))
     samples = {sample.name for metric in observed.registry.collect() for sample in metric.samples}
     assert set(KINDS) <= named
-    assert {re.sub("_(bucket|sum|count|created)$", "", name) for name in samples} <= named | {"holdfast_lease_events"}
+    assert {re.sub("_(bucket|sum|count)$", "", name) for name in samples if not name.endswith("_created")} <= named
     assert observed.metrics() <= named
 
 

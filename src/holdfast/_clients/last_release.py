@@ -23,6 +23,7 @@ from ..contract import Engine, Request
 from ..core.claim_rules import Effects
 from ..core.claim_state import ClaimState
 from ..core.locks.lease import LeaseBase
+from ..core.renewal.registry import ENDING
 from ..core.renewal.releases import AT_ONCE
 from ..core.renewal.renewer import CLOSED
 from ..core.session import Session
@@ -34,8 +35,6 @@ PATIENCE_S = 2.0
 
 TELL_S = 1.0
 """How long to wait for `on_lost` callbacks. If they take longer, an ending process does not release the leases."""
-
-WHY = "this process is ending"
 
 
 class _Revoked(NamedTuple):
@@ -58,7 +57,7 @@ def tell_holders() -> None:
         return any(user.ident not in spared and not user.has_ended() for user in [*claim_state.users])
 
     # The effects of the losses are left out, since hooks and loggers have mutexes.
-    waits = [(session, _tell_all(session, WHY, is_in_use, spared).callbacks) for session in open_sessions.current()]
+    waits = [(session, _tell_all(session, ENDING, is_in_use, spared).callbacks) for session in open_sessions.current()]
     until = monotonic() + TELL_S
     for session, callbacks in waits:
         if not wait_for(callbacks, until - monotonic()):
@@ -147,7 +146,7 @@ def release_all() -> None:
         claim_states = _in_queues(session)[::-1]
         now = session.runtime.now()
         for claim_state in claim_states:
-            claim_state.drop(now, now, WHY)
+            claim_state.drop(now, now, ENDING)
         ended = _held_lock()
         waits.append(ended)
         try:

@@ -19,7 +19,7 @@ from .._util.clock import monotonic
 from ..engines.redis import plain_lock_scripts
 from ..engines.redis.plain_lock_layout import CHECK_S, TURN_S, VALUE_SUFFIX, WAITER_S
 from ..hooks import Hook
-from ..hooks.event import EventKind
+from ..hooks.event import OUTAGE, EventKind
 from ..model import CHECK, GONE, Claim, Signal
 from . import calls, grants
 from .events import Events, report_detached
@@ -124,7 +124,7 @@ class AcquireCall:
             self._report("held")
             return HeldKey(self._terms.value, grants.remember(lock, self._fencing_token), self._events)
         except BaseException as error:
-            self._report("gave_up")
+            self._report("gave_up", f"{OUTAGE}{error}" if calls.is_client_error(error) else "")
             # After an error of Redis, another request would fail too. The place in the queue expires by itself.
             if not calls.is_client_error(error) and not isinstance(error, GeneratorExit):
                 await self._leave()
@@ -263,6 +263,6 @@ class AcquireCall:
             with contextlib.suppress(IndexError):
                 leavers[0].post(Signal(CHECK))
 
-    def _report(self, kind: EventKind) -> None:
+    def _report(self, kind: EventKind, why: str = "") -> None:
         if self._events is not None:
-            self._events.report(kind)
+            self._events.report(kind, why)

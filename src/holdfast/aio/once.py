@@ -80,13 +80,13 @@ class _OnceBase:
 
     async def _run_unless_done(self, run: Run, spec: LockSpec, function: functools.partial[Any]) -> None:
         session = self._client.session
-        while not await run.is_done():
+        while not await run.reporting_outage(run.is_done):
             # A call that would wait for itself is refused. It would otherwise be skipped like a duplicate.
             leases.strategy_for(session, spec, spec.timeout_s, in_block=True)
             if spec.on_busy == "wait" and await run.waits_inside():
                 continue
             async with _Call(_RunLock(self._client, spec, run)) as lease:
-                if lease is not None and await run.begin(leases.claim_state_of(session, lease)):
+                if lease is not None and await run.reporting_outage(run.begin, leases.claim_state_of(session, lease)):
                     before = recipes.running.set(OnceRun(lease, run.period))
                     try:
                         result = await function()

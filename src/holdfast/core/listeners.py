@@ -60,6 +60,11 @@ class Listeners:
         self.scheduled_at = NEVER_S
         """The time of the claim's valid entry in the `RenewalSchedule`."""
 
+    def note_failure(self, error: BaseException) -> None:
+        """Note for the hooks which error ends the attempt to acquire."""
+        if self.life is not None:
+            self.life.note_failure(error)
+
     def is_used_beside(self, strand: Strand) -> bool:
         """Return whether other work than that of ``strand`` is known to run under the lease."""
         users = [*self.users]  # a copy, since another thread may add itself

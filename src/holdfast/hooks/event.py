@@ -14,6 +14,7 @@ from typing import Literal, NamedTuple, get_args
 from .._insides.interruptions import raise_interruption
 from .._util.contexts import in_context
 from .._util.messages import get_logger
+from ..errors import OutcomeUnknown, Unavailable
 from ..model import Claim, Turnstile
 
 log = get_logger("holdfast.hooks")
@@ -50,6 +51,8 @@ KINDS: tuple[EventKind, ...] = get_args(EventKind)
 AT_MOST_ONCE = ("waiting", "held_back", "held", "wanted")
 ONLY_BEFORE_HELD = ("waiting", "held_back")
 ONLY_WHILE_HELD = ("renewed", "wanted")
+
+OUTAGE = "engine unavailable: "
 
 
 class Event(NamedTuple):
@@ -106,7 +109,10 @@ class Event(NamedTuple):
     ``refused`` if this field is true.
     """
     why: str = ""
-    """Why a renewal failed (event ``unsure``), the lease was lost (``lost``), or the lock is ``held_back``."""
+    """Why a renewal failed (event ``unsure``), the lease was lost (``lost``), or the lock is ``held_back``.
+
+    If `is_outage` is true, this has the engine's error.
+    """
     life: int = 0
     """An id that ties together all events of one acquisition of a lock, from the first attempt to the end of the lease.
     It is unique within this process.
@@ -114,6 +120,11 @@ class Event(NamedTuple):
     With the lock option ``sticky=True``, one lease serves several acquisitions. Each acquisition has its own events,
     but all report the same ``token`` and ``claim``.
     """
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether this is a ``gave_up`` because the engine was unavailable, and not because the lock was busy."""
+        return self.why.startswith(OUTAGE)
 
 
 class HeldBackEvent(Event):
@@ -188,8 +199,8 @@ class LeaseLife:
     """
 
     __slots__ = (
-        "_context", "_delivering", "_engine", "_hooks", "_id", "_is_over", "_now", "_receipt", "_reported",
-        "_since", "_steps",
+        "_context", "_delivering", "_engine", "_hooks", "_id", "_is_over", "_now", "_outage", "_receipt",
+        "_reported", "_since", "_steps",
     )  # fmt: skip
 
     def __init__(self, hooks: tuple[Hook, ...], engine: str, now: Callable[[], float]) -> None:
@@ -201,11 +212,17 @@ class LeaseLife:
         self._since = now()
         self._reported: set[EventKind] = set()
         self._is_over = False
+        self._outage = ""
         self._steps: deque[tuple[EventKind, Turnstile, Claim, int, str, float]] = deque()
         self._delivering = threading.Lock()
         # The context of the code that asks for the lease: a copy, and a receipt that only the original accepts.
         self._context: Context | None = copy_context()
         self._receipt: Token[None] | None = _probe.set(None)
+
+    def note_failure(self, error: BaseException) -> None:
+        """Note the error that ends the attempt, for its ``gave_up``. No hook runs before the claim is withdrawn."""
+        if isinstance(error, Unavailable | OutcomeUnknown):
+            self._outage = f"{OUTAGE}{error}"
 
     def step(
         self, kind: EventKind, turnstile: Turnstile, claim: Claim, token: int, why: str = "", left_s: float = 0.0
@@ -243,6 +260,8 @@ class LeaseLife:
         now = self._now()
         elapsed_s = now - self._since
         waited = "waiting" in self._reported
+        if kind == "gave_up":
+            why = self._outage or why
         # The fields are passed by position, which is faster, and this runs several times for each lock.
         event = Event(kind, turnstile, claim, token, elapsed_s, self._engine, waited, why, self._id)
         hooks = self._hooks

@@ -96,6 +96,7 @@ class Prometheus(HearsHeldBack, CountsInside):
         histogram = partial(add, Histogram, buckets=BUCKETS_S)
         try:
             self._events = add(Counter, "holdfast_lease_events", "Events in the lives of leases.", (*labels, "event"))
+            self._unavailable = add(Counter, "holdfast_unavailable", "Attempts that an outage has ended.", ("engine",))
             self._waiting = gauge("holdfast_leases_waiting", "Claims that wait in a queue.")
             self._inside = gauge("holdfast_leases_waiting_inside", "Callers that wait inside the process.")
             self._held = gauge("holdfast_leases_held", "Leases that are held.")
@@ -159,6 +160,8 @@ class Prometheus(HearsHeldBack, CountsInside):
             if kind == "held":
                 series.held.inc()
                 series.oldest.note(event)
+            elif event.is_outage:
+                self._unavailable.labels(event.engine).inc()
         elif kind in ENDS:
             series.held_s.observe(event.elapsed_s)
             series.held.dec()
@@ -178,6 +181,8 @@ class Prometheus(HearsHeldBack, CountsInside):
 
     def _make(self, key: Key) -> PrometheusSeries:
         """Create the series for ``key``. The counters start at 0, or Prometheus would not see the first event."""
+        engine, *_ = key
+        self._unavailable.labels(engine)
         series = PrometheusSeries(
             events={kind: self._events.labels(*key, kind) for kind in KINDS},
             waiting=self._waiting.labels(*key),

@@ -27,12 +27,13 @@ ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
 class OpenTelemetrySeries:
     """The counts of events for one set of attributes."""
 
-    __slots__ = ("attributes", "events", "pause", "since", "waiting")
+    __slots__ = ("attributes", "events", "pause", "since", "unavailable", "waiting")
 
     def __init__(self, key: Key) -> None:
         self.attributes: dict[str, str] = dict(zip(ATTRIBUTES, key, strict=False))
         self.events: dict[str, int] = dict.fromkeys(KINDS, 0)
         self.waiting = 0
+        self.unavailable = 0
         self.since = HeldSince()
         self.pause = HeldBackUntil()
 
@@ -53,6 +54,9 @@ class OpenTelemetry(HearsHeldBack, CountsInside):
         meter = get_meter("holdfast", __version__, meter_provider)
         meter.create_observable_counter(
             "holdfast.lease.events", [self._events], "{event}", "Events in the lives of leases."
+        )
+        meter.create_observable_counter(
+            "holdfast.unavailable", [self._unavailable], "{attempt}", "Attempts that an outage has ended."
         )
         meter.create_observable_up_down_counter(
             "holdfast.lease.count", [self._count], "{lease}", "Leases waiting or held."
@@ -110,6 +114,8 @@ class OpenTelemetry(HearsHeldBack, CountsInside):
                 series.pause.note(event)
             if kind == "waiting":
                 series.waiting += 1
+            elif kind == "gave_up" and event.is_outage:
+                series.unavailable += 1
             if event.waited and (kind == "held" or kind in NOT_HELD):
                 series.waiting -= 1
         attributes = series.attributes
@@ -125,6 +131,10 @@ class OpenTelemetry(HearsHeldBack, CountsInside):
         for series in list(self._series.values()):
             for kind, count in series.events.items():
                 yield Observation(count, {**series.attributes, "holdfast.event": kind})
+
+    def _unavailable(self, _: CallbackOptions) -> Iterator[Observation]:
+        for series in list(self._series.values()):
+            yield Observation(series.unavailable, series.attributes)
 
     def _count(self, _: CallbackOptions) -> Iterator[Observation]:
         for series in list(self._series.values()):

@@ -81,13 +81,13 @@ class _OnceBase:
 
     def _run_unless_done(self, run: Run, spec: LockSpec, function: functools.partial[Any]) -> None:
         session = self._client.session
-        while not drive(run.is_done()):
+        while not drive(run.reporting_outage(run.is_done)):
             # A call that would wait for itself is refused. It would otherwise be skipped like a duplicate.
             leases.strategy_for(session, spec, spec.timeout_s, in_block=True)
             if spec.on_busy == "wait" and drive(run.waits_inside()):
                 continue
             with _Call(_RunLock(self._client, spec, run)) as lease:
-                if lease is not None and drive(run.begin(leases.claim_state_of(session, lease))):
+                if lease is not None and drive(run.reporting_outage(run.begin, leases.claim_state_of(session, lease))):
                     before = recipes.running.set(OnceRun(lease, run.period))
                     try:
                         result = function()

@@ -54,7 +54,8 @@ async def join(session: Session, claim_state: ClaimState) -> None:
         while (await session.enter(claim_state, nowait=False)).state is not State.ADMITTED:
             pass  # the lease expired before the reply came
         session.mark_held(claim_state)
-    except BaseException:
+    except BaseException as error:
+        claim_state.note_failure(error)
         await session.undo(claim_state)
         raise
 

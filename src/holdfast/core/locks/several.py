@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar
 
 from ..._runtime.blocks import Block
 from ...contract import Capabilities
-from ...errors import AcquireTimeout, LeaseLost, Misuse, add_wait, shown
+from ...errors import AcquireTimeout, LeaseLost, Misuse, Unavailable, add_wait, shown
 from ...model import State, check_name
 from ..claim_state import ClaimState, lost_message
 from ..engine_client import REQUESTS_AT_ONCE
@@ -89,6 +89,10 @@ class Gathering(Generic[L]):
         except AcquireTimeout as error:
             add_wait(error, session.runtime.now() - asked_at)
             await self._release_from(0)
+            raise
+        except Unavailable as error:
+            for claim_state in self._claim_states:
+                claim_state.note_failure(error)
             raise
         for spec, claim_state in zip(specs, self._claim_states, strict=True):
             _limit(session, claim_state, spec)

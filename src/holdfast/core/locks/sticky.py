@@ -100,7 +100,9 @@ class StickyLeases:
                     is_held = True
                 else:
                     is_held = await leases.try_acquire(self.session, claim_state, is_job=is_job)
-        except BaseException:
+        except BaseException as error:
+            if use.life is not None:
+                use.life.note_failure(error)
             await self._cancel(use, spec, "gave_up")
             raise
         if not is_held:

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar, TypeVarTuple
 
 from ..._util.messages import get_logger
 from ...errors import (
@@ -16,9 +16,13 @@ from ...errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from ...model import MARK, Claim, Turnstile
 from ..claim_state import ClaimState, lost_message
 from ..locks import lease as leases
 from ..session import CLEANUP_S, Session
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 PAUSE_S = 0.1
 
@@ -94,6 +98,17 @@ class Run:
         """Record that the work has succeeded. Raises `OutcomeUnknown` if that fails."""
         raise NotImplementedError
 
+    async def reporting_outage(self, step: Callable[[*Ts], Coroutine[Any, Any, T]], *arguments: *Ts) -> T:
+        """Take a step that reads or writes the record. The lock's events do not show if the engine fails there."""
+        life = self._session.new_life()
+        try:
+            return await step(*arguments)
+        except (Unavailable, OutcomeUnknown) as error:
+            if life is not None:
+                life.note_failure(error)
+                life.step("gave_up", Turnstile(MARK, self._name, 1), Claim("", 1, 0.0), token=0)
+            raise
+
     def _check_lease(self, outcome: str = "has run, but is not recorded") -> None:
         if self._lease.ended or self._lease.is_over(self._session.runtime.now()):
             raise LeaseLost(f"{self._name!r} {outcome}: {lost_message(self._lease, 'it expired')}")
@@ -111,7 +126,7 @@ class Run:
         try:
             while True:
                 try:
-                    return await write()
+                    return await self.reporting_outage(write)
                 except (Unavailable, OutcomeUnknown):
                     if lease.ended or runtime.now() >= give_up_at:
                         raise

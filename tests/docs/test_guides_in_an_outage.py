@@ -1,0 +1,68 @@
+"""The guides' loops go on after an outage of a minute, and their readiness check shows an outage."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+import holdfast
+from holdfast import testing
+from tests.support import ROOT
+from tests.support.pages import blocks
+
+
+def code_with(words: str, page: str) -> str:
+    return next(block.text for block in blocks(ROOT / "docs" / page) if words in block.text)
+
+
+class Outage:
+    """An outage that begins with a program's first output. The first `tick` after a minute ends it."""
+
+    def __init__(self, hf: Any) -> None:
+        self.hf = hf
+        self.ends_at: float | None = None
+        self.is_over = False
+
+    def print(self, line: str) -> None:
+        if self.is_over:
+            raise SystemExit
+        if self.ends_at is None:
+            self.ends_at = self.hf.clock.now() + 60
+            self.hf.engine.unavailable()
+
+    def tick(self, seconds: float = 1) -> None:
+        self.hf.clock.advance(seconds)
+        if self.ends_at is not None and self.hf.clock.now() >= self.ends_at:
+            assert self.hf.clock.now() < self.ends_at + 60, "the work has not resumed"
+            self.hf.engine.available()
+            self.is_over = True
+
+
+def test_a_member_works_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    program = code_with("share.events", "partitions.md").replace("range(20)", "iter(outage.tick, 'never')")
+    with testing.client() as hf:
+        outage = Outage(hf)
+        monkeypatch.setattr(holdfast, "connect", lambda: hf)
+        with pytest.raises(SystemExit):
+            exec(program, {"print": outage.print, "outage": outage})
+
+
+def test_a_leader_leads_again() -> None:
+    with testing.client() as hf:
+        outage = Outage(hf)
+        names: dict[str, Any] = {"holdfast": holdfast, "election": hf.election("x"), "print": outage.print}
+        exec(code_with("def run_scheduler", "election.md"), names)
+        names["time"] = SimpleNamespace(sleep=outage.tick)
+        with pytest.raises(SystemExit):
+            names["run_scheduler"]()
+
+
+def test_a_service_is_not_ready_during_an_outage() -> None:
+    with testing.client() as hf:
+        names: dict[str, Any] = {"holdfast": holdfast, "hf": hf}
+        exec(code_with("def is_ready", "observing.md"), names)
+        with hf.engine.unavailable():
+            assert not names["is_ready"]()
+        assert names["is_ready"]()
