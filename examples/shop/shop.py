@@ -235,7 +235,7 @@ async def main(role: str, *arguments: str) -> None:
     # A process that is paused inside a transaction would keep its rows locked against the next owner.
     settings = {"autocommit": True, "options": "-c idle_in_transaction_session_timeout=30s"}
     async with (
-        holdfast.aio.connect(os.environ["HOLDFAST_URL"], patience_s=30) as hf,
+        holdfast.aio.connect(os.environ["HOLDFAST_URL"], patience_s=30, fail_fast_s=2) as hf,
         AsyncConnectionPool(os.environ["DATABASE_URL"], min_size=1, max_size=4, kwargs=settings, open=False) as db,
         aiohttp.ClientSession() as http,
     ):

@@ -84,6 +84,7 @@ def scene_of(seed: int) -> Scene:
         patience_s=random.choice((None, None, 2.0)),
         trigger=trigger,
         streams=tuple(streams),
+        fail_fast_s=random.choice((math.inf, math.inf, 0.3)),  # shorter than any trigger
     )
 
 

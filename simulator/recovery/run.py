@@ -106,6 +106,7 @@ class _Run:
         for host in self._hosts:
             host.plan = host.plan.but(patience_s=self._scene.patience_s)  # only a client can take None, its default
             host.start()
+            host.session.outages.fail_fast_s = self._scene.fail_fast_s
         for load in self._loads:
             self._start(load)
         Task(self._scheduler, Process(), self._disturb())

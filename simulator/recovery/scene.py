@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Literal
 
@@ -90,7 +91,9 @@ class Scene:
     patience_s: float | None
     trigger: Trigger
     streams: tuple[Stream, ...]
+    fail_fast_s: float = math.inf
 
     def __str__(self) -> str:
         head = f"seed {self.seed}: round_trip_s={self.round_trip_s} ttl_s={self.ttl_s} patience_s={self.patience_s}"
+        head += f" fail_fast_s={self.fail_fast_s}"
         return "\n  ".join(map(str, (head, self.trigger, *self.streams)))

@@ -26,6 +26,10 @@ T = TypeVar("T")
 SHARDS = 3
 
 
+def _shard_of(address: str) -> int:
+    return zlib.crc32(address.encode()) % SHARDS
+
+
 class _OnFrailShard(NamedTuple):
     """The body of a request for the shard that can hang."""
 
@@ -58,7 +62,7 @@ class _Engine(MemoryEngine):
                     yield self._routed(turnstile, request)
 
     def _is_frail(self, turnstile: Turnstile) -> bool:
-        return zlib.crc32(turnstile.address.encode()) % SHARDS == self.server.frail_shard
+        return _shard_of(turnstile.address) == self.server.frail_shard
 
     def _routed(self, turnstile: Turnstile, request: Request[T]) -> Request[T]:
         if not self._is_frail(turnstile):
@@ -128,6 +132,9 @@ class _Link(_NoticingLink):
     """A link whose requests for a hung shard are executed when the shard goes on, even if nobody waits any more."""
 
     _server: Server
+
+    def shard_of(self, address: str) -> int:
+        return _shard_of(address)
 
     def _hangs(self, request: Request[Any]) -> bool:
         return isinstance(request.body, _OnFrailShard) and self._scheduler.now < self._server.shard_hangs_until

@@ -24,7 +24,7 @@ package learns only through the functions at the end of this file whether an eng
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Literal, Protocol, TypeVar, cast, runtime_checkable
@@ -394,6 +394,14 @@ class HasReplyThread(Protocol):
         ...
 
 
+class HasShards(Protocol):
+    """A link to servers that each have a part of the data, and can fail alone."""
+
+    def shard_of(self, address: str) -> Hashable:
+        """Return which part has this turnstile or cell, or None if that is unknown. A failover does not change it."""
+        ...
+
+
 # -- Finding out what is offered
 #
 # These functions ask the object, and not `isinstance`, which from Python 3.12 on overlooks what a wrapper passes on
@@ -418,6 +426,11 @@ def as_skipping_marks(engine: Engine) -> SkipsMarks | None:
 def reading_of(link: BlockingLink) -> SignalReading | None:
     """Return the link's way to read signals in a waiting thread, or None unless it is a `LendsReading`."""
     return cast(LendsReading, link).reading if hasattr(link, "reading") else None
+
+
+def shard_of(link: object, address: str) -> Hashable:
+    """Return the link's `HasShards.shard_of`, or else None."""
+    return cast(HasShards, link).shard_of(address) if hasattr(link, "shard_of") else None
 
 
 def reply_thread_check(link: object) -> Callable[[], bool]:

@@ -52,6 +52,15 @@ def test_each_trigger_makes_calls_fail_for_a_while(kind) -> None:
     assert result.failures == []
 
 
+@pytest.mark.parametrize("recipe", ["lock", "rate", "once"])
+@pytest.mark.parametrize("kind", ["outage", "stall"])
+def test_with_a_breaker_few_calls_wait_in_a_long_outage_and_none_fails_a_second_later(recipe, kind) -> None:
+    scene = small_scene(recipe, kind, timeout_s=5.0, names=1, permits=100, duplicates=1000)  # all on one shard
+    calls = run(replace(scene, fail_fast_s=2.0, trigger=Trigger(kind, at=1.0, for_s=14.0, spike_calls=0))).calls
+    assert sum(call.began_at < 14 < call.ended_at for call in calls) <= 4  # about 25 without the breaker
+    assert {call.outcome for call in calls if call.began_at >= 16} == {SERVED}
+
+
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_a_client_that_stays_busy_after_one_timeout_is_found(recipe, monkeypatch: pytest.MonkeyPatch) -> None:
     take = Queue.take

@@ -8,6 +8,7 @@ import threading
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -19,7 +20,7 @@ from .._util import forks, pickling
 from .._util.clock import in_seconds
 from ..contract import Capabilities, Engine
 from ..core.held_leases import HeldLeases
-from ..core.locks.options import check_patience
+from ..core.locks.options import check_patience, is_number
 from ..core.locks.sticky import StickyLeases
 from ..core.renewal.helper import RenewalHelper
 from ..core.renewal.renewer import Renewer
@@ -47,6 +48,7 @@ class CommonClient(pickling.OneInProcess, ABC):
         again: Callable[[], Any] | None = None,
         handle_sigterm: bool | None = None,
         liveness_dir: str | os.PathLike[str] | None = None,
+        fail_fast_s: float | timedelta | None = None,
     ):
         patience_s = in_seconds(patience_s)
         self._engine = engine
@@ -60,6 +62,7 @@ class CommonClient(pickling.OneInProcess, ABC):
         self._held_leases = HeldLeases(strands.running, threading.RLock, blocks=self._blocks)
         self._handle_sigterm = handle_sigterm
         self._watch_deaths = _death_watch_for(engine, liveness_dir)
+        self._fail_fast_s = _read_fail_fast(in_seconds(fail_fast_s))
         self._closed = False
         self._forget_sessions()
         clients.add(self)
@@ -80,6 +83,7 @@ class CommonClient(pickling.OneInProcess, ABC):
         session.renewer.helper = self._helper and self._helper()
         if self._watch_deaths is not None:
             self._watch_deaths(session)
+        session.outages.fail_fast_s = self._fail_fast_s
         session.sticky_leases = StickyLeases(session)
         session.held_leases = self._held_leases
         # A session stays alive through its claims, and through every object of the API that can still use it.
@@ -128,6 +132,15 @@ def _death_watch_for(engine: Engine, liveness_dir: str | os.PathLike[str] | None
         from .._liveness.watch import watch_deaths
 
     return partial(watch_deaths, Path(folder).absolute())
+
+
+def _read_fail_fast(given_s: float | None) -> float:
+    """Return ``fail_fast_s``, which is infinite if it is off. Raises `Misuse`."""
+    given = (os.environ.get("HOLDFAST_FAIL_FAST_S") or "inf") if given_s is None else given_s
+    with suppress(ValueError):
+        if (given_s is None or is_number(given)) and float(given) > 0:
+            return float(given)
+    raise Misuse(f"fail_fast_s or HOLDFAST_FAIL_FAST_S must be a number of seconds above 0, not {shown(given)}")
 
 
 def whoami() -> str:

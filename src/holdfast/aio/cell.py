@@ -55,7 +55,9 @@ class Cell:
         request timeout, ``patience_s``.
         """
         session = self._client.session
-        return await cells.read(session, self._name, keys, with_value, deadline(session.runtime, in_seconds(timeout_s)))
+        return await cells.query(
+            session, self._name, keys, with_value, deadline(session.runtime, in_seconds(timeout_s))
+        )
 
     def watch(self, timeout_s: float | timedelta | None = None) -> AsyncIterator[CellSnapshot]:
         """Yield this cell as `read` returns it, and again each time its value or entries change.

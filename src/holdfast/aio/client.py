@@ -326,7 +326,7 @@ class Client(AsyncClientBase):
         timeout, ``patience_s``.
         """
         session = self.session
-        await session.call(session.engine.ping(), deadline(session.runtime, in_seconds(timeout_s)))
+        await session.query("", session.engine.ping(), deadline(session.runtime, in_seconds(timeout_s)))
 
     async def aclose(self) -> None:
         """Release all leases of this client, and close its connections. The client cannot be used afterwards."""
@@ -358,6 +358,7 @@ def connect(
     hang_s: float | timedelta = HANG_S,
     handle_sigterm: bool | None = None,
     liveness_dir: str | os.PathLike[str] | None = None,
+    fail_fast_s: float | timedelta | None = None,
 ) -> Client:
     """Return a client for an engine. The client connects when it is first used.
 
@@ -379,6 +380,8 @@ def connect(
     - ``liveness_dir``: a local folder. If this process dies, another one that uses the folder frees its locks at once,
       even if this one's children are still at work. The default is HOLDFAST_LIVENESS_DIR; without that, or with ``""``,
       a dead process's leases expire.
+    - ``fail_fast_s``: a circuit breaker. Once a server has failed for this many seconds, new calls raise `Unavailable`
+      without retries. The default is HOLDFAST_FAIL_FAST_S; without that, or with ``math.inf``, all calls retry.
 
     Raises `Misuse` for a bad argument, and `Unsupported` if the engine's package is not installed.
     """
@@ -391,6 +394,7 @@ def connect(
         "patience_s": patience_s,
         "handle_sigterm": handle_sigterm,
         "liveness_dir": liveness_dir,
+        "fail_fast_s": fail_fast_s,
     }
     again = partial(
         connect,
@@ -412,4 +416,5 @@ def connect(
         again=again,
         handle_sigterm=handle_sigterm,
         liveness_dir=liveness_dir,
+        fail_fast_s=fail_fast_s,
     )

@@ -179,6 +179,13 @@ async def read(
     return await session.call(session.engine.read(cell, keys, with_value), give_up_at)
 
 
+async def query(
+    session: Session, cell: str, keys: Sequence[str] | None, with_value: bool = True, give_up_at: float = NEVER_S
+) -> CellSnapshot:
+    """Do as `read` does, for a new call of the application. This may fail fast."""
+    return await session.outages.new_call(cell, read, session, cell, keys, with_value, give_up_at, writes=False)
+
+
 def watch(session: Session, cell: str) -> Watch[CellSnapshot]:
     """Return a watch of a cell's value and entries."""
     last: CellSnapshot | None = None

@@ -19,6 +19,7 @@ from ..contract import Engine, Request, Switching, UnfitServer, continuity_of
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable
 from ..model import NEVER_S, Signal, Turnstile
 from .claim_state import ClaimState
+from .outages import Outages
 from .patience import Patience
 from .renewal.pacer import Pacer
 from .renewal.renewer import Renewer
@@ -62,6 +63,7 @@ class EngineClient:
         self.runtime = runtime
         self.patience = Patience(patience_s, continuity_of(engine) or Continuity())
         self.patience_s = self.patience.seconds
+        self.outages = Outages(engine.capabilities.engine, runtime, self.patience)
         self.renewer = Renewer(engine, runtime, self.patience)
         self.renewer.session = weakref.ref(self)
         self.claim_states = self.renewer.claim_states
@@ -103,17 +105,22 @@ class EngineClient:
         request.give_up_at = give_up_at
         return self.retry(request.op, partial(self.runtime.call, request), give_up_at, tracker)
 
+    def query(self, address: str, request: Request[T], give_up_at: float = NEVER_S) -> Coroutine[Any, Any, T]:
+        """Send a read for the application, as `call` does. It is a new call, and may fail fast."""
+        return self.outages.new_call(address, self.call, request, give_up_at, writes=False)
+
     async def retry(
         self,
         operation: str,
         attempt: Callable[[float], Awaitable[T]],
         give_up_at: float = NEVER_S,
         tracker: OutcomeTracker | None = None,
+        address: str = "",
     ) -> T:
         """Call ``attempt(timeout_s)`` until it succeeds, and return the result.
 
         Raises `Unavailable`, which names ``operation``, when the client's patience ends. If any attempt gets no reply,
-        ``tracker`` is told.
+        ``tracker`` is told. ``address`` tells `Outages` which shard is asked.
         """
         started = self.runtime.now()
         left_s = min(self.patience_s, give_up_at - started)
@@ -135,6 +142,9 @@ class EngineClient:
                 continuity = self.patience.continuity
                 continuity.is_reached = True
                 continuity.heard_at = max(continuity.heard_at, started)
+                has_asked = operation != "signals" or bool(result)  # a repeated subscription sends nothing
+                if has_asked and (self.outages.by_shard or self.outages.new_calls):
+                    self.outages.note_answer(operation, address)
                 return result
             except (OutcomeUnknown, Unavailable) as error:
                 if tracker is not None and isinstance(error, OutcomeUnknown):
@@ -145,11 +155,12 @@ class EngineClient:
                     raise
                 now = self.runtime.now()
                 self.patience.note_failure(error, now)
+                self.outages.note_failure(operation, address, error, sent, timeout_s)
                 until = self.patience.ends_at(started, give_up_at)
                 # The last attempts are short. That one of them ran out of time must not hide what an earlier one found.
                 if now - sent < timeout_s / 2:
                     reason = str(error)
-                if now >= until:
+                if now >= until or self.outages.ends_retries(address):
                     earlier = f"; before that: {reason}" if reason and reason != str(error) else ""
                     tried = f"tried {'once' if attempts == 1 else f'{attempts} times'} in {now - started:.1f} s"
                     failed = f"the {operation} request to {self.engine.capabilities.engine} failed"
@@ -177,6 +188,7 @@ class EngineClient:
                 elif isinstance(reply, Exception):
                     raise reply
                 else:
+                    self.outages.note_answer(request.op)
                     results.append(reply)
         return results
 

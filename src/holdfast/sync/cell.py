@@ -58,7 +58,7 @@ class Cell:
         """
         session = self._client.session
         return drive(
-            cells.read(session, self._name, keys, with_value, deadline(session.runtime, in_seconds(timeout_s)))
+            cells.query(session, self._name, keys, with_value, deadline(session.runtime, in_seconds(timeout_s)))
         )
 
     def watch(self, timeout_s: float | timedelta | None = None) -> Iterator[CellSnapshot]:

@@ -147,6 +147,7 @@ def _prepare() -> None:
     warnings.setFormatter(_OneLineFormatter())
     logging.basicConfig(handlers=[logging.NullHandler()])  # hides log records of other libraries
     logging.getLogger("holdfast.zookeeper.kazoo").disabled = True
+    logging.getLogger("holdfast.outages").disabled = True  # each verb reports an outage in its own words
     logging.getLogger("holdfast").addHandler(warnings)
 
 

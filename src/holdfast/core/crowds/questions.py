@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Coroutine
 from functools import partial
+from typing import Any
 
 from ...model import NEVER_S, ClaimStatus, Snapshot, Turnstile
 from ..claim_state import ClaimState
@@ -14,7 +15,9 @@ FEW_CLAIMS = 4
 """A client with fewer claims has no crowd, and its tries take the shortest way."""
 
 
-def try_enter(session: Session, claim_state: ClaimState, give_up_at: float = NEVER_S) -> Awaitable[ClaimStatus]:
+def try_enter(
+    session: Session, claim_state: ClaimState, give_up_at: float = NEVER_S
+) -> Coroutine[Any, Any, ClaimStatus]:
     """Send a claim that does not wait, as `Session.enter` does, unless a like one is refused meanwhile."""
     is_calm = len(session.claim_states) < FEW_CLAIMS and not session.tries.questions and session.is_prepared
     # Only the engine can tell what has become of a claim that it may have.

@@ -41,7 +41,7 @@ class Claimant:
 
 async def look(session: Session, turnstile: Turnstile, *, admitted: bool) -> list[Claimant]:
     """Return the holders or the waiters, in the order of the queue."""
-    snapshot = await session.call(session.engine.look(turnstile))
+    snapshot = await session.query(turnstile.address, session.engine.look(turnstile))
     views = snapshot.admitted if admitted else snapshot.waiting
     if admitted and not session.engine.capabilities.times_waits and any(map(_may_report, views)):
         views = await _holders_after_reports(session, turnstile, views)

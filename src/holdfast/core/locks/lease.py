@@ -25,6 +25,9 @@ L = TypeVar("L", bound="LeaseBase")
 
 LeaseState = Literal["HELD", "UNSURE", "LOST", "RELEASED"]
 
+FAILING_FAST = ("lock", "rwlock", "semaphore")
+"""The kinds that heed ``fail_fast_s``. The others belong to loops that outlast an outage, or to work that has begun."""
+
 
 def new_claim_state(session: Session, spec: LockSpec) -> ClaimState:
     """Return the state of a new claim. Nothing is sent yet.
@@ -47,7 +50,11 @@ async def acquire(
     give_up_at = NEVER_S if timeout_s is None else lock_deadline(session.runtime, timeout_s)
     try:
         try:
-            await strategy.take(session, claim_state, give_up_at)
+            if claim_state.turnstile.kind in FAILING_FAST:
+                address = claim_state.turnstile.address
+                await session.outages.new_call(address, strategy.take, session, claim_state, give_up_at)
+            else:
+                await strategy.take(session, claim_state, give_up_at)
         except AcquireTimeout:
             if not (is_job and await outwait_pause(session, claim_state)):
                 raise
@@ -74,7 +81,11 @@ async def acquire(
 async def try_acquire(session: Session, claim_state: ClaimState, *, is_job: bool = False) -> bool:
     """Acquire a lock without waiting, and return False if it is taken. ``is_job`` is as in `acquire`."""
     try:
-        is_admitted = (await try_enter(session, claim_state)).state is State.ADMITTED
+        if claim_state.turnstile.kind in FAILING_FAST:
+            status = await session.outages.new_call(claim_state.turnstile.address, try_enter, session, claim_state)
+        else:
+            status = await try_enter(session, claim_state)
+        is_admitted = status.state is State.ADMITTED
         if is_job and not is_admitted:
             is_admitted = await outwait_pause(session, claim_state)
     except BaseException as error:

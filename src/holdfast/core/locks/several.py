@@ -69,7 +69,7 @@ class Gathering(Generic[L]):
                 # The locks are acquired in batches, up to the first busy one.
                 were_free = True
                 while were_free and len(self.leases) < len(specs):
-                    were_free = await self._take_free_batch(give_up_at)
+                    were_free = await session.outages.new_call("", self._take_free_batch, give_up_at)
                 if timeout_s == 0 and not were_free:
                     busy = specs[len(self.leases)]
                     raise refusal_of(session, busy.turnstile, busy.ttl_s)

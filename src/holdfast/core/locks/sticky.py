@@ -210,7 +210,7 @@ class StickyLeases:
         """Make a new claim for ``use``, whose turn it is, and keep that claim. Its enter is not sent yet."""
         if not self.session.listening:
             # Only a signal tells that another client wants the lock.
-            await self.session.listen(requests_until(until))
+            await self.session.outages.new_call(spec.turnstile.address, self.session.listen, requests_until(until))
         claim_state = leases.new_claim_state(self.session, spec)
         use.claim_state = claim_state
         claim_state.life = use.life

@@ -42,6 +42,11 @@ async def find_mark(session: Session, name: str) -> ClaimView | None:
     return queue.admitted[0] if queue.admitted else None
 
 
+async def query_mark(session: Session, name: str) -> ClaimView | None:
+    """Do as `find_mark` does, before any work has begun. This may fail fast."""
+    return await session.outages.new_call(_turnstile(name).address, find_mark, session, name, writes=False)
+
+
 async def set_mark(session: Session, name: str, keep_s: float, payload: bytes = b"") -> str | ClaimView:
     """Set a mark and return its claim's id, or return the mark that ``name`` has. After an error it is withdrawn."""
     while not await leases.try_acquire(session, mark := new_mark(session, name, keep_s, payload)):

@@ -23,7 +23,7 @@ from ..locks.options import MAX_PAYLOAD, lock_deadline, timeout_until
 from ..session import Session
 from ..transactions import Transaction, transaction_of
 from . import results
-from .marks import BEGUN, find_mark, new_mark, remove_mark, set_mark
+from .marks import BEGUN, find_mark, new_mark, query_mark, remove_mark, set_mark
 from .run import Run, log
 
 DEADLOCK_S = 60.0
@@ -107,7 +107,7 @@ class KeyRun(Run):
     async def is_done(self) -> bool:
         if earlier := _uncommitted(self._session, self._name, self._transaction):
             self._read(earlier._payload, earlier._owner)
-        elif found := await find_mark(self._session, DONE + self._name):
+        elif found := await query_mark(self._session, DONE + self._name):
             self._read(found.payload, found.owner)
         else:
             return False

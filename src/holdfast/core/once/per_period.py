@@ -119,7 +119,7 @@ class PeriodRun(Run):
         return True
 
     async def is_done(self) -> bool:
-        cell = await cells.read(self._session, self._cell, keys=())
+        cell = await cells.query(self._session, self._cell, keys=())
         return not await self._wait_until_due(cell.value)
 
     async def begin(self, lease: ClaimState) -> bool:

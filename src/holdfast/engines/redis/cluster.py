@@ -134,6 +134,9 @@ class ClusterNodes(ServerLink[L, S]):
         super()._start()
         self._slots = SlotMap(self._cluster, self._markers.continuity)
 
+    def shard_of(self, address: str) -> int | None:
+        return self._slots.first_slot_beside(self._markers.slot_of(address))
+
     def _link_for(self, batch: NodeBatch) -> L:
         self._check_open()
         address = batch.node

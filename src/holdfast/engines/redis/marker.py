@@ -69,6 +69,7 @@ class Markers:
     def __init__(self, keys: RedisKeys, continuity: Continuity, database: str = "") -> None:
         self.continuity = continuity
         self._keys = keys
+        self.slot_of = keys.slot
         self._database = database  # each database of a server has its own marker under the same key
         self._known: dict[int | None, Sighting] = {}  # the last sighting, by the marker's slot
         # The ``run`` and ``former`` of the last sighting. They are by node, since its marker's slot may move away.

@@ -122,6 +122,11 @@ class SlotMap:
             known[node] = frozenset(slot for slot, owner in list(self._owners.items()) if owner == node)
         return known[node]
 
+    def first_slot_beside(self, slot: int) -> int | None:
+        """Return the first slot of the node that has ``slot``, if any has."""
+        owner = self._owners.get(slot)
+        return None if owner is None else min(self.slots_of(owner), default=None)
+
     def known_nodes(self) -> list[Address]:
         """Return the nodes in the order to try: discovered ones at random, then seeds, and last failed ones."""
         nodes = list(self._nodes)

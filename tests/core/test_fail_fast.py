@@ -1,0 +1,222 @@
+"""An outage is logged once, and with ``fail_fast_s`` new calls do not wait for it."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+import pickle
+import threading
+from datetime import timedelta
+from unittest.mock import Mock
+
+import pytest
+
+import holdfast
+from holdfast._runtime.threads import drive
+from holdfast.contract import LostRacesUnwritten
+from holdfast.core import cell
+from holdfast.core.locks import lease
+from holdfast.core.locks.options import QUEUE, LockSpec
+from holdfast.core.once import marks
+from holdfast.errors import OutcomeUnknown, Unavailable
+from holdfast.model import Turnstile
+from tests.support.scripted import LOCK, Runtime
+
+
+class Client(Runtime):
+    """A client in virtual time. Its server meets each request with ``fault``."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.session.outages.fail_fast_s = 2.0
+        self.fault = self.serve
+        self.fault_ends_at = math.inf
+        self.enters = 0
+
+    async def call(self, request, timeout_s):
+        self.enters += request.op == "enter"
+        if self.time < self.fault_ends_at:
+            self.fault(request.op, timeout_s)
+        return await super().call(request, timeout_s)
+
+    def serve(self, operation, timeout_s):
+        pass
+
+    def refuse(self, operation, timeout_s):
+        raise Unavailable("connection refused")
+
+    def be_full(self, operation, timeout_s):
+        if operation == "enter":
+            raise Unavailable("out of memory")
+
+    def hang(self, operation, timeout_s):
+        self.time += timeout_s
+        raise OutcomeUnknown("no reply")
+
+    def lose_races(self, operation, timeout_s):
+        raise LostRacesUnwritten("others came first")
+
+    def acquire(self, timeout_s=60.0, turnstile=None):
+        spec = LockSpec(turnstile or Turnstile("lock", str(self.enters), 1), ttl_s=600.0)
+        claim_state = lease.new_claim_state(self.session, spec)
+        drive(lease.acquire(self.session, claim_state, QUEUE, timeout_s))
+        return claim_state
+
+    def fail(self, fault, timeout_s=60.0) -> int:
+        """Make a call that fails, and return the number of its attempts."""
+        self.fault = fault
+        before = self.enters
+        with pytest.raises(Unavailable):
+            self.acquire(timeout_s)
+        return self.enters - before
+
+    def cancel_probe(self) -> None:
+        with pytest.raises(KeyboardInterrupt):
+            drive(self.session.outages.new_call(LOCK.address, Mock(side_effect=KeyboardInterrupt)))
+        self.fault = self.serve
+
+
+@pytest.fixture
+def client():
+    with contextlib.closing(Client()) as made:
+        made.acquire()
+        yield made
+
+
+@pytest.fixture
+def lines(caplog):
+    caplog.set_level(logging.INFO, "holdfast.outages")
+    own = "holdfast.outages", threading.get_ident()
+    return lambda: [f"{line.levelname} {line.message}" for line in caplog.records if (line.name, line.thread) == own]
+
+
+@pytest.mark.parametrize("fault", ["refuse", "be_full", "hang"])
+def test_new_calls_stop_retrying_until_one_is_served(client, fault) -> None:
+    began = client.time
+    assert client.fail(getattr(client, fault)) > 1
+    assert 2 <= client.time - began < 6
+    assert client.fail(client.fault) == 1
+    client.fault = client.serve
+    client.acquire()
+    assert client.fail(client.refuse) > 1
+
+
+def test_an_unanswered_probe_keeps_others_back_for_less_than_a_second(client) -> None:
+    client.fail(client.refuse)
+    client.cancel_probe()
+    client.time += 0.5
+    with pytest.raises(Unavailable, match=r"was not sent \(fail_fast_s\): connection refused"):
+        client.acquire()
+    client.time += 0.4
+    client.acquire()
+
+
+def test_probes_that_prove_nothing_do_not_keep_the_breaker_open(client) -> None:
+    client.fail(client.refuse)
+    for _ in range(8):
+        client.time += 0.9
+        client.cancel_probe()
+    client.acquire()
+
+
+def test_a_full_server_serves_reads_and_they_do_not_end_its_outage(client) -> None:
+    client.fail(client.be_full)
+    drive(marks.query_mark(client.session, "key"))
+    assert client.fail(client.be_full) == 1
+    client.cancel_probe()
+    drive(marks.query_mark(client.session, "key"))
+
+
+def test_failures_before_an_idle_time_do_not_count(client) -> None:
+    client.fail(client.refuse)
+    client.time += 10
+    client.fault_ends_at = client.time + 1
+    client.acquire()
+
+
+@pytest.mark.parametrize("fault", ["hang", "lose_races"])
+def test_short_timeouts_and_lost_races_are_no_outage(client, lines, fault) -> None:
+    for _ in range(10):
+        assert client.fail(getattr(client, fault), timeout_s=0.6) > 1
+    assert lines() == []
+
+
+@pytest.mark.parametrize("work", ["renew", "open", "mark"])
+def test_work_that_has_begun_is_still_retried(client, work) -> None:
+    held = client.acquire(turnstile=LOCK)
+    client.fail(client.refuse)
+    client.fault_ends_at = client.time + 3
+    steps = {
+        "renew": lambda: client.session.renew_one(held),
+        "open": lambda: cell.open_cell(client.session, "c", held),
+        "mark": lambda: marks.set_mark(client.session, "key", 60.0),
+    }
+    drive(steps[work]())
+    assert client.time >= client.fault_ends_at
+
+
+def test_a_waiter_in_the_queue_outlasts_an_open_breaker(client) -> None:
+    held = client.acquire(turnstile=LOCK)
+
+    def fail_once_queued(operation, timeout_s):
+        if operation == "renew":
+            client.fault = client.serve
+            drive(client.session.release(held))
+            client.fault = client.refuse
+            client.refuse(operation, timeout_s)
+
+    client.fault = fail_once_queued
+    client.fault_ends_at = client.time + 4
+    client.acquire(turnstile=LOCK)
+    assert client.time >= client.fault_ends_at
+
+
+@pytest.mark.parametrize("fail_fast_s", [2.0, math.inf])
+@pytest.mark.parametrize(("fault", "cause"), [("refuse", "refused"), ("be_full", "memory"), ("hang", "no reply")])
+def test_an_outage_logs_one_warning_and_its_end(client, lines, fail_fast_s, fault, cause) -> None:
+    client.session.outages.fail_fast_s = fail_fast_s
+    for _ in range(3):
+        client.fail(getattr(client, fault), timeout_s=5)
+        client.time += 10
+    client.fault = client.serve
+    client.acquire()
+    client.acquire()
+    warning, end = lines()
+    assert warning.startswith("WARNING")
+    assert warning.endswith(cause)
+    assert end.startswith("INFO")
+
+
+def test_a_blip_logs_nothing(client, lines) -> None:
+    client.fault = client.refuse
+    client.fault_ends_at = client.time + 1.5
+    client.acquire()
+    assert lines() == []
+
+
+@pytest.mark.live
+def test_each_shard_of_a_cluster_has_its_own_breaker(cluster_url) -> None:
+    with holdfast.connect(cluster_url, fail_fast_s=2) as hf:
+        hf.ping()
+        outages = hf.session.outages
+        for number in range(40):
+            outages.note_failure("enter", f"lock:{number}", Unavailable("down"), hf.session.runtime.now(), math.inf)
+        assert len(outages.by_shard) == 3
+        with hf.lock("0"):
+            assert len(outages.by_shard) == 2
+
+
+@pytest.mark.parametrize(("given", "expected"), [(None, 3), (timedelta(seconds=2), 2), (math.inf, math.inf)])
+def test_the_argument_outranks_the_variable_and_is_pickled(given, expected, monkeypatch, tmp_path) -> None:
+    monkeypatch.setenv("HOLDFAST_FAIL_FAST_S", "3")
+    url = f"sqlite:///{tmp_path}/locks"
+    with holdfast.connect(url, fail_fast_s=given) as hf, pickle.loads(pickle.dumps(hf)) as copy:
+        assert copy.session.outages.fail_fast_s == expected
+
+
+@pytest.mark.parametrize("wrong", [0, -1, math.nan, True, "2", None])
+def test_a_wrong_value_is_refused(wrong, monkeypatch) -> None:
+    monkeypatch.setenv("HOLDFAST_FAIL_FAST_S", "soon")
+    with pytest.raises(holdfast.Misuse, match="fail_fast_s"):
+        holdfast.connect("memory://", fail_fast_s=wrong)
