@@ -15,7 +15,7 @@ PARTS: dict[str, tuple[str, ...]] = {
     "core": (),
     "_transport": (
         "connection_pool", "redis/connections", "redis/nodes/", "redis/target", "tls", "urls", "whole_reads",
-        "redis/async_opener", "redis/driver", "redis/openers", "redis/reply_order", "shrinking_pool",
+        "async_opener", "redis/driver", "redis/openers", "redis/reply_order", "shrinking_pool",
     ),
     "engines/common": ("facts", "own_thread"),
     "engines/memory": (),

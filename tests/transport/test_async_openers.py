@@ -8,8 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from holdfast._transport.redis import async_opener as redis_opener
-from holdfast.engines.etcd import async_opener as etcd_opener
+from holdfast._transport import async_opener
 from holdfast.errors import Misuse, Unavailable
 
 
@@ -23,11 +22,10 @@ def handshakes() -> tuple[Any, asyncio.Future[Any], asyncio.Future[Any]]:
     return connect, first, second
 
 
-def test_a_slow_refusal_of_redis_reaches_the_next_caller(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_slow_refusal_reaches_the_next_caller() -> None:
     async def main() -> None:
         connect, first, _ = handshakes()
-        monkeypatch.setattr(redis_opener, "open_connection", connect)
-        opener = redis_opener.AsyncOpener()
+        opener = async_opener.AsyncOpener(connect, Unavailable)
         server = Mock()
         with pytest.raises(Unavailable):
             await opener.open(server, 0.01)
@@ -39,24 +37,23 @@ def test_a_slow_refusal_of_redis_reaches_the_next_caller(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("earlier", ["fresh", "old", "failed"])
-def test_etcd_uses_an_earlier_opening_only_if_it_is_fresh(monkeypatch: pytest.MonkeyPatch, earlier: str) -> None:
+def test_an_earlier_opening_is_used_only_if_it_is_fresh(monkeypatch: pytest.MonkeyPatch, earlier: str) -> None:
     late = Mock(closed=False)
     new = Mock(closed=False)
-    monkeypatch.setattr(etcd_opener, "KEEP_S", 0 if earlier == "old" else 3600)
+    monkeypatch.setattr(async_opener, "KEEP_S", 0 if earlier == "old" else 3600)
 
     async def main() -> object:
         connect, first, second = handshakes()
-        monkeypatch.setattr(etcd_opener, "connect", connect)
-        opener = etcd_opener.MemberOpener(Mock(connect_error=Mock(return_value=Unavailable("timed out"))), 0)
+        opener = async_opener.AsyncOpener(connect, Unavailable)
         with pytest.raises(Unavailable):
-            await opener.open(0.01)
+            await opener.open("server", 0.01)
         if earlier == "failed":
             first.set_exception(Unavailable("cut"))
         else:
             first.set_result(late)
             await asyncio.sleep(0)
         asyncio.get_running_loop().call_later(0.05, second.set_result, new)
-        return await opener.open(30)
+        return await opener.open("server", 30)
 
     assert asyncio.run(main()) is (late if earlier == "fresh" else new)
     assert late.close.called == (earlier == "old")

@@ -168,7 +168,9 @@ class ConnectionPool(Generic[C]):
                 continue  # another thread has borrowed it meanwhile
             usable = self._check(connection, 0.0)
             if usable is not None:
-                self.give_back(usable)
+                self._idle.append(usable)  # `give_back` would count this as a use, and none would ever be spare
+        if self.closed:  # as in `give_back`
+            self.discard_idle()
 
     def close(self) -> None:
         """Close the pool. Connections in use are closed when they are given back."""

@@ -74,14 +74,16 @@ class ShrinkingPool(ConnectionPool[C]):
         ahead_s: float | None = None,
         prefer: C | None = None,
     ) -> T:
-        until = self._now() + timeout_s
+        began = self._now()
+        until = began + timeout_s
         while True:
             try:
                 return super().lend(work, timeout_s, waits, connect_s, ahead_s, prefer)
             except NotOpened as failure:
                 error = failure.error
+            left_s = min(until, began + connect_s) - self._now()  # the caller keeps the rest for other servers
             try:
-                if not self._is_served(min(SERVED_S, (until - self._now()) / 2)):
+                if not self._is_served(min(SERVED_S, left_s / 2)):
                     raise error
             finally:
                 del error  # or it and its traceback would keep each other alive, and the caller's variables too

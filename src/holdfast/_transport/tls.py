@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import ssl
+from collections.abc import Mapping
+
+from .._insides.interruptions import raise_interruption
+
+TLS_OPTIONS = ("ca", "cert", "key", "key_password", "verify")
 
 STRICT_RULES = (
     "Key Identifier",
@@ -15,26 +20,27 @@ STRICT_RULES = (
 """Phrases in OpenSSL's errors about certificates that break RFC 5280. libpq accepts those certificates."""
 
 
-def client_context(
-    *,
-    ca_file: str | None = None,
-    ca_text: str | None = None,
-    cert_file: str | None = None,
-    key_file: str | None = None,
-    key_password: str | None = None,
-    verify: bool = True,
-) -> ssl.SSLContext:
-    """Return a context that trusts the given CAs, or else the system's. Raises `OSError` for an unreadable file.
+def client_context(options: Mapping[str, str | None]) -> ssl.SSLContext:
+    """Return a context for the `TLS_OPTIONS` of a URL. Raises `OSError` for an unreadable file.
 
-    Without ``verify``, neither the server's certificate nor its name is checked.
+    Without a CA, it trusts the system's. With ``verify=no``, neither the server's certificate nor its name is checked.
     """
-    context = ssl.create_default_context(cafile=ca_file, cadata=ca_text)
-    if cert_file is not None:
-        context.load_cert_chain(cert_file, key_file, key_password)
-    if not verify:
+    try:
+        context = ssl.create_default_context(cafile=options.get("ca"))
+        if (cert := options.get("cert")) is not None:
+            context.load_cert_chain(cert, options.get("key"), options.get("key_password"))
+    except OSError as error:
+        raise unreadable("ca=, cert= or key=", error) from None
+    if options.get("verify") == "no":
         context.check_hostname = False  # first, or `ssl` refuses the next line
         context.verify_mode = ssl.CERT_NONE
     return context
+
+
+def unreadable(options: str, error: OSError) -> OSError:
+    """Return an error that names the URL's ``options``. That of `ssl` names no file, and looks like the network's."""
+    raise_interruption(error)
+    return OSError(f"could not read the TLS file given as {options}: {error}")
 
 
 def reason(error: object) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from holdfast._transport.redis.async_opener import AsyncOpener
+from holdfast._transport.async_opener import AsyncOpener
 from holdfast._transport.redis.nodes import async_connections
 from holdfast._transport.redis.target import target_at
 from holdfast.engines.quorum.nodes import QuorumNodes

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import random
 from typing import Any
 
 import pytest
 
+import holdfast.aio
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
@@ -199,6 +202,40 @@ def test_a_round_ends_when_it_is_enough_and_what_comes_late_is_never_taken_for_a
     for number in range(10, 20):
         answers = client.ask({name: [ReadRecords([client.place(b"%d" % number)])] for name in "ab"})
         assert [answers[name][0].records[0].value for name in "ab"] == [b"value %d" % number] * 2
+
+
+def test_connections_become_spare_only_when_a_slow_node_has_their_writes(two: list[RedisServer]) -> None:
+    with contextlib.closing(Asker("sync", named(two))) as client:
+        client.enroll()
+        record = Record(WriteStamp(0, 1, 1), b"v" * 8_000_000)
+        write = WriteRecords(client.map.origin, [(client.place(b"k"), record)])
+        two[1].pause()
+        client.ask({"a": [write], "b": [write]}, answered=1)
+        (connections,) = client.link._pool
+
+        def stays_idle() -> bool:
+            connections.idle_since = -1.0
+            client.link.catch_up()
+            return connections.idle_since == -1.0
+
+        assert not stays_idle()
+        two[1].resume()
+        eventually(stays_idle, PATIENCE_S)
+        answers = client.ask({"b": [ReadRecords([client.place(b"k")], heads=True)]})
+        assert answers["b"][0].records[0].stamp == record.stamp
+
+
+def test_a_store_on_files_needs_no_thread_of_the_loops_executor(tmp_path: Path) -> None:
+    async def main() -> None:
+        executor = ThreadPoolExecutor()
+        executor.shutdown()
+        asyncio.get_running_loop().set_default_executor(executor)
+        nodes = [f"sqlite:///{tmp_path}/{name}.db" for name in "abc"]
+        async with holdfast.aio.ShardedStore(nodes, within_s=PATIENCE_S) as store:
+            await store.set("key", b"value")
+            assert await store.get("key") == b"value"
+
+    asyncio.run(main())
 
 
 def test_a_node_that_hangs_costs_no_more_than_the_round_may_take_and_is_spared_soon(

@@ -14,7 +14,7 @@ import pytest
 import redis
 
 import holdfast
-from holdfast._transport.redis import silence
+from holdfast._transport.redis import driver
 from holdfast._transport.redis.connections import open_connection
 from holdfast._transport.redis.nodes import async_connections, connections
 from holdfast._transport.redis.protocol import pack
@@ -34,7 +34,7 @@ SHORT_S = 0.3
 @pytest.fixture
 def proxies(quorum_session: QuorumServers, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[TcpProxy]]:
     quorum_session.reset()
-    monkeypatch.setattr(silence, "_next_attempt_at", {})
+    driver.gate_of.cache_clear()
     for module in (connections, async_connections):
         monkeypatch.setattr(module, "SILENT_S", 3600.0)  # or a slow test would pass by that limit
     with contextlib.ExitStack() as stack:
@@ -85,7 +85,7 @@ def test_a_handshake_that_outlives_its_attempt_serves_a_later_one(
 def test_a_dead_handshake_delays_no_retry(
     api_name: str, proxies: list[TcpProxy], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in ("opener", "redis.async_opener"):
+    for module in ("opener", "async_opener"):
         monkeypatch.setattr(f"holdfast._transport.{module}.LONGEST_S", 3600.0)
     with pinging(api_name, proxies[0].url) as ping:
         time_out_in_handshake(ping, proxies[:1])

@@ -13,7 +13,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from holdfast._transport.redis import silence
+from holdfast._transport import gate
+from holdfast._transport.redis import driver
 from holdfast._transport.redis.connections import RedisConnection
 from holdfast._transport.redis.protocol import pack
 from holdfast._transport.redis.target import target_at
@@ -48,22 +49,22 @@ def accepted(server: RedisServer) -> int:
 def test_a_hung_server_gets_few_connections_until_it_answers_one(
     server: RedisServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(silence, "ATTEMPT_EVERY_S", 3600.0)
-    monkeypatch.setattr(silence, "_next_attempt_at", {})
+    monkeypatch.setattr(gate, "ATTEMPT_EVERY_S", 3600.0)
+    driver.gate_of.cache_clear()
     before = accepted(server)
     with ThreadPoolExecutor(2) as threads:
         server.pause()
         try:
             ping(server, 0.05)
             patient = threads.submit(ping, server, 60.0)
-            eventually(lambda: any(at > float("-inf") for at in silence._next_attempt_at.values()))
+            eventually(lambda: driver.gate_of(target_at(server.url, False).where)._attempt_at > float("-inf"))
             assert all(isinstance(ping(server, 0.01), Exception) for _ in range(40))
             without_turn = threads.submit(ping, server, 60.0)
         finally:
             server.resume()
         assert not isinstance(patient.result(), Exception)
         assert not isinstance(without_turn.result(), Exception)
-    assert accepted(server) - before <= silence.FREE_ATTEMPTS + 3  # the first, the last, and that for INFO
+    assert accepted(server) - before <= gate.FREE_ATTEMPTS + 3  # the first, the last, and that for INFO
 
 
 def test_a_request_on_a_closed_connection_gets_an_error_as_its_reply(server: RedisServer) -> None:

@@ -23,7 +23,7 @@ from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...model import NEVER_S
 from ..whole_reads import WholeReads
-from . import driver, silence
+from . import driver
 from .protocol import ErrorReply, ReplyParser
 from .reply_order import ReplyOrder
 from .target import RedisTarget
@@ -85,7 +85,7 @@ class RedisConnection:
         self.is_reusable = True
         self._socket_timeout_s = _UNKNOWN_S  # the timeout last set on the socket
         self._replies = ReplyParser()
-        self._ends_silence = silence.is_silent(server.where)  # with its first reply
+        self._ends_silence = driver.gate_of(server.where).is_shut  # with its first reply
 
     def is_fresh(self) -> bool:
         """Return whether the connection is open and has no unread data."""
@@ -149,7 +149,7 @@ class RedisConnection:
 
     def _end_silence(self) -> None:
         self._ends_silence = False
-        silence.end(self.where)
+        driver.gate_of(self.where).answered()
 
     def read(self, timeout_s: float) -> list[Any]:
         """Wait for data that nobody has asked for, and return the replies that it completes. Raises OSError."""
@@ -164,7 +164,7 @@ class RedisConnection:
         self.close()
         raise_interruption(error)  # a time limit's TimeoutError must reach the caller, and not be retried
         if isinstance(error, TimeoutError):
-            silence.begin(self.where)
+            driver.gate_of(self.where).timed_out()
             return outcome_unknown(self.where, f"no reply within {timeout_s:.1f} s")
         return outcome_unknown(self.where, error)
 
@@ -378,6 +378,10 @@ class SharedRedisConnection(WholeReads):
 
 _abandoned: list[SharedRedisConnection] = []
 """Connections of a parent process, kept so that no destructor in the forked child touches the parent's event loop."""
+
+
+def not_opened_in_time(server: RedisTarget) -> Unavailable:
+    return Unavailable(f"no connection to Redis at {server.where}: timed out")
 
 
 @hide_variables

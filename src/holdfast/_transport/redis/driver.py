@@ -20,10 +20,18 @@ from ..._insides.interruptions import raise_interruption
 from ..._util.clock import monotonic, timeout_until
 from ...errors import HoldfastError, Misuse, Unavailable
 from .. import async_dialing, dialing, names
+from ..gate import Gate, connection_gate
 from ..off_loop import off_loop
-from . import silence, twemproxy
+from ..tls import unreadable
+from . import twemproxy
 from .protocol import connection_error
 from .target import Login, RedisTarget
+
+
+@functools.lru_cache(maxsize=1024)
+def gate_of(where: str) -> Gate:
+    """Return the gate that all blocking connections of this process to a server share."""
+    return connection_gate(f"Redis at {where}")
 
 
 @dataclass(slots=True)
@@ -34,9 +42,12 @@ class _Dial:
     host: str = ""
     address: str = ""
 
-    def failed(self, error: Exception, where: str) -> HoldfastError:
+    def failed(self, error: Exception, server: RedisTarget) -> HoldfastError:
         """Return holdfast's error for one of redis-py."""
-        failure = connection_error(error, where)
+        if server.encrypted and isinstance(error.__context__, FileNotFoundError):
+            why = unreadable("ssl_ca_certs=, ssl_certfile= or ssl_keyfile=", error.__context__)
+            return Unavailable(f"no connection to Redis at {server.where}: {why}")
+        failure = connection_error(error, server.where)
         if isinstance(failure, Unavailable):
             # A hung server, or a balancer without one, accepts connections, and would win every race.
             names.pass_over(self.host, self.address)
@@ -61,19 +72,19 @@ def open_socket(server: RedisTarget, timeout_s: float, handshake_s: float) -> An
 
 def _open_socket(server: RedisTarget, login: Login, timeout_s: float, handshake_s: float) -> Any:
     started = monotonic()
-    dial = _Dial(silence.wait_for_turn(server.where, timeout_s))
+    dial = _Dial(gate_of(server.where).wait(timeout_s))
     connection = _new_connection(server, login, dial, handshake_s - (timeout_s - dial.timeout_s))
     try:
         connection.connect()
     except Exception as error:
         # redis-py and valkey-py each have a class of this name.
         if type(error).__name__ == "TimeoutError":
-            silence.begin(server.where)
+            gate_of(server.where).timed_out()
         else:
-            silence.end(server.where)
+            gate_of(server.where).answered()
         if twemproxy.is_suspected(server, error):
             twemproxy.refuse(server, started + timeout_s)
-        raise dial.failed(error, server.where) from error
+        raise dial.failed(error, server) from error
     return redis_connection.take_socket(connection)
 
 
@@ -112,7 +123,7 @@ async def _open_writer(server: RedisTarget, login: Login, timeout_s: float, hand
             raise
         if twemproxy.is_suspected(server, error):
             await off_loop(functools.partial(twemproxy.refuse, server, started + timeout_s))
-        raise dial.failed(error, server.where) from error
+        raise dial.failed(error, server) from error
     return redis_connection.take_writer(connection)
 
 
@@ -143,7 +154,7 @@ def _dial(connection: Any, own_dial: Callable[[Any], socket.socket]) -> socket.s
     try:
         sock = dialing.connect(dial.host, connection.port, dial.timeout_s)
     except names.LookUpTimeoutError as error:
-        # redis-py drops the text of a timeout, and `silence` would blame the server.
+        # redis-py drops the text of a timeout, and the gate would blame the server.
         raise ConnectionError(str(error)) from error
     try:
         dial.address = dialing.peer_of(sock)

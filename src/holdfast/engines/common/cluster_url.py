@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from urllib.parse import unquote
 
+from ..._transport.tls import TLS_OPTIONS
 from ..._transport.urls import is_host, is_port, parse_options
 from ...errors import Misuse, shown
-
-TLS_OPTIONS = ("ca", "cert", "key", "key_password", "verify")
 
 _ESCAPING = "in a password, write / as %2F, ? as %3F and @ as %40"
 

@@ -12,14 +12,15 @@ from collections.abc import Sequence
 from typing import Any
 
 from ..._insides.interruptions import raise_interruption
-from ..._transport.connection_pool import ConnectionPool, NoFreeConnection
+from ..._transport.async_opener import AsyncOpener
+from ..._transport.connection_pool import NoFreeConnection
 from ..._transport.operations import run, run_async
+from ..._transport.shrinking_pool import ShrinkingPool
 from ..._util.clock import monotonic, timeout_until
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable, Unsupported
 from ..common.connector import Connector
-from .async_opener import MemberOpener
-from .connection import EtcdConnection, SharedEtcdConnection
+from .connection import EtcdConnection, SharedEtcdConnection, connect
 from .members import ClusterMembers, MemberAttempts
 from .requests import EtcdRequest
 
@@ -35,8 +36,12 @@ class EtcdCalls:
 
     def __init__(self, members: ClusterMembers) -> None:
         self.members = members
-        self.pool: ConnectionPool[EtcdConnection] = ConnectionPool(
-            MAX_CONNECTIONS, lambda timeout_s: EtcdConnection(members, timeout_s), f"etcd at {members.target.where}"
+        # A member that has died looks like a full one while the next member serves, so a refusal lowers no limit.
+        self.pool: ShrinkingPool[EtcdConnection] = ShrinkingPool(
+            MAX_CONNECTIONS,
+            lambda timeout_s: EtcdConnection(members, timeout_s),
+            f"etcd at {members.target.where}",
+            least_size=MAX_CONNECTIONS,
         )
         members.on_switch = self.pool.discard_idle
         # Reentrant, because a signal handler may call etcd while its own thread holds this lock.
@@ -127,7 +132,9 @@ class AsyncEtcdCalls:
         self._connection: SharedEtcdConnection | None = None
         # With one for all, a task would wait for the attempt on a dead member, and blame the next member for it.
         self._connectors = [Connector[SharedEtcdConnection]("etcd") for _ in members.names]
-        self._openers = [MemberOpener(members, member) for member in range(len(members.names))]
+        self._opener = AsyncOpener[int, SharedEtcdConnection](
+            functools.partial(connect, members), lambda member: members.connect_error(member, TimeoutError())
+        )
         self._handshake = asyncio.Lock()
 
     async def exchange(self, requests: Sequence[EtcdRequest], until: float) -> list[Any]:
@@ -165,7 +172,7 @@ class AsyncEtcdCalls:
         return connection
 
     async def _open(self, member: int, timeout_s: float) -> SharedEtcdConnection:
-        connection = await self._openers[member].open(timeout_s)
+        connection = await self._opener.open(member, timeout_s)
         if member != self.members.current:
             connection.close()
             raise Unavailable(f"no connection to etcd at {self.members.names[member]} in time")
@@ -195,14 +202,12 @@ class AsyncEtcdCalls:
         if self._connection is not None:
             self._connection.close()
             await self._connection.lost
-        for opener in self._openers:
-            await opener.close()
+        await self._opener.close()
 
     def abandon(self) -> None:
         if self._connection is not None:
             self._connection.abandon()
-        for opener in self._openers:
-            opener.abandon()
+        self._opener.abandon()
 
 
 _now = monotonic

@@ -70,6 +70,8 @@ class EtcdConnection:
         self._timeout_s = -1.0  # the socket's current timeout; -1 if none was set yet
         host, port = members.target.hosts[self.member]
         tls = members.target.tls
+        self._gate = members.gates[self.member]
+        timeout_s = self._gate.wait(timeout_s)
         sock: socket.socket | None = None
         try:
             if tls is None:
@@ -83,6 +85,7 @@ class EtcdConnection:
             if sock is not None:
                 sock.close()
             raise_interruption(error)
+            self._gate.failed(error)
             raise members.connect_error(self.member, error) from error
         descriptors.watch_socket(self.sock)
         self._connection = Http2Connection(members.names[self.member].encode(), tls is not None, etcd_metadata)
@@ -128,12 +131,14 @@ class EtcdConnection:
                 if (wait_s := until - monotonic()) <= 0 and not all(call.ended for call in calls):
                     raise TimeoutError
             self.is_reusable = True
+            self._gate.answered()
         except (OSError, NotHttp2) as error:
             failure = error
             dialing.pass_over(self.members.target.hosts[self.member][0], sock)
             self.close()
             # A time limit's TimeoutError must reach the caller, and is no fault of the member.
             raise_interruption(error)
+            self._gate.failed(error)
         if connection.closing:
             self.close()
         target = self.members.target

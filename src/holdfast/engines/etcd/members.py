@@ -10,6 +10,7 @@ from typing import Any, Protocol
 
 from ..._insides.interruptions import raise_interruption
 from ..._transport.dialing import hidden_reason
+from ..._transport.gate import connection_gate
 from ..._transport.names import LookUpTimeoutError, check_server, refuse_guess
 from ..._transport.opener import Opener
 from ..._transport.tls import reason
@@ -49,6 +50,7 @@ class ClusterMembers:
         self.target = target
         self.names = [address_of(host) for host in target.hosts]
         self.openers = [Opener[socket.socket](f"etcd at {name}") for name in self.names]  # for threads, with TLS
+        self.gates = [connection_gate(f"etcd at {name}") for name in self.names]  # for threads
         self.cluster = JoinedCluster(len(self.names), continuity or Continuity())
         # A new client asks a majority in turn. It begins so far back that it ends at the first address, and stays.
         self.current = -(len(self.names) // 2) % len(self.names)

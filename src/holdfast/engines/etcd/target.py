@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from ..._transport.credentials import Credentials
-from ..._transport.tls import client_context
+from ..._transport.tls import TLS_OPTIONS, client_context
 from ...errors import Misuse
-from ..common.cluster_url import TLS_OPTIONS, ClusterUrl, address_of
+from ..common.cluster_url import ClusterUrl, address_of
 
 PORT = 2379
 
@@ -41,20 +41,11 @@ class TlsSettings:
 
     def new_context(self, protocol: str) -> ssl.SSLContext:
         """Create a TLS context for a protocol such as 'h2'. Raises `Misuse` if a certificate file cannot be read."""
-        options = self._options
         try:
-            context = client_context(
-                ca_file=options.get("ca"),
-                cert_file=options.get("cert"),
-                key_file=options.get("key"),
-                key_password=options.get("key_password"),
-                verify=options.get("verify") != "no",
-            )
-            context.set_alpn_protocols([protocol])
-        except (OSError, ssl.SSLError) as error:
-            raise Misuse(
-                f"could not read the TLS file given as ca=, cert= or key= in the etcds:// URL: {error}"
-            ) from None
+            context = client_context(self._options)
+        except OSError as error:
+            raise Misuse(str(error)) from None
+        context.set_alpn_protocols([protocol])
         return context
 
     def _versions(self) -> list[tuple[int, int]]:

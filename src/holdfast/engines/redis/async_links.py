@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable, Generator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from ..._transport.async_opener import AsyncOpener
 from ..._transport.operations import run_async
-from ..._transport.redis.async_opener import AsyncOpener
-from ..._transport.redis.connections import SharedRedisConnection, outcome_unknown
+from ..._transport.redis.connections import SharedRedisConnection, not_opened_in_time, open_connection, outcome_unknown
 from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
 from ..._transport.redis.protocol import Command, WaitCommand
 from ..._transport.redis.target import RedisTarget
@@ -46,7 +46,7 @@ class AsyncRedisLink(ServerLink["AsyncRedisLink", AsyncSubscriber[str]], AsyncRe
         self._now = monotonic
         self._connection = None
         self._connector = Connector[SharedRedisConnection]("Redis")
-        self._opener = AsyncOpener()
+        self._opener = AsyncOpener(open_connection, not_opened_in_time)
         self._next_batch: _Batch | None = None  # the one that requests can still join
         self._batch_turn = asyncio.Lock()
         self._subscriber_lock = asyncio.Lock()

@@ -9,11 +9,12 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
 from ..._runtime.threads import refuse_subinterpreter
+from ..._transport.off_loop import off_loop
 from ..._util.clock import monotonic
+from ..._util.contexts import BackgroundThread
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...model import Turnstile
-from ..common.thread_pool import ThreadPool
 from .links import ZooKeeperLinkBase
 from .target import ZooKeeperTarget
 
@@ -71,10 +72,8 @@ class AsyncZooKeeperLink(ZooKeeperLinkBase):
         self.watcher.unwatch(turnstile)
 
     async def close(self) -> None:
-        thread = ThreadPool(1, "holdfast-zookeeper-close")  # the application may have filled the loop's own executor
-        ended = asyncio.get_running_loop().run_in_executor(thread, self._end_sessions)
-        thread.shutdown(wait=False)
-        await ended
+        # No daemon thread: the sessions must end even if this task is cancelled and the program exits.
+        await off_loop(self._end_sessions, lambda end, name: BackgroundThread(target=end, name=name, daemon=False))
 
 
 def _set_result(future: asyncio.Future[list[Any] | None], replies: list[Any] | None) -> None:

@@ -22,7 +22,7 @@ from ..._util.contexts import BackgroundThread
 from ..._util.messages import get_logger
 from ...continuity import Continuity
 from .connection import HUNG_UP, BufferedSocket, ZooKeeperClient
-from .target import ZooKeeperTarget
+from .target import KAZOO_NAMES, ZooKeeperTarget
 
 # kazoo has no type annotations.
 _retry: Any = import_module("kazoo.retry")
@@ -39,12 +39,8 @@ _HAS_POLL = hasattr(select, "poll")
 
 def _with_tls(sock: socket.socket, hostname: str, options: dict[str, Any]) -> ssl.SSLSocket:
     try:
-        context = client_context(
-            ca_file=options["ca"],
-            cert_file=options["certfile"] or None,
-            key_file=options["keyfile"],
-            key_password=options["keyfile_password"],
-        )
+        given = {name: options[theirs] for name, theirs in KAZOO_NAMES.items()}
+        context = client_context(given | {"cert": given["cert"] or None})
         # kazoo has an option for each of the two checks.
         context.check_hostname = options["check_hostname"]
         context.verify_mode = ssl.CERT_REQUIRED if options["verify_certs"] else ssl.CERT_NONE

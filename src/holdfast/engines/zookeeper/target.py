@@ -9,14 +9,16 @@ from importlib import import_module
 from typing import Any
 from urllib.parse import unquote
 
+from ..._transport.tls import TLS_OPTIONS
 from ...core.locks.options import DEFAULT_TTL_S
 from ...errors import Misuse
-from ..common.cluster_url import TLS_OPTIONS, ClusterUrl, address_of
+from ..common.cluster_url import ClusterUrl, address_of
 from .connection import sasl_and_timeout_s
 
 security: Any = import_module("kazoo.security")
 
 OPTIONS = ("ttl_s", "session_timeout_s", "acl", *TLS_OPTIONS)
+KAZOO_NAMES = {"ca": "ca", "cert": "certfile", "key": "keyfile", "key_password": "keyfile_password"}
 
 PORT = 2181
 MIN_TTL_S = 0.1
@@ -95,8 +97,7 @@ def target_at(url: str) -> ZooKeeperTarget:
     if given.user:
         options["auth_data"] = [("digest", f"{given.user}:{given.password}")]
     if given.has_tls:
-        names = {"ca": "ca", "cert": "certfile", "key": "keyfile", "key_password": "keyfile_password"}
-        options |= {names[name]: value for name, value in given.options.items() if name in names}
+        options |= {KAZOO_NAMES[name]: value for name, value in given.options.items() if name in KAZOO_NAMES}
         verify = given.options.get("verify") != "no"
         options |= {"use_ssl": True, "verify_certs": verify, "check_hostname": verify}
     acls = {"open": security.OPEN_ACL_UNSAFE, "creator": security.CREATOR_ALL_ACL}

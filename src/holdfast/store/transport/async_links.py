@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ..._transport.operations import run_async
 from ..._util import forks
 from ..._util.contexts import in_empty_context
+from ...engines.common.thread_pool import ThreadPool
 from ...errors import HoldfastError, Misuse, Unavailable
 from ..data.map import StoreMap
 from ..data.requests import FetchNewMap, NodeRequest, NodeRequests, Operation, Round
@@ -98,6 +99,8 @@ class AsyncStoreLink:
     def _start(self) -> None:
         self._redis: AsyncNodeConnections[str] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
+        # The application may have filled the loop's own executor.
+        self._threads = ThreadPool(thread_name_prefix="holdfast-sqlite")
         self._closed = False
 
     async def run(self, operation: Operation[T], until: float) -> T:
@@ -156,7 +159,10 @@ class AsyncStoreLink:
         task.add_done_callback(self._tasks.discard)
 
     async def _ask_file(self, progress: AsyncRoundProgress, node: str, requests: Sequence[NodeRequest]) -> None:
-        progress.received(node, await asyncio.to_thread(self._servers.answer, node, requests))
+        if self._closed:  # during the operation
+            progress.received(node, Unavailable("this store is closed"))
+            return
+        progress.received(node, await asyncio.wrap_future(self._threads.submit(self._servers.answer, node, requests)))
 
     async def _connect_and_send(
         self,
@@ -243,6 +249,7 @@ class AsyncStoreLink:
         await asyncio.gather(*tasks, return_exceptions=True)
         if self._redis is not None:
             await self._redis.close()
+        self._threads.shutdown(wait=False)
         self._servers.close()
 
     def abandon(self) -> None:

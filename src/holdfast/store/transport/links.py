@@ -6,9 +6,9 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ..._transport.connection_pool import ConnectionPool
 from ..._transport.operations import run
 from ..._transport.redis.nodes.group import LOST, NOT_CONNECTED, PROGRESS
+from ..._transport.shrinking_pool import ShrinkingPool
 from ..._util import descriptors, forks
 from ..._util.clock import monotonic
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
@@ -163,6 +163,9 @@ class StoreConnections:
             for node, index, reply in self._redis.receive(0.0):
                 if index == PROGRESS and reply:
                     self._servers.health.mark_alive(node)
+            # Closing these connections as spare would drop a slow node's writes unnoticed.
+            if any(connection.unanswered for connection in self._redis.open.values()):
+                self.idle_since = monotonic()
         return True
 
     def close(self) -> None:
@@ -187,7 +190,7 @@ class StoreLink:
     def _start(self) -> None:
         servers = self._servers
         newer_map = self._newer_map
-        self._pool = ConnectionPool(
+        self._pool = ShrinkingPool(
             MAX_CONNECTIONS, lambda timeout_s: StoreConnections(servers, newer_map), "the store's nodes"
         )
 

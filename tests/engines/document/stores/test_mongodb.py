@@ -12,6 +12,7 @@ from unittest import mock
 import pytest
 
 import holdfast
+from holdfast._transport import gate as gates
 from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
 from tests.support.waiting import hand_over
@@ -19,7 +20,6 @@ from tests.support.waiting import hand_over
 pymongo = pytest.importorskip("pymongo")
 stores = pytest.importorskip("holdfast.engines.document.stores.mongodb")
 watches = pytest.importorskip("holdfast.engines.document.stores.mongodb_watch")
-gates = pytest.importorskip("holdfast.engines.document.stores.mongodb_gate")
 servers = pytest.importorskip("holdfast.lab.servers.mongodb")
 
 pytestmark = pytest.mark.live
@@ -52,7 +52,7 @@ def test_a_hung_server_is_given_up_within_seconds_unless_the_url_says_otherwise(
 
 
 def test_while_writes_hang_only_a_few_calls_open_a_connection(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gates, "PROBE_EVERY_S", 3600.0)
+    monkeypatch.setattr(gates, "ATTEMPT_EVERY_S", 3600.0)
     store = stores.MongoStore(client, "hung")
     with mock.patch.object(pymongo.collection.Collection, "update_one") as update:
         update.side_effect = pymongo.errors.NetworkTimeout("timed out")
@@ -62,7 +62,7 @@ def test_while_writes_hang_only_a_few_calls_open_a_connection(client: Any, monke
         assert store.read("x", 60) is None
         with pytest.raises(holdfast.Unavailable, match="was not sent"):
             store.write("x", "text", None, 0.01)
-    store._writes._probe_at = 0.0
+    store._writes._attempt_at = 0.0
     assert store.write("x", "text", None, 60)
     assert store.write("y", "text", None, 60), "one answer opens the gate for all"
 
@@ -76,9 +76,10 @@ def test_a_probe_has_time_for_an_answer(
 ) -> None:
     """Calls follow each other at once, in virtual time. None stands for one that was held back."""
     waits_s: list[float] = []
-    gate = gates.CallGate()
+    gate = gates.Gate("held back")
     monkeypatch.setattr(gates, "monotonic", lambda: sum(waits_s))
-    monkeypatch.setattr(gate._changed, "wait", waits_s.append)
+    monkeypatch.setattr(gates, "time", mock.Mock(sleep=waits_s.append))
+    monkeypatch.setattr(gates, "LOOK_EVERY_S", 0.125)
     gate.timed_out()
 
     def call() -> float | None:

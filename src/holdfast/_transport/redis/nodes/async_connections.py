@@ -9,9 +9,9 @@ from typing import Any, Generic
 
 from ...._util.contexts import in_empty_context
 from ....errors import HoldfastError, Unavailable
+from ...async_opener import AsyncOpener
 from ...tls import reason
-from ..async_opener import AsyncOpener
-from ..connections import SharedRedisConnection
+from ..connections import SharedRedisConnection, not_opened_in_time, open_connection
 from ..protocol import ErrorReply, is_unknown_script
 from .connections import SILENT_S, RequestPacker, allowed_silence_s
 from .group import K, NodeGroup, ServerIdentity
@@ -113,7 +113,7 @@ class AsyncNodeConnections(Generic[K]):
         self.connecting: dict[K, asyncio.Task[HoldfastError | None]] = {}
         self._group = group
         self._open: dict[K, AsyncNodeConnection[K]] = {}
-        self._opener = AsyncOpener()
+        self._opener = AsyncOpener(open_connection, not_opened_in_time)
         self._refusal: HoldfastError | None = None
 
     def get(self, node: K) -> AsyncNodeConnection[K] | None:

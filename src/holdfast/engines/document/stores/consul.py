@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from ...._transport.credentials import Credentials
-from ...._transport.tls import client_context
+from ...._transport.tls import TLS_OPTIONS, client_context
 from ...._transport.urls import BackendUrl
 from ...._util.clock import monotonic, timeout_until
 from ...._util.messages import get_logger
@@ -26,7 +26,6 @@ from .server_store import ServerStore
 
 log = get_logger("holdfast.consul")
 
-TLS_OPTIONS = ("ca", "cert", "key", "verify")
 OPTIONS = (*TLS_OPTIONS, "clock", "dc", "ns")
 
 REPLY_S = 5.0
@@ -243,9 +242,4 @@ class _ConsulAccess(HttpAccess):
         return {"X-Consul-Token": token.secret} if token.secret else {}
 
     def tls(self) -> ssl.SSLContext:
-        return client_context(
-            ca_file=self._options.get("ca"),
-            cert_file=self._options.get("cert"),
-            key_file=self._options.get("key"),
-            verify=self.verifies,
-        )
+        return client_context(self._options)

@@ -17,6 +17,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 from ...._insides.interruptions import raise_interruption
 from ...._transport import dialing, handshakes, http_dialing
+from ...._transport.gate import connection_gate
 from ...._transport.green_sockets import peek, shut_down
 from ...._transport.opener import Opener
 from ...._transport.shrinking_pool import ShrinkingPool
@@ -106,6 +107,7 @@ class HttpClient:
         self.access = access
         self._service = service
         self._opener = Opener[socket.socket](str(self))
+        self._gate = connection_gate(str(self))
         self._pool = self._new_pool()
         self._waiting: set[HttpConnection] = set()
         self._paused_until = 0.0
@@ -119,10 +121,11 @@ class HttpClient:
 
     def _connect(self, timeout_s: float) -> HttpConnection:
         try:
-            return HttpConnection(self._service, self.access, self._opener, timeout_s)
+            return HttpConnection(self._service, self.access, self._opener, self._gate.wait(timeout_s))
         except HoldfastError:
             raise
         except (OSError, http.client.HTTPException) as error:  # a proxy may answer CONNECT with anything
+            self._gate.failed(error)
             raise Unavailable(f"{self} cannot be reached: {reason(error) or type(error).__name__}") from error
 
     def _prepare(self, timeout_s: float) -> None:
@@ -146,7 +149,8 @@ class HttpClient:
                 if waits:
                     self._waiting.add(connection)
                 return self.finish(connection, connection.start(method, path, body, accept, until - monotonic()))
-            except OSError:
+            except OSError as error:
+                self._gate.failed(error)
                 connection.pass_over()
                 connection.close()  # the pool then closes the idle ones too
                 raise
@@ -162,6 +166,7 @@ class HttpClient:
         except http.client.HTTPException as error:
             raise ConnectionError(f"the reply was cut off: {error!r}") from error
         connection.is_reusable = True
+        self._gate.answered()
         if response.will_close:
             connection.close()
         if reply.status >= 400 and reply.pause_s:

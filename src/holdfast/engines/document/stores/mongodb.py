@@ -29,6 +29,7 @@ from pymongo.uri_parser import parse_uri
 from pymongo.write_concern import WriteConcern
 
 from ...._transport.credentials import Credentials
+from ...._transport.gate import Gate
 from ...._transport.names import unresolved
 from ...._transport.urls import BackendUrl
 from ...._util.clock import monotonic, timeout_until
@@ -43,7 +44,6 @@ from ..cleaning import keep_s
 from ..names import LAYOUT_KEY
 from ..store import Document, DocumentWatch, Throttled
 from ..tracers import call_without_new_trace
-from .mongodb_gate import CallGate
 from .mongodb_watch import MongoWatch
 from .server_store import ServerStore, version_of
 
@@ -122,9 +122,10 @@ class MongoStore(ServerStore):
         """The clients from before a fork. Collecting them would close the parent's connections."""
 
     def _open_gates(self) -> None:
+        refusal = "MongoDB has not answered the previous requests in time, so this one was not sent"
         # Reads go on while a server cannot write, so they say nothing about writes.
-        self._reads = CallGate()
-        self._writes = CallGate()
+        self._reads = Gate(refusal)
+        self._writes = Gate(refusal)
         self._connecting = threading.Lock()
         self._connected_at = -math.inf  # when `_connect_slowly` last succeeded
 

@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ....._transport.tls import client_context
 from ....._util import forks
 from ....._util.text_input import read_small_file
 from ....._util.wrappers import unwrapped
@@ -30,7 +29,9 @@ class ClusterAccess(HttpAccess):
 
 def tls_context(ca_file: str | None = None, ca_text: str | None = None, *, verify: bool = True) -> ssl.SSLContext:
     """Return TLS settings that trust the given CAs, or else the system's, by the rules of kubectl."""
-    context = client_context(ca_file=ca_file, ca_text=ca_text, verify=verify)
+    context = ssl.create_default_context(cafile=ca_file, cadata=ca_text)
+    context.check_hostname = verify  # first, or `ssl` refuses the next line
+    context.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE
     # The certificates of many clusters do not follow RFC 5280 in every detail, and their CA may be an intermediate one.
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
     return context

@@ -17,6 +17,7 @@ from ....._insides.interruptions import raise_interruption
 from ....._insides.pymysql_connection import PyMySqlConnection
 from ....._transport import dialing, names
 from ....._transport.connection_pool import IDLE_S
+from ....._transport.tls import unreadable
 from ....._util import descriptors
 from ....._util.clock import monotonic
 from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
@@ -92,7 +93,10 @@ def _log_in(settings: dict[str, Any], timeout_s: float, flags: int) -> Any:
     def connect(password: bytes) -> Any:
         arguments: dict[str, Any] = dict.fromkeys(("connect_timeout", "read_timeout", "write_timeout"), timeout_s)
         arguments |= settings | {"password": password, "defer_connect": True}
-        connection: Any = PyMySqlConnection(**arguments, autocommit=None, charset="utf8mb4", client_flag=flags)
+        try:
+            connection: Any = PyMySqlConnection(**arguments, autocommit=None, charset="utf8mb4", client_flag=flags)
+        except OSError as error:
+            raise unreadable("ssl_ca=, ssl_cert= or ssl_key=", error) from None
         if connection.unix_socket:
             connection.connect()
         else:

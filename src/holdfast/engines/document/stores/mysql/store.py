@@ -15,6 +15,7 @@ import pymysql  # type: ignore[import-untyped]
 from pymysql.constants import ER  # type: ignore[import-untyped]
 
 from ....._transport.credentials import Credentials
+from ....._transport.gate import connection_gate
 from ....._transport.opener import Opener
 from ....._transport.shrinking_pool import ShrinkingPool
 from ....._util.clock import monotonic
@@ -93,6 +94,7 @@ class MySqlStore(ServerStore):
 
     def _start_pool(self) -> None:
         server = f"MySQL at {self.where}"
+        self._gate = connection_gate(server)
         self._opener = Opener[MySqlConnection](server)
         self._pool = ShrinkingPool(MAX_CONNECTIONS, self._connect, server, spare_s=SPARE_S, last_s=LAST_S)
 
@@ -186,7 +188,7 @@ class MySqlStore(ServerStore):
     @hide_variables
     def _log_in(self, timeout_s: float, *, batches: bool = False) -> MySqlConnection:
         """Open a connection with the latest credentials."""
-        open_with = partial(MySqlConnection, where=self.where, table=self.table, timeout_s=timeout_s, batches=batches)
+        open_with = partial(self._open_with, timeout_s=timeout_s, batches=batches)
         credentials = self._credentials
         settings = self._settings if credentials is None else credentials.current
         if self._password is not None:
@@ -198,7 +200,18 @@ class MySqlStore(ServerStore):
                 raise
         return open_with(credentials.current)
 
+    def _open_with(self, settings: dict[str, Any], timeout_s: float, batches: bool) -> MySqlConnection:
+        try:
+            connection = MySqlConnection(settings, self.where, self.table, timeout_s, batches=batches)
+        except HoldfastError as error:
+            of_driver = error.__cause__ or error
+            self._gate.failed(of_driver.__context__)  # PyMySQL raises its error while it handles the socket's
+            raise
+        self._gate.answered()
+        return connection
+
     def _connect(self, timeout_s: float, *, batches: bool = False) -> MySqlConnection:
+        timeout_s = self._gate.wait(timeout_s)
         # A first lock may be taken during an import. In another thread, the application's function would wait for ever
         # if it imported the same module.
         stays_in_thread = self._password is not None and not self.continuity.is_reached
