@@ -34,14 +34,19 @@ class Application:
     def __init__(self, api, url, namespace, is_store, options):
         self.is_async = api == "aio"
         self.is_store = is_store
-        module = holdfast.aio if self.is_async else holdfast
-        if is_store:
-            limits = {"within_s": options["patience_s"]} if "patience_s" in options else {}
-            self.client = module.ShardedStore(url.split(), name=namespace, **limits)
-        else:
-            self.client = module.connect(url, namespace=namespace, **options)
+        self.namespace = namespace
+        self.options = options
+        self.client = self.connect(url)
         self.kept = []
         self.ticks = []
+        self.insisting_s = 30
+
+    def connect(self, url):
+        module = holdfast.aio if self.is_async else holdfast
+        if self.is_store:
+            limits = {"within_s": self.options["patience_s"]} if "patience_s" in self.options else {}
+            return module.ShardedStore(url.split(), name=self.namespace, **limits)
+        return module.connect(url, namespace=self.namespace, **self.options)
 
     async def go(self, result):
         return await result if self.is_async else result
@@ -57,6 +62,20 @@ class Application:
         else:
             lease = await self.go(self.client.lock(name).acquire(timeout_s=timeout_s))
             await self.go(lease.release())
+
+    async def use_at(self, url):
+        self.client = self.connect(url)
+        await self.use("a")
+
+    async def limit_attempts(self, timeout_s):
+        self.insisting_s = timeout_s
+
+    async def insist(self, name):
+        """Call again and again, until a call succeeds."""
+        while True:
+            with contextlib.suppress(holdfast.Unavailable, holdfast.OutcomeUnknown, holdfast.AcquireTimeout):
+                return await self.use(name, timeout_s=self.insisting_s)
+            await self.pause()
 
     async def hold(self):
         self.lease = await self.go(self.client.lock("held").acquire())

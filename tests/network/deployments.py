@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,6 +31,8 @@ class Urls(NamedTuple):
 
     plain: str
     tls: str = ""
+    redis_servers: Sequence[RedisServer] = ()
+    """Those that keep the data."""
 
     @property
     def uncertified(self) -> str:
@@ -47,14 +49,15 @@ def _nodes(ports: list[int]) -> list[str]:
 
 def redis(folder: Path, tls: Tls) -> Iterator[Urls]:
     with RedisServer(folder) as server:
-        yield Urls(_named(server.url), f"rediss://{NAME}:{tls.front(server.port)}?ssl_ca_certs={tls.certificate}")
+        front = f"rediss://{NAME}:{tls.front(server.port)}?ssl_ca_certs={tls.certificate}"
+        yield Urls(_named(server.url), front, [server])
 
 
 def sentinel(folder: Path, tls: Tls) -> Iterator[Urls]:
     with RedisServer(folder) as primary:
         settings = ["resolve-hostnames yes", "announce-hostnames yes", f"monitor named {NAME} {primary.port} 1"]
         with Sentinel(folder, primary.port, 30_000, *(f"sentinel {setting}" for setting in settings)) as watcher:
-            yield Urls(f"redis+sentinel://sentinel.{DOMAIN}:{watcher.port}/named")
+            yield Urls(f"redis+sentinel://sentinel.{DOMAIN}:{watcher.port}/named", redis_servers=[primary])
 
 
 def cluster(folder: Path, tls: Tls) -> Iterator[Urls]:
@@ -62,14 +65,14 @@ def cluster(folder: Path, tls: Tls) -> Iterator[Urls]:
     for number, node in enumerate(nodes.servers):
         node.arguments += ("--cluster-announce-hostname", f"node{number}.{DOMAIN}")
     with nodes:
-        yield Urls(_named(nodes.url))
+        yield Urls(_named(nodes.url), redis_servers=nodes.servers)
 
 
 def quorum(folder: Path, tls: Tls) -> Iterator[Urls]:
     with QuorumServers(folder, *SYNCED, count=3) as nodes:
         plain = ",".join(_nodes([node.port for node in nodes.servers]))
         fronts = ",".join(_nodes([tls.front(node.port) for node in nodes.servers]))
-        yield Urls(f"redis+quorum://{plain}", f"rediss+quorum://{fronts}?ssl_ca_certs={tls.certificate}")
+        yield Urls(f"redis+quorum://{plain}", f"rediss+quorum://{fronts}?ssl_ca_certs={tls.certificate}", nodes.servers)
 
 
 def store(folder: Path, tls: Tls) -> Iterator[Urls]:
@@ -79,6 +82,7 @@ def store(folder: Path, tls: Tls) -> Iterator[Urls]:
         yield Urls(
             " ".join(f"redis://{node}" for node in plain),
             " ".join(f"rediss://{node}?ssl_ca_certs={tls.certificate}" for node in fronts),
+            nodes.servers,
         )
 
 
@@ -160,4 +164,5 @@ def kubernetes(folder: Path, tls: Tls) -> Iterator[Urls]:
 
 _ON_REDIS = (redis, sentinel, cluster, quorum, store)
 _DOCUMENT_STORES = (mysql, mongodb, dynamodb, minio, consul, kubernetes)
+ON_REDIS = {start.__name__ for start in _ON_REDIS}
 DEPLOYMENTS = {start.__name__: start for start in (*_ON_REDIS, postgres, etcd, zookeeper, *_DOCUMENT_STORES)}

@@ -5,14 +5,21 @@ Leases have their default length, since the resolver's and the drivers' timeouts
 
 from __future__ import annotations
 
+import contextlib
+import re
+import string
 import subprocess
 import time
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from tests.network.deployments import DEPLOYMENTS, NAME
+import redis
+
+from tests.network import stand_ins
+from tests.network.deployments import DEPLOYMENTS, NAME, ON_REDIS
 from tests.network.hosts import NAME_SERVER, SERVER, SPARE, Host
 from tests.network.scene import Program, Scene, wait_for
+from tests.network.tls import DOMAIN
 
 TTL_S = 15.0
 AMPLE_S = 30.0
@@ -26,6 +33,16 @@ STORE_START_S = 3.0
 SURVIVED_OUTAGE_S = 17.0
 QUEUEING_S = 3.0
 """The time that a successor gets to join the queue. If it needs longer, the case is only easier to pass."""
+
+CROWD = string.ascii_lowercase
+"""A lock or a key for each of many callers."""
+OPENED_PER_S = {"sync": 5, "aio": 15}
+"""How many connections a hung server may get. The gate allows two, and signals and probes have their own.
+
+A connection that tasks share has no gate. It is replaced whenever one of them times out.
+"""
+IDLE_CONNECTIONS = 5
+"""How many connections to one server an idle client may keep. A cluster's seed needs these, under its two names."""
 
 SIGNS = {"hold": ["on_lost"], "lead": ["is_leader"], "join": ["on_revoked", "owned"], "work": ["cancellation"]}
 """The orders that make a program a holder, and the signs by which it learns that it has to stop."""
@@ -218,6 +235,106 @@ def tls_checks_the_name(scene: Scene) -> None:
     assert error.startswith("Unavailable"), f"with a name that is not certified, the call ended with '{error}'"
 
 
+def missing_certificate_file_is_named(scene: Scene) -> None:
+    url = scene.urls.tls.replace(scene.tls.certificate.name, "typo.pem")
+    program = scene.program(scene.host())
+    error = program.wait(program.begin("use_at", url=url))["error"]
+    assert re.search(r"typo\.pem|TLS file|tlscafile", error), f"the call ended with '{error}'"
+
+
+def refusing_server_is_reported_and_used_again(scene: Scene) -> None:
+    host, program = connected(scene)
+    with stand_ins.refusing(host):
+        _fails_in_time(scene, program, LIMIT_S)
+    program.do("insist", name="d")
+
+
+def hung_server_gets_few_connections(scene: Scene) -> None:
+    host, program = connected(scene)
+    program.do("limit_attempts", timeout_s=1)
+    with stand_ins.hanging(host) as accepted:
+        calls = [program.begin("insist", name=name) for name in CROWD]
+        time.sleep(6)  # until the first requests have timed out, and the gate's free attempts are used
+        began = time.monotonic()
+        before = len(accepted)
+        time.sleep(6)
+        servers = len(scene.urls.redis_servers) or 1
+        per_s = (len(accepted) - before) / servers / (time.monotonic() - began)
+    program.do("limit_attempts", timeout_s=AMPLE_S)  # a busy machine cannot serve so many in a second
+    assert accepted, "the client has never tried a new connection"
+    for call in calls:
+        program.finish(call)
+    if scene.engine not in WITH_BOTO3:
+        assert per_s <= OPENED_PER_S[scene.api], f"{per_s:.1f} connections a second to each server"
+
+
+def _own_redis_servers(scene: Scene) -> list[redis.Redis]:
+    scene.deploy_own_servers()
+    return [scene.stack.enter_context(redis.Redis("127.0.0.1", server.port)) for server in scene.urls.redis_servers]
+
+
+def full_server_lets_a_holder_finish(scene: Scene) -> None:
+    servers = _own_redis_servers(scene)
+    _, program = connected(scene)
+    has_leases = scene.engine in WITH_LEASES
+    if has_leases:
+        program.do("hold")
+    for server in servers:
+        server.config_set("maxmemory", 1)
+    error = program.wait(program.begin("use", name="b", timeout_s=LIMIT_S))["error"]
+    assert "memory" in error, f"the call ended with '{error}'"
+    if has_leases:
+        time.sleep(TTL_S + 1)
+        program.do("release")
+    for server in servers:
+        server.config_set("maxmemory", 0)
+    program.do("insist", name="b")
+
+
+def callers_share_the_last_connections(scene: Scene) -> None:
+    servers = _own_redis_servers(scene) if scene.engine in ON_REDIS else []
+    host, program = connected(scene, patience_s=AMPLE_S)
+    for server in servers:
+        clients = server.info("clients")
+        server.config_set("maxclients", clients["connected_clients"] + clients.get("cluster_connections", 0) + 3)
+    with contextlib.nullcontext() if servers else stand_ins.hanging_up(host):
+        program.use(CROWD)
+
+
+def server_without_connections_is_used_again(scene: Scene) -> None:
+    host, program = connected(scene)
+    with stand_ins.hanging_up(host):
+        host.break_connections()
+        _fails_in_time(scene, program, LIMIT_S)
+    program.do("insist", name="d")
+
+
+def idle_client_gives_connections_back(scene: Scene) -> None:
+    host, program = connected(scene, patience_s=AMPLE_S)
+    host.drop(SERVER)  # so that the calls overlap
+    calls = [program.begin("insist", name=name) for name in CROWD]
+    time.sleep(0.3)
+    host.restore(SERVER)
+    for call in calls:
+        program.finish(call)
+    program.use(CROWD)
+    busy = host.most_connections()
+    wait_for(lambda: host.most_connections() <= IDLE_CONNECTIONS, f"the client to close most of {busy} connections")
+    program.use()
+
+
+def silent_listed_host_is_passed_over(scene: Scene) -> None:
+    if scene.engine in ("quorum", "store"):
+        url = scene.urls.plain.replace(f"node0.{DOMAIN}", SPARE)
+    else:
+        url = re.sub(rf"\w+\.{DOMAIN}(:\d+)", rf"{SPARE}\1,\g<0>,{SERVER}\1", scene.urls.plain, count=1)
+    assert SPARE in url
+    scene.program(scene.host(), url, patience_s=AMPLE_S).use()  # the very first use of a store needs all nodes
+    host = scene.host()
+    host.drop(SPARE)
+    scene.program(host, url).use()
+
+
 class Row(NamedTuple):
     fault: Callable[[Scene], None]
     engines: Collection[str]
@@ -231,6 +348,10 @@ WITH_LEASES = ALL - {"store"}
 WITH_PARTITIONS = WITH_LEASES - {"quorum"}
 WITH_OUR_DIALING = ALL - {"mongodb"}  # PyMongo looks names up and tries their addresses itself
 WITH_TLS = ALL - {"sentinel", "cluster"}  # they announce their own ports, which lead past the front for TLS
+WITH_BOTO3 = {"dynamodb", "minio"}  # it has its own pool, and no gate
+WITH_CA_IN_URL = WITH_TLS - WITH_BOTO3 - {"kubernetes"}
+WITH_SHARING = ON_REDIS | {"postgres", "mysql", "zookeeper"}
+WITH_LISTED_HOSTS = {"sentinel", "cluster", "quorum", "store", "postgres", "etcd"}
 
 # The longest come first, so that all end at about the same time.
 TABLE = (
@@ -241,6 +362,17 @@ TABLE = (
     Row(waiter_survives_an_outage, WITH_LEASES, share={"redis"}),
     Row(hanging_dns_costs_no_lease, WITH_LEASES & WITH_OUR_DIALING),
     Row(dead_connection_costs_no_lease, WITH_LEASES, share={"redis"}),
+    Row(full_server_lets_a_holder_finish, ON_REDIS, share=()),
+    Row(idle_client_gives_connections_back, ALL, ("sync",), share={"etcd", "store"}),
+    Row(idle_client_gives_connections_back, ALL, ("aio",), share=()),
+    Row(hung_server_gets_few_connections, ALL, ("sync",), share={"etcd"}),
+    Row(hung_server_gets_few_connections, ALL, ("aio",), share=()),
+    Row(callers_share_the_last_connections, WITH_SHARING - {"store"}, ("sync",), share=()),
+    Row(callers_share_the_last_connections, WITH_SHARING, ("aio",), share=()),
+    Row(server_without_connections_is_used_again, ALL, share=()),
+    Row(silent_listed_host_is_passed_over, WITH_LISTED_HOSTS, share=()),
+    Row(refusing_server_is_reported_and_used_again, ALL, share={"redis"}),
+    Row(missing_certificate_file_is_named, WITH_CA_IN_URL, share={"etcd"}),
     Row(moved_name_is_followed, ALL),
     Row(dead_idle_connections_cost_no_error, ALL),
     Row(timeout_holds_while_dns_hangs, WITH_LEASES),

@@ -9,6 +9,7 @@ import shutil
 import socket
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -18,6 +19,9 @@ SERVER = "192.0.2.1"
 SPARE = "192.0.2.2"
 """A second address of every server."""
 NAME_SERVER = "192.0.2.53"
+
+ESTABLISHED = "01"
+"""The state of an open connection in /proc/net/tcp."""
 
 # When the first process of a PID namespace ends, the kernel ends all others. So no server outlives the rig.
 UNSHARE = ("unshare", "--net", "--mount", "--propagation=private", "--pid", "--mount-proc", "--fork", "--kill-child")
@@ -29,6 +33,7 @@ table ip rig {
     set dropped { type ipv4_addr . ipv4_addr; }
     set forgotten { type ipv4_addr . inet_service; }
     set broken { type ipv4_addr . inet_service; }
+    map diverted { type ipv4_addr : inet_service; }
     chain from_hosts {
         type filter hook prerouting priority -300;
         ip saddr . ip daddr @dropped drop
@@ -42,6 +47,7 @@ table ip rig {
     }
     chain to_loopback {
         type nat hook prerouting priority -100;
+        ip protocol tcp dnat to 127.0.0.1 : ip saddr map @diverted
         iifname "host*" ip protocol tcp dnat to 127.0.0.1
     }
     chain from_loopback {
@@ -101,10 +107,26 @@ class Host:
         """Answer the next packet of each open connection with a reset."""
         self._change("add", "broken", self._ports())
 
-    def _ports(self) -> list[int]:
+    @contextlib.contextmanager
+    def diverted(self, port: int) -> Iterator[None]:
+        """Lead all new connections of this host to ``port`` on the servers' side."""
+        _run("nft", f"add element ip rig diverted {{ {self.address} : {port} }}")
+        yield
+        _run("nft", f"delete element ip rig diverted {{ {self.address} }}")
+
+    def most_connections(self) -> int:
+        """Return the highest number of open connections to one server."""
+        servers = Counter(remote for _, _, remote, state, *_ in self._sockets() if state == ESTABLISHED)
+        return max(servers.values(), default=0)
+
+    def _sockets(self) -> list[list[str]]:
         _, *rows = Path(f"/proc/{self._pid}/net/tcp").read_text().splitlines()
-        assert rows, "the host has no connection"
-        return [int(local.partition(":")[2], 16) for _, local, *_ in map(str.split, rows)]
+        return [row.split() for row in rows]
+
+    def _ports(self) -> list[int]:
+        sockets = self._sockets()
+        assert sockets, "the host has no connection"
+        return [int(local.partition(":")[2], 16) for _, local, *_ in sockets]
 
     def _change(self, verb: str, name: str, values: Sequence[object]) -> None:
         elements = ", ".join(f"{self.address} . {value}" for value in set(values))

@@ -46,7 +46,9 @@ class Rig:
         return urls
 
     def play(self, case: Case, urls: Urls, folder: Path) -> None:
-        scene = Scene(case.engine, case.api, urls, folder=folder, network=self.network, witness=self.witness)
+        scene = Scene(
+            case.engine, case.api, urls, folder=folder, network=self.network, witness=self.witness, tls=self.tls
+        )
         with scene.stack:
             case.fault(scene)
             scene.check_that_nothing_froze()

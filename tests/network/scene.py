@@ -9,6 +9,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Callable
@@ -16,8 +17,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.network.deployments import Urls
+from tests.network.deployments import DEPLOYMENTS, Urls
 from tests.network.hosts import Host, Network
+from tests.network.tls import Tls
 
 NEVER_S = 60.0
 """What has not happened after this time counts as never."""
@@ -116,8 +118,15 @@ class Scene:
     folder: Path
     network: Network
     witness: Witness
+    tls: Tls
     stack: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
     _programs: list[Program] = field(default_factory=list)
+
+    def deploy_own_servers(self) -> None:
+        """Start servers for this case alone, so that it may change them."""
+        folder = self.stack.enter_context(tempfile.TemporaryDirectory(dir=self.folder.parent))
+        deploy = contextlib.contextmanager(DEPLOYMENTS[self.engine])
+        self.urls = self.stack.enter_context(deploy(Path(folder), self.tls))
 
     def host(self) -> Host:
         return self.stack.enter_context(self.network.host())
