@@ -379,6 +379,25 @@ class SkipsMarks(Protocol):
         ...
 
 
+class Summarizes(Protocol):
+    """An `Engine` that can tell cheaply whether a group or an election has changed. Without this, watches list it."""
+
+    def summary(self, turnstile: Turnstile) -> Request[object]:
+        """Build a request for a small value that changes with the admitted claims, also when one of them expires.
+
+        A mere count is enough for an engine that notices every loss of signals.
+        """
+        ...
+
+
+class Glances(Protocol):
+    """An `Engine` that signals each expiry, and needs further requests to learn how long leases have left."""
+
+    def glance(self, turnstile: Turnstile) -> Request[Snapshot]:
+        """Build a request like `Engine.look`, which gives each claim's whole TTL as its ``remaining_s``."""
+        ...
+
+
 class LendsReading(Protocol):
     """A `BlockingLink` whose signals a waiting thread may read itself. Without this, the link's thread reads all."""
 
@@ -421,6 +440,16 @@ def as_keeping_documents(engine: Engine) -> KeepsDocuments | None:
 def as_skipping_marks(engine: Engine) -> SkipsMarks | None:
     """Return the engine if it is a `SkipsMarks`, and otherwise None."""
     return cast(SkipsMarks, engine) if hasattr(engine, "page_without_marks") else None
+
+
+def as_summarizing(engine: Engine) -> Summarizes | None:
+    """Return the engine if it is a `Summarizes`, and otherwise None."""
+    return cast(Summarizes, engine) if hasattr(engine, "summary") else None
+
+
+def glance_at(engine: Engine, turnstile: Turnstile) -> Request[Snapshot]:
+    """Build the request of `Glances.glance`, or else that of `Engine.look`."""
+    return cast(Glances, engine).glance(turnstile) if hasattr(engine, "glance") else engine.look(turnstile)
 
 
 def reading_of(link: BlockingLink) -> SignalReading | None:

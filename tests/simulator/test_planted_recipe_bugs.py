@@ -83,7 +83,7 @@ BUGS = {
         "hand-over", "requests: left", hand_over, "hand_over", "await asking.withdraw()", "pass"
     ),
     "a leader whose record was replaced is never asked": Bug(
-        "hand-over", "progress", election, "read_state", "record.token >= leader.token", "record.token == leader.token"
+        "hand-over", "progress", election, "_state_of", "record.token >= leader.token", "record.token == leader.token"
     ),
     "an update is not published": Bug(
         "leader-records", "records: outdated", election.Candidacy, "update", "await cells.put(", "("

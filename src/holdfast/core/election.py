@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, get_args
 
 from .._util.pickling import by_name
-from ..contract import Capabilities
+from ..contract import Capabilities, glance_at
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, StaleToken, Unavailable, shown
-from ..model import NEVER_S, ClaimView, Turnstile, check_name
+from ..model import NEVER_S, ClaimView, Snapshot, Turnstile, check_name
 from . import cell as cells
 from . import changes
 from .cell import CellOpening
@@ -300,7 +300,7 @@ async def leader(session: Session, rules: ElectionRules, timeout_s: float | None
 
 async def candidates(session: Session, rules: ElectionRules, timeout_s: float | None) -> list[Candidate]:
     """Return the waiting candidates, the next leader first."""
-    snapshot = await session.call(session.engine.look(rules.turnstile), deadline(session.runtime, timeout_s))
+    snapshot = await session.call(glance_at(session.engine, rules.turnstile), deadline(session.runtime, timeout_s))
     return [Candidate(claim.id, claim.owner, claim.payload, claim.age_s) for claim in snapshot.waiting]
 
 
@@ -316,10 +316,14 @@ async def _read_record(session: Session, turnstile: Turnstile, give_up_at: float
 
 def watch(session: Session, rules: ElectionRules) -> Watch[Leader | None]:
     async def look() -> tuple[Leader | None, float]:
-        state = await read_state(session, rules.turnstile)
+        record = await _read_record(session, rules.turnstile, NEVER_S)  # first, as in `read_state`
+        await listing.refresh()
+        state = _state_of(record, listing.snapshot, session.runtime.wall())
         return state.leader, state.first_end_s
 
-    return Watch(session, rules.turnstile, look)
+    leader_watch = Watch(session, rules.turnstile, look)
+    listing = leader_watch.claims
+    return leader_watch
 
 
 class ElectionState(NamedTuple):
@@ -335,8 +339,12 @@ class ElectionState(NamedTuple):
 async def read_state(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> ElectionState:
     # The record may outlast its leader, so it is read first. The queue then shows whether its writer still leads.
     record = await _read_record(session, turnstile, give_up_at)
-    snapshot = await session.call(session.engine.look(turnstile), give_up_at)
-    leader = _leader_of(snapshot.admitted[0], record, session.runtime.wall()) if snapshot.admitted else None
+    snapshot = await session.call(glance_at(session.engine, turnstile), give_up_at)
+    return _state_of(record, snapshot, session.runtime.wall())
+
+
+def _state_of(record: LeadershipRecord | None, snapshot: Snapshot, wall: float) -> ElectionState:
+    leader = _leader_of(snapshot.admitted[0], record, wall) if snapshot.admitted else None
     end_s = min((claim.remaining_s for claim in snapshot.claims), default=NEVER_S)
     # During a failover, a leader on the old primary can replace the record of the one that stays. That one has begun,
     # or else its campaign is refused.

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar
 
-from ..contract import Engine, Request
+from ..contract import Engine, Request, glance_at
 from ..model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, ClaimView, Fence, Snapshot, Turnstile
 
 T = TypeVar("T")
@@ -37,6 +37,9 @@ class RaisedTokens:
     def _raised(self, reply: Reply) -> Reply:
         return reply._replace(token=self._token(reply.token))
 
+    def _all_raised(self, snapshot: Snapshot) -> Snapshot:
+        return replace(snapshot, claims=tuple(map(self._raised, snapshot.claims)))
+
     def _lowered(self, fence: Fence) -> Fence:
         return fence._replace(token=fence.token - self._above)
 
@@ -48,10 +51,10 @@ class RaisedTokens:
             yield _then(request, lambda statuses: {id: self._raised(status) for id, status in statuses.items()})
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
-        def raised(snapshot: Snapshot) -> Snapshot:
-            return replace(snapshot, claims=tuple(map(self._raised, snapshot.claims)))
+        return _then(self.engine.look(turnstile), self._all_raised)
 
-        return _then(self.engine.look(turnstile), raised)
+    def glance(self, turnstile: Turnstile) -> Request[Snapshot]:
+        return _then(glance_at(self.engine, turnstile), self._all_raised)
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         return _then(self.engine.open(cell, self._lowered(fence)), self._raised)

@@ -5,16 +5,16 @@ A member that crashes stays listed until its lease expires. That is good enough 
 
 from __future__ import annotations
 
-import functools
 import weakref
 from collections import deque
+from dataclasses import replace
 
 from ..._runtime.interface import Mailbox
 from ..._util.messages import get_logger
 from ..._util.pickling import StaysInProcess
-from ...contract import Capabilities
+from ...contract import Capabilities, glance_at
 from ...errors import Misuse, Unsupported, shown
-from ...model import NEVER_S, UNBOUNDED, ClaimView, State, Turnstile, check_name
+from ...model import NEVER_S, UNBOUNDED, ClaimView, Snapshot, State, Turnstile, check_name
 from ..claim_state import ClaimState
 from ..locks.options import check_payload, deadline, ttl_of
 from ..session import Session
@@ -62,38 +62,49 @@ async def join(session: Session, claim_state: ClaimState) -> None:
 
 async def members(session: Session, turnstile: Turnstile, timeout_s: float | None) -> list[Member]:
     """Return the members, in the order in which they joined."""
-    return (await _look(session, turnstile, deadline(session.runtime, timeout_s)))[0]
+    snapshot = await session.call(glance_at(session.engine, turnstile), deadline(session.runtime, timeout_s))
+    return [member_of(claim) for claim in _member_claims(snapshot)]
 
 
 def watch(session: Session, turnstile: Turnstile) -> Watch[list[Member]]:
     """Return a watch of the list of members."""
-    return Watch(session, turnstile, functools.partial(_look, session, turnstile))
+
+    async def look() -> tuple[list[Member], float]:
+        await listing.refresh()
+        claims = _member_claims(listing.snapshot)
+        return [member_of(claim) for claim in claims], min((claim.remaining_s for claim in claims), default=NEVER_S)
+
+    members_watch = Watch(session, turnstile, look)
+    listing = members_watch.claims
+    return members_watch
 
 
-async def _look(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> tuple[list[Member], float]:
-    claims = await _claims(session, turnstile, give_up_at)
-    found = [member_of(claim) for claim in claims]
-    return found, min((claim.remaining_s for claim in claims), default=NEVER_S)
-
-
-async def _claims(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> list[ClaimView]:
-    snapshot = await session.call(session.engine.look(turnstile), give_up_at)
+def _member_claims(snapshot: Snapshot) -> list[ClaimView]:
     return [claim for claim in snapshot.admitted if not claim.weight]
 
 
 class HealthWatch(BackgroundWatch):
-    """Polls a group's members, to detect those that fail. It adds what happens to them to ``events``."""
+    """Polls a group's members, to detect those that fail. It adds what happens to them to ``events``, if any."""
 
-    def __init__(self, session: Session, turnstile: Turnstile, threshold: float, events: deque[MemberEvent]) -> None:
+    def __init__(
+        self, session: Session, turnstile: Turnstile, threshold: float, events: deque[MemberEvent] | None
+    ) -> None:
         # Renewals are the heartbeats. They cannot be seen where one session covers all leases, as on ZooKeeper.
         shows_renewals = session.engine.capabilities.ttl_s is None
-        self.roster = Roster(check_threshold(threshold), shows_renewals)
+        self.roster = Roster(check_threshold(threshold), shows_renewals, session.engine.capabilities.expiry_lag_s)
         self._events = events
         super().__init__(session, turnstile, self._list)
 
     async def _list(self) -> tuple[GroupView, float]:
-        claims = await _claims(self._session, self._turnstile)
-        self._events.extend(self.roster.update(claims, self._session.runtime.now()))
+        # Only fresh times tell a leave from an expiry, and show that a suspect is alive again.
+        if self._events is not None or self.roster.view.suspects:
+            self.claims.invalidate()
+        if await self.claims.refresh(is_timed=True):
+            events = self.roster.update(_member_claims(self.claims.snapshot), self._session.runtime.now())
+            if self._events is not None:
+                self._events.extend(events)
+        else:
+            self.roster.view = replace(self.roster.view, looked_at=self._session.runtime.now())
         return self.roster.view, self.roster.check_in_s
 
 
@@ -125,7 +136,7 @@ class HealthBase(StaysInProcess):
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        self._watch = HealthWatch(session, turnstile, threshold, events=deque(maxlen=0))
+        self._watch = HealthWatch(session, turnstile, threshold, events=None)
         weakref.finalize(self, self._watch.end).atexit = False
 
     def alive(self) -> tuple[Member, ...]:

@@ -56,7 +56,6 @@ class GroupNodes:
     ) -> None:
         check_seconds("grace_s", grace_s)
         self._session = session
-        self._turnstile = turnstile
         self._grace_s = grace_s
         self._publish = publish
         self.watch = BackgroundWatch(session, turnstile, self._look)
@@ -77,7 +76,8 @@ class GroupNodes:
 
     async def _look(self) -> tuple[None, float]:
         session = self._session
-        claims = (await session.call(session.engine.look(self._turnstile))).admitted
+        await self.watch.claims.refresh()
+        claims = self.watch.claims.snapshot.admitted
         members = [claim for claim in claims if not claim.weight]
         # The notice of a draining member may vanish just before the member does.
         self._draining &= {claim.id for claim in members}

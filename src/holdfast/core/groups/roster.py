@@ -119,13 +119,14 @@ class _KnownMember:
 class Roster:
     """The members of a group, and which of them are alive."""
 
-    def __init__(self, threshold: float, shows_renewals: bool) -> None:
+    def __init__(self, threshold: float, shows_renewals: bool, expiry_lag_s: float = 0.0) -> None:
         """Without ``shows_renewals``, every listed member counts as alive."""
         self.view = GroupView()
         self.check_in_s = NEVER_S
         """When to look again. A longer wait could miss a heartbeat, or delay the detection of a failure."""
         self._threshold = threshold
         self._shows_renewals = shows_renewals
+        self._expiry_lag_s = expiry_lag_s
         self._known: dict[str, _KnownMember] = {}
 
     def update(self, claims: Iterable[ClaimView], now: float) -> list[MemberEvent]:
@@ -167,6 +168,7 @@ class Roster:
 
     def _look_in_s(self, now: float) -> float:
         first_end_s = min((known.ends_at - now for known in self._known.values()), default=NEVER_S)
+        first_end_s += self._expiry_lag_s  # a lease may be listed for that long with no time left
         histories = [known.heartbeats for known in self._known.values() if known.heartbeats is not None]
         if not histories:
             return first_end_s

@@ -15,6 +15,7 @@ from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from ...model import NEVER_S, Signal, Turnstile
 from ..session import Session
+from .listing import WatchedClaims
 
 T_co = TypeVar("T_co", covariant=True)
 T = TypeVar("T")
@@ -56,6 +57,7 @@ class Watch(Generic[T]):
         self._session = session
         self._turnstile = turnstile
         self._read = read
+        self.claims = WatchedClaims(session, turnstile)  # for ``read`` to use
         self.mailbox = session.runtime.mailbox()
         self.look_at = 0.0
         self.has_ended = False
@@ -82,6 +84,10 @@ class Watch(Generic[T]):
         runtime = self._session.runtime
         last_error: HoldfastError | None = None
         while not self.has_ended:
+            if runtime.now() < self.claims.rest_until:
+                await self._rest(min(until, self.look_at, self.claims.rest_until))
+                if self.has_ended:
+                    break
             is_last = runtime.now() >= until  # even if signals keep coming
             try:
                 state = await self.look()
@@ -122,11 +128,18 @@ class Watch(Generic[T]):
             return True
         return self._was_read and not isinstance(error, (Misuse, Unsupported, LeaseLost))
 
+    async def _rest(self, until: float) -> None:
+        """Let signals gather, so that one listing answers them all."""
+        session = self._session
+        while session.runtime.now() < until and not self.has_ended and not session.renewer.closing:
+            await self._wait(until)
+
     async def _wait(self, until: float) -> bool:
         """Wait for a signal, and return False if ``until`` passes first."""
         runtime = self._session.runtime
         if await runtime.wait_signal(self.mailbox, until) is None:
             return False
+        self.claims.invalidate()
         while await runtime.wait_signal(self.mailbox, runtime.now()) is not None:
             pass
         return True

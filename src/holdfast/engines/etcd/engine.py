@@ -18,7 +18,7 @@ from ..common.cell_change import PutArguments
 from .cells import check_size
 from .cluster import JoinedCluster
 from .links import AsyncEtcdLink, EtcdLink
-from .listing import list_page, look
+from .listing import list_page, look, summary
 from .queue import space_of
 from .replies import checked
 from .requests import PING
@@ -103,6 +103,12 @@ class EtcdEngine:
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         return _request("look", lambda link: look(link.state, turnstile))
+
+    def glance(self, turnstile: Turnstile) -> Request[Snapshot]:
+        return _request("look", lambda link: look(link.state, turnstile, is_timed=False))
+
+    def summary(self, turnstile: Turnstile) -> Request[object]:
+        return _request("look", lambda link: summary(link.state, turnstile))
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         return _request("open", lambda link: link.cells.open(cell, fence))

@@ -8,7 +8,7 @@ from urllib.parse import unquote
 
 from ..._util.clock import wall
 from ...core import turnstile as rule
-from ...model import ClaimView, Listed, Page, Snapshot, Turnstile, is_named
+from ...model import NEVER_S, ClaimView, Listed, Page, Snapshot, Turnstile, is_named
 from ..common.paging import AFTER_MARKS, span_without_marks
 from .queue import QueuedClaim, parse_key, queue_of
 from .replies import KeyValue, checked
@@ -21,22 +21,28 @@ PAGE = 5000
 LEASES_AT_ONCE = 100
 
 
-def look(state: LinkState, turnstile: Turnstile) -> Operation[Snapshot]:
-    """Read the claims of a turnstile, with the time left on each lease."""
+def summary(state: LinkState, turnstile: Turnstile) -> Operation[object]:
+    """Count the claims of a turnstile. etcd does that in its index, without reading them."""
+    (reply,) = yield [txn([], [get(state.keys_of(turnstile).claims, limit=1, keys_only=True)], reads=True)]
+    return checked(reply).responses[0].total
+
+
+def look(state: LinkState, turnstile: Turnstile, is_timed: bool = True) -> Operation[Snapshot]:
+    """Read the claims of a turnstile. ``is_timed`` adds a request for the time left on each lease."""
     keys = state.keys_of(turnstile)
     (reply,) = yield [txn([], [get(keys.claims)], reads=True)]
     queue = queue_of(checked(reply).responses, keys, reply)
-    leases = list({claim.lease for claim in queue.claims})
+    leases = list({claim.lease for claim in queue.claims}) if is_timed else []
     remaining_s: dict[int, int] = {}
     for start in range(0, len(leases), LEASES_AT_ONCE):
         batch = leases[start : start + LEASES_AT_ONCE]
         replies = yield list(map(time_to_live, batch))
         remaining_s |= {id: checked(reply).ttl_s for id, reply in zip(batch, replies, strict=True)}
-    views = [_view(claim, queue.is_admitted(claim), remaining_s[claim.lease]) for claim in queue.claims]
+    views = [_view(claim, queue.is_admitted(claim), remaining_s.get(claim.lease, NEVER_S)) for claim in queue.claims]
     return Snapshot(turnstile.kind, turnstile.name, queue.capacity_of(turnstile), tuple(views))
 
 
-def _view(claim: QueuedClaim, admitted: bool, lease_remaining_s: int) -> ClaimView:
+def _view(claim: QueuedClaim, admitted: bool, lease_remaining_s: float) -> ClaimView:
     details = claim.details()
     age_s = max(0.0, wall() - details["entered_at"])
     # The etcd lease is shared, and may be longer than this claim's TTL.

@@ -69,11 +69,12 @@ def response_header(message: bytes) -> ResponseHeader:
 class RangeResponse(NamedTuple):
     """The keys that etcd has returned for a read.
 
-    `more` says whether there are further keys beyond the limit.
+    `more` says whether there are further keys beyond the limit. `total` counts those too.
     """
 
     kvs: list[KeyValue]
     more: bool
+    total: int = 0
 
 
 class TxnResponse(NamedTuple):
@@ -95,12 +96,15 @@ class TxnResponse(NamedTuple):
 def _range_response(message: bytes) -> RangeResponse:
     kvs: list[KeyValue] = []
     more = False
+    total = 0
     for field, value in fields(message):
         if field == 2:
             kvs.append(_key_value(value))
         elif field == 3:
             more = bool(value)
-    return RangeResponse(kvs, more)
+        elif field == 4:
+            total = value
+    return RangeResponse(kvs, more, total)
 
 
 def txn_response(message: bytes) -> TxnResponse:

@@ -150,6 +150,9 @@ class PostgresEngine:
 
         return Request("look", (sql.LOOK, (self._key(turnstile.address),)), parse)
 
+    def summary(self, turnstile: Turnstile) -> Request[object]:
+        return Request("look", (sql.SUMMARY, (self._key(turnstile.address),)))
+
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         return Request("open", (sql.OPEN, (self._key(cell), *_fence(fence))), _cell_reply)
 

@@ -83,6 +83,14 @@ LOOK = Statement(
     "look", (BYTEA,), rows=True, sql="SELECT l.*, now - age - token FROM @schema@.now_us() now, @schema@.look($1) l"
 )
 """The last column is how long a claim waited: see `note_admission` in admission.sql."""
+SUMMARY = Statement(
+    "summary",
+    (BYTEA,),
+    sql="""SELECT (SELECT last || ' ' || CASE WHEN next_end > now AND touched <= now AND NOT tied
+      THEN admitted + waiting ELSE (SELECT count(*) FROM @schema@.look($1)) END
+    FROM @schema@.turnstile, @schema@.now_us() now WHERE address = $1)""",
+)
+"""A turnstile's last token and its number of live claims. The claims are read only if one of them may have ended."""
 
 
 def _turnstiles_between(after: str, before: str) -> str:

@@ -304,6 +304,9 @@ class RedisEngine:
             return plain_locks.look(turnstile)
         return Request("look", self._turnstiles.look_call(turnstile), partial(parse_snapshot, turnstile))
 
+    def summary(self, turnstile: Turnstile) -> Request[object]:
+        return Request("look", self._turnstiles.summary_call(turnstile))
+
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         packed = self._keys.pack_cell(cell) + _pack_fence(fence)
         request = Request("open", ScriptCall(cell_scripts.OPEN, 7, packed), parse_cell_reply)

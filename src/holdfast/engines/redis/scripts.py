@@ -158,4 +158,5 @@ LEAVE = Script(read_lua(__name__, "turnstile/leave.lua", *_TABLES, TurnstileLeav
 RENEW = Script(read_lua(__name__, "turnstile/renew.lua", *_TABLES, TurnstileRenew))
 RENEW_AND_COMPACT = Script(read_lua(__name__, "turnstile/renew_and_compact.lua", *_TABLES, TurnstileRenew))
 LOOK = Script(read_lua(__name__, "turnstile/look.lua", *_TABLES, RepliedCapacity))
+SUMMARY = Script(read_lua(__name__, "turnstile/summary.lua", *_TABLES))
 COUNT_CLAIMS = Script(read_lua(__name__, "turnstile/count_claims.lua", *_TABLES, RepliedCapacity))

@@ -87,6 +87,9 @@ class TurnstileCalls:
     def look_call(self, turnstile: Turnstile) -> ScriptCall:
         return ScriptCall(scripts.LOOK, 6, _FIVE_KEYS + self._keys.of_turnstile(turnstile.address).packed)
 
+    def summary_call(self, turnstile: Turnstile) -> ScriptCall:
+        return ScriptCall(scripts.SUMMARY, 6, _FIVE_KEYS + self._keys.of_turnstile(turnstile.address).packed)
+
     def renew(self, batch: Sequence[tuple[Turnstile, Claim]]) -> Request[dict[str, ClaimStatus]]:
         packed = [bulk(b"%d" % (QueueKey.COUNT * len(batch)))]
         packed += [self._keys.pack(turnstile.address) for turnstile, _ in batch]

@@ -22,7 +22,7 @@ from ..common.cell_change import PutArguments
 from .async_links import AsyncZooKeeperLink
 from .cells import check_size
 from .links import ClaimOperation, ZooKeeperLink
-from .listing import list_page, look
+from .listing import list_page, look, summary
 from .losses import ZooKeeperLossBoard
 from .queue import node_name
 from .state import Operation, SessionState
@@ -91,6 +91,9 @@ class ZooKeeperEngine:
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         return _request("look", lambda link: look(link.state, turnstile))
+
+    def summary(self, turnstile: Turnstile) -> Request[object]:
+        return _request("look", lambda link: summary(link.state, turnstile))
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         return _request("open", lambda link: link.cells.open(cell, fence))

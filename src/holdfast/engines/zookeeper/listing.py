@@ -11,12 +11,19 @@ from ..._util.clock import wall
 from ...model import ClaimView, Listed, Page, Snapshot, Turnstile, is_named
 from ..common.paging import names_after
 from .queue import ClaimQueue, QueuedClaim, unquote
-from .requests import GetChildren, GetData, NoNodeError
+from .requests import Exists, GetChildren, GetData, NoNodeError
 from .state import MAX_NODES, Operation, SessionState
 from .turnstile import queue_of, read_queue
 
 PAGE = 500
 """How many queues are in one page of a listing, and in one request."""
+
+
+def summary(state: SessionState, turnstile: Turnstile) -> Operation[object]:
+    """Return the zxid of the last change of a turnstile's claims, or None if it has no znode."""
+    synced, stat = yield [state.sync, Exists(state.turnstile_path(turnstile.address), None)]
+    state.checked(synced, wrote=False)
+    return stat.pzxid if state.checked(stat, wrote=False) else None
 
 
 def look(state: SessionState, turnstile: Turnstile) -> Operation[Snapshot]:

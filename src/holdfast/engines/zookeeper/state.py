@@ -32,7 +32,7 @@ class OwnClaim:
     """A claim of this client."""
 
     __slots__ = ("admitted", "checking", "deletes_parent", "id", "leaving", "note", "parent", "path", "predecessor",
-                 "settled", "token", "turnstile", "waited", "wanted", "watched", "weight")  # fmt: skip
+                 "queue_zxid", "settled", "token", "turnstile", "waited", "wanted", "watched", "weight")  # fmt: skip
 
     def __init__(self, turnstile: Turnstile, id: str, weight: int, parent: str, path: str, token: int) -> None:
         self.turnstile = turnstile
@@ -56,6 +56,7 @@ class OwnClaim:
         self.watched: dict[str, set[OwnClaim]] = {}
         # The claim just ahead, or '' if its release may not be enough, as for a writer behind several readers.
         self.predecessor = ""
+        self.queue_zxid = 0  # the last change of the queue that a candidate's renewal has read
 
     @property
     def name(self) -> str:

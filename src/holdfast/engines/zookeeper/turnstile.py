@@ -318,6 +318,9 @@ class TurnstileOperations:
                 exists = state.checked(found[path], wrote=False) is not None
                 statuses[claim.id] = self._renewed(own, exists, None)
                 continue
+            if own is not None and type(requests[path]) is Exists:
+                statuses[claim.id] = yield from self._renewed_candidate(own, found[path], queues)
+                continue
             if path not in queues:
                 queues[path] = queue_of(found[path], state)
             queue = queues[path]
@@ -345,16 +348,32 @@ class TurnstileOperations:
                 # If each of n members listed the whole group, a round of renewals would cost O(n²).
                 path = own.path
                 requests[path] = Exists(path, None)
+            elif own is not None and own.watched and not own.admitted and turnstile.kind == "election":
+                # The same holds for candidates, which may wait for months.
+                path = parent
+                requests.setdefault(path, Exists(path, None))
             else:
                 path = parent
                 is_unwanted_holder = own is not None and own.admitted and not own.wanted
                 if is_unwanted_holder and state.deliver is not None:
                     # The watch tells the holder when another claim begins to wait.
                     requests[path] = GetChildren(path, self._watcher.children_callback(turnstile))
-                else:
-                    requests.setdefault(path, GetChildren(path, None))
+                elif type(requests.get(path)) is not GetChildren:
+                    requests[path] = GetChildren(path, None)
             plan.append((turnstile, claim, own, path))
         return plan, requests
+
+    def _renewed_candidate(self, own: OwnClaim, stat: Any, queues: dict[str, ClaimQueue]) -> Operation[ClaimStatus]:
+        """Return a waiting candidate's status. Read its queue into ``queues`` only if its ``stat`` shows a change."""
+        if self.state.checked(stat, wrote=False) is None:
+            return self._renewed(own, False, None)
+        is_waiting = self.state.has(own) and not own.admitted and not own.leaving
+        if is_waiting and stat.pzxid == own.queue_zxid:
+            return ClaimStatus(State.WAITING, own.token)
+        if own.parent not in queues:
+            queues[own.parent] = yield from read_queue(own.parent, self.state)
+        own.queue_zxid = stat.pzxid
+        return self._renewed(own, own.name in queues[own.parent].names, queues[own.parent])
 
     def _renewed(self, own: OwnClaim | None, exists: bool, queue: ClaimQueue | None) -> ClaimStatus:
         """Return the status of a renewed claim. ``queue`` is None for a member, of which only the znode was read."""
