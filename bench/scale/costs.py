@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 from unittest import mock
 
 import holdfast
-from holdfast.contract import continuity_of
+from holdfast.contract import continuity_of, glance_at
 from holdfast.engines import resolve
 from holdfast.lab.servers.kubernetes import KubernetesServer
-from holdfast.model import Claim, State, Turnstile
+from holdfast.model import UNBOUNDED, Claim, State, Turnstile
 
 from ..common.server_time import cpu_s, processes_of
 from ..soak.site import Site
@@ -32,6 +32,10 @@ The quotas for reads are higher, and holdfast reads no more often than it writes
 """
 BATCH = 100
 """How many locks a client holds, and renews together, where held locks are counted."""
+FLEET_ENGINES = ("redis", "postgres", "etcd", "zookeeper")
+MEMBERS = 300
+"""The size of the group whose listing is measured on the `FLEET_ENGINES`."""
+GROUP = Turnstile("group", "web", UNBOUNDED, announces=True)
 CLIENTS, ROUNDS, ROUND_S = 8, 5, 0.2
 TTL_S = TIMEOUT_S = 30.0
 
@@ -56,12 +60,20 @@ class Costs(NamedTuple):
     """The growth of the server's private memory with a client. It is rough if the server collects garbage."""
     connections: float
     """Of a client that holds a lock, and has waited for one."""
+    listed_member_s: float | None = None
+    """To list one of a group's `MEMBERS`, where that is measured."""
 
 
 def measure(name: str, rounds: int = ROUNDS, round_s: float = ROUND_S) -> Costs:
     """Start the engine ``name``, such as "redis", and measure its costs."""
     with serving(name) as site, metering(name, site) as busy_s:
-        return costs_of(site, busy_s, rounds, round_s)
+        costs = costs_of(site, busy_s, rounds, round_s)
+        if name not in FLEET_ENGINES:
+            return costs
+        with contextlib.closing(Holder(site.url)) as holder:
+            holder.join(MEMBERS)
+            found = [_round(holder.list_members, busy_s, round_s) for _ in range(1 + rounds)]
+        return costs._replace(listed_member_s=statistics.median(found[1:]) / MEMBERS)
 
 
 def costs_of(site: Site, busy_s: Meter, rounds: int = ROUNDS, round_s: float = ROUND_S) -> Costs:
@@ -125,6 +137,15 @@ class Holder:
             held = Turnstile("lock", name, 1), Claim(claim_id, 1, TTL_S, inbox, "bench")
             assert self._link.call(self._engine.enter(*held, False), TIMEOUT_S).state is State.ADMITTED
             self._held.append(held)
+
+    def join(self, count: int) -> None:
+        inbox = self._link.inbox
+        for number in range(count):
+            claim = Claim(f"{inbox}{self._id_mark}.{number:x}", 0, TTL_S, inbox, "bench", b"web-%d:8080" % number)
+            self._link.call(self._engine.enter(GROUP, claim, False), TIMEOUT_S)
+
+    def list_members(self) -> None:
+        self._link.call(glance_at(self._engine, GROUP), TIMEOUT_S)
 
     def renew(self) -> None:
         for request in self._engine.renew(self._held):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from ..common.tables import brief, table
 from .costs import WRITES_PER_S, Costs
-from .model import capacity
+from .model import capacity, members
 
 PAGE = Path(__file__).parents[2] / "docs" / "choosing.md"
 TITLES = {
@@ -23,11 +23,15 @@ def capacities(found: Mapping[str, Costs]) -> str:
     rows = []
     for name, costs in found.items():
         limits = capacity(name, costs)
-        amounts = [f"{float(f'{round(limit.amount):.2g}'):,.0f}" for limit in limits]
+        amounts = [_rounded(limit.amount) for limit in limits] + [_rounded(members(name, costs))]
         if name == "sqlite":  # its clients share one machine, whose size limits them long before their renewals do
             amounts[0] = "–"
         rows.append([TITLES[name], ", ".join(dict.fromkeys(limit.cause for limit in limits)), *amounts])
-    return table(["engine", "bottleneck", "clients", "held locks", "acquisitions/s"], rows, words=2)
+    return table(["engine", "bottleneck", "clients", "held locks", "acquisitions/s", "members"], rows, words=2)
+
+
+def _rounded(amount: float | None) -> str:
+    return "–" if amount is None else f"{float(f'{round(amount):.2g}'):,.0f}"
 
 
 def details(found: Mapping[str, Costs]) -> str:

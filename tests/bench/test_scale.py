@@ -6,7 +6,7 @@ import pytest
 
 from bench.scale import page, runs
 from bench.scale.costs import Costs, measure
-from bench.scale.model import Limit, capacity
+from bench.scale.model import Limit, capacity, members
 
 COSTS = Costs(
     acquisition_s=1 / 512, renewal_s=1 / 1024, batched_renewal_s=1 / 8192, lock_bytes=1e6, client_bytes=0, connections=2
@@ -17,6 +17,12 @@ def test_the_scarcest_resource_sets_each_limit() -> None:
     assert capacity("postgres", COSTS) == (Limit(50, "connections"), Limit(8000, "memory"), Limit(512, "processor"))
     assert capacity("etcd", COSTS).clients == Limit(5120, "processor")
     assert capacity("s3", COSTS).held_locks == Limit(40960, "write quota")
+
+
+def test_members_are_limited_by_the_square_of_their_number_or_as_clients() -> None:
+    costs = COSTS._replace(listed_member_s=2 / 600**2)
+    assert [members(name, costs) for name in ("redis", "zookeeper", "postgres")] == pytest.approx([600, 200, 50])
+    assert members("s3", COSTS) is None
 
 
 def test_the_page_has_a_row_for_each_engine_and_only_its_figures_are_replaced() -> None:
