@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import multiprocessing
 import time
 import traceback
@@ -15,7 +16,7 @@ from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from threading import Barrier
 
-from holdfast import aio
+from holdfast import LeaseLost, aio
 
 from ..common import machine
 from ..common.tables import table
@@ -46,6 +47,8 @@ class Member:
     async def stop(self, faults: Counter[str]) -> None:
         faults["lost leases"] += await self.membership.wait_lost(0)
         self.ring.close()
+        with contextlib.suppress(LeaseLost):
+            await self.membership.release()
         await self.client.aclose()
 
 
@@ -67,7 +70,7 @@ async def _serve(url: str, size: int, process: int, phases: Barrier) -> Counter[
     await asyncio.to_thread(phases.wait)  # the deploy is over
     await asyncio.sleep(SETTLE_S)
     expected = {f"new-{number}" for number in range(size)}
-    faults["wrong rings"] = sum(set(member.ring) != expected for member in members)
+    faults["wrong rings"] = sum(set(member.ring.nodes) != expected for member in members)
     await asyncio.to_thread(phases.wait)  # all rings are checked
     await asyncio.gather(*(member.stop(faults) for member in members))
     return faults
