@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 import kazoo.client
@@ -142,11 +143,16 @@ class Contender(NamedTuple):
         return f"{self.engine.title}: {self.name}"
 
 
+_with_options = partial(Holdfast, liveness_dir="liveness", fail_fast_s=2)
+
 CONTENDERS = (
     Contender(REDIS, "holdfast", Holdfast),
+    Contender(REDIS, "with options", _with_options),
     Contender(REDIS, "redis-py", RedisPy),
     Contender(POSTGRES, "holdfast", Holdfast),
+    Contender(POSTGRES, "with options", _with_options),
     Contender(POSTGRES, "advisory lock", Advisory),
     Contender(ZOOKEEPER, "holdfast", Holdfast),
+    Contender(ZOOKEEPER, "with options", _with_options),
     Contender(ZOOKEEPER, "kazoo", Kazoo),
 )
