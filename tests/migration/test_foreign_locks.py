@@ -399,3 +399,19 @@ def test_a_cancellation_at_any_moment_leaves_nothing_of_a_redis_lock_that_never_
                 pass
 
     asyncio.run(main())
+
+
+class LockWithAwaitedRelease(asyncio.Lock):
+    async def release(self):
+        super().release()
+
+
+@pytest.mark.parametrize("kind", [asyncio.Lock, LockWithAwaitedRelease])
+def test_an_asyncio_lock_of_an_unknown_library_is_really_acquired_and_released(kind):
+    async def main():
+        old = kind()
+        async with holdfast.aio.connect("memory://") as hf, holdfast.aio.Both(old, hf.lock("x")):
+            assert old.locked()
+        assert not old.locked()
+
+    asyncio.run(main())

@@ -66,6 +66,24 @@ class PlainLock:
         ) from cause
 
 
+class AwaitedLock(PlainLock):
+    """An adapter for a plain lock whose ``acquire`` is a coroutine function. Its ``release`` may be one too."""
+
+    async def acquire(self, timeout_s: float | None) -> bool:
+        # trio's and anyio's locks return None once they are held.
+        acquired = await self.acquire_lock(timeout_s)
+        self.taken = bool(acquired) or (acquired is None and timeout_s is None)
+        return self.taken
+
+    async def release(self) -> None:
+        if await resolve(self.release_lock()) is False:
+            self.raise_lost()
+
+    async def undo(self) -> None:
+        if self.taken:
+            await resolve(self.release_lock())
+
+
 class HoldfastLock(PlainLock):
     """An adapter for a holdfast lock, as on an engine that is being replaced."""
 
@@ -279,4 +297,4 @@ def adapter_for(lock: Any, on_tasks: bool) -> ForeignLease:
     for base in type(inner).__mro__:
         if base.__module__ in ADAPTERS:
             return ADAPTERS[base.__module__](inner)
-    return PlainLock(lock)
+    return AwaitedLock(lock) if on_tasks else PlainLock(lock)
