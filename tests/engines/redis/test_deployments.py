@@ -219,3 +219,14 @@ def test_a_batch_is_split_by_node_and_its_replies_come_back_in_order() -> None:
     with pytest.raises(StopIteration) as done:
         operation.send([[slot_of(body) for body in batch.bodies] for batch in batches])
     assert done.value.value == [slot_of(body) for body in bodies]
+
+
+def test_the_slots_of_a_node_are_collected_again_only_if_the_map_has_changed() -> None:
+    slots = SlotMap(ClusterAddresses((A,), None, ""))  # type: ignore[arg-type]
+    node = [A[0].encode(), A[1]]
+    slots.load([[0, 2, node]], A)
+    collected = slots.slots_of(A)
+    slots.load([[0, 2, node]], A)
+    assert slots.slots_of(A) is collected
+    slots.load([[1, 2, node]], A)
+    assert slots.slots_of(A) == {1, 2}

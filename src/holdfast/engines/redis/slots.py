@@ -192,9 +192,10 @@ class SlotMap:
             replicas[addresses[0]] = len(addresses) - 1
         self._nodes = tuple(nodes)
         # No call stands between the next lines, so no signal handler can find new owners beside the former slots.
-        self._owners = owners
         self.replicas = replicas
-        self._slots_of = {}  # after `_owners`, or `slots_of` in another thread could keep slots of the former map
+        if owners != self._owners:  # each request to a dead node reloads the map, and `slots_of` takes milliseconds
+            self._owners = owners
+            self._slots_of = {}  # after `_owners`, or `slots_of` in another thread could keep slots of the former map
         self._doubtful = set()
         self._continuity.is_reached = True
         self.stale = False
