@@ -17,7 +17,9 @@ from holdfast._runtime.threads import drive
 from holdfast.contract import LostRacesUnwritten
 from holdfast.core import cell
 from holdfast.core.locks import lease
+from holdfast.core.locks.kept_lease import StickyUse
 from holdfast.core.locks.options import QUEUE, LockSpec
+from holdfast.core.locks.sticky import StickyLeases
 from holdfast.core.once import marks
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import Turnstile
@@ -170,6 +172,19 @@ def test_a_waiter_in_the_queue_outlasts_an_open_breaker(client) -> None:
     client.fault_ends_at = client.time + 4
     client.acquire(turnstile=LOCK)
     assert client.time >= client.fault_ends_at
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_callers_of_a_sticky_lock_queue_behind_its_holder_but_not_behind_a_probe(client, is_held) -> None:
+    sticky = StickyLeases(client.session)
+    spec = LockSpec(LOCK, ttl_s=600.0)
+    if is_held:
+        drive(sticky.acquire(StickyUse(), spec, 5))
+    else:
+        sticky._join(StickyUse(), spec, waits=True)
+    client.fail(client.be_full)
+    with pytest.raises(holdfast.HoldfastError, match="not free in time" if is_held else "fail_fast_s"):
+        drive(sticky.acquire(StickyUse(), spec, 5))
 
 
 @pytest.mark.parametrize("fail_fast_s", [2.0, math.inf])

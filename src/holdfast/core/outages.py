@@ -71,8 +71,7 @@ class Outages:
         if outage and (writes or outage.fails_reads):
             now = outage.active_at = self._runtime.now()
             if now < outage.probed_at + SILENT_S:
-                failed = f"{self._engine} has failed for {now - outage.began_at:.1f} s"
-                raise Unavailable(f"{failed}, so this call was not sent (fail_fast_s): {outage.cause}")
+                raise self._refusal(outage)
             outage.probed_at = now
         strand = self._runtime.strand()
         try:
@@ -80,6 +79,16 @@ class Outages:
             return await call()
         finally:
             self.new_calls.pop(strand, None)
+
+    def refuse_if_open(self, address: str) -> None:
+        """Raise `Unavailable` if the breaker is open. This is for a new call that cannot be the probe."""
+        if outage := self.open_breaker(address):
+            outage.active_at = self._runtime.now()
+            raise self._refusal(outage)
+
+    def _refusal(self, outage: _Outage) -> Unavailable:
+        failed = f"{self._engine} has failed for {self._runtime.now() - outage.began_at:.1f} s"
+        return Unavailable(f"{failed}, so this call was not sent (fail_fast_s): {outage.cause}")
 
     def open_breaker(self, address: str) -> _Outage | None:
         """Return the outage for which new calls to ``address`` fail fast, if there is one."""

@@ -85,6 +85,9 @@ class StickyLeases:
         use.life = self.session.new_life()
         try:
             has_turn = self._join(use, spec, waits)
+            if not has_turn and not _is_taken(use.kept_lease):
+                # The user ahead is asking the engine. If that hangs, all threads would pile up behind it.
+                self.session.outages.refuse_if_open(spec.turnstile.address)
             if waits and not has_turn:
                 await self._wait(use, spec, until)
                 has_turn = True
@@ -145,9 +148,8 @@ class StickyLeases:
         kept = use.kept_lease
         strand = self.session.runtime.strand()
         while (ahead := kept.user) is not None and ahead is not use:
-            claim_state = kept.claim_state
-            is_taken = claim_state is not None and (claim_state.admitted or claim_state.footprint.waited)
-            if is_taken or strand in ahead.users:  # a signal handler cannot wait for the code that it has interrupted
+            # A signal handler cannot wait for the code that it has interrupted.
+            if _is_taken(kept) or strand in ahead.users:
                 return True
             if self.now() >= give_up_at:
                 engine = self.session.engine.capabilities.engine
@@ -240,6 +242,12 @@ class StickyLeases:
 
     def _forget(self, kept: KeptLease) -> None:
         self._kept.pop(kept.key, None)
+
+
+def _is_taken(kept: KeptLease) -> bool:
+    """Return whether the engine has said that this client or another holds the lock."""
+    claim_state = kept.claim_state
+    return claim_state is not None and (claim_state.admitted or claim_state.footprint.waited)
 
 
 def _lasts(claim_state: ClaimState, now: float) -> bool:
