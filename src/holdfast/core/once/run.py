@@ -123,14 +123,17 @@ class Run:
             with contextlib.suppress(HoldfastError):
                 await write()
 
-        try:
+        async def keep_trying() -> None:
             while True:
                 try:
-                    return await self.reporting_outage(write)
+                    return await write()
                 except (Unavailable, OutcomeUnknown):
                     if lease.ended or runtime.now() >= give_up_at:
                         raise
                 await runtime.sleep(PAUSE_S)
+
+        try:
+            await self.reporting_outage(keep_trying)
         except HoldfastError as error:
             raise OutcomeUnknown(f"{self._name!r} has run, but a duplicate may not learn that: {error}") from error
         except GeneratorExit:  # a coroutine that is being closed cannot await
