@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from holdfast import AcquireTimeout, OutcomeUnknown, Unavailable, testing
+from holdfast.hooks.event import ENDING
 from tests.support.lease_lives import Observed
 
 CALLS: dict[str, Callable[[Any], object]] = {
@@ -63,12 +64,15 @@ def test_a_record_that_cannot_be_written_is_an_outage_but_an_error_of_the_work_i
         assert outages(observed) == 0
         with pytest.raises(OutcomeUnknown):
             hf.once("x").call(lambda: bool(hf.engine.unavailable()))
-        assert outages(observed) > 0
+        assert outages(observed) == 1
 
 
 WORKER = """
-import threading, holdfast
-hf = holdfast.connect("memory://", hooks=[lambda event: print(event.kind, flush=True)])
+import logging, threading, holdfast, holdfast.hooks
+log = logging.getLogger("holdfast.lease")
+log.setLevel(logging.DEBUG)
+log.addFilter(lambda record: print(record.holdfast_event, flush=True))
+hf = holdfast.connect("memory://", hooks=[holdfast.hooks.log_events])
 leads = threading.Event()
 def lead():
     with hf.election("scheduler", ttl_s=3600).campaign():
@@ -79,5 +83,22 @@ leads.wait()
 """
 
 
-def test_a_process_that_exits_while_a_thread_leads_reports_no_loss() -> None:
+def test_a_process_that_exits_while_a_thread_leads_logs_no_loss() -> None:
     assert subprocess.check_output([sys.executable, "-c", WORKER], text=True).split() == ["held", "released"]
+
+
+@pytest.mark.parametrize(("why", "losses"), [(ENDING, 0), ("it expired", 1)])
+def test_metrics_count_no_loss_for_an_exit(why: str, losses: int) -> None:
+    events: list[Any] = []
+    with testing.client(hooks=[events.append]) as hf:
+        hf.lose(hf.lock("x").acquire())
+    held, lost = events
+    observed = Observed()
+    for hook in observed.hooks:
+        hook(held)
+        hook(lost._replace(why=why))
+    samples = [sample for metric in observed.registry.collect() for sample in metric.samples]
+    counts = [sample for sample in samples if sample.name == "holdfast_lease_events_total"]
+    assert sum(count.value for count in counts if count.labels["event"] == "lost") == losses
+    points = observed.points("holdfast.lease.events")
+    assert sum(point.value for point in points if point.attributes["holdfast.event"] == "lost") == losses

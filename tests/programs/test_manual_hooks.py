@@ -77,3 +77,27 @@ def test_a_hold_is_a_child_of_the_callers_span():
     hold, charge = spans.get_finished_spans()
     assert (hold.name, hold.attributes["holdfast.name"]) == ("hold lock", "invoice:42")
     assert hold.parent.span_id == charge.context.span_id
+
+
+@pytest.mark.since("0.3.0")
+def test_a_hook_learns_that_the_exit_has_cut_a_threads_work_short(script):
+    source = """
+        import threading, holdfast
+        hf = holdfast.connect(hooks=[lambda event: print(event.kind, flush=True)])
+        began = threading.Event()
+        def work():
+            with hf.lock("report", ttl_s=3600):
+                began.set()
+                threading.Event().wait()
+        threading.Thread(target=work, daemon=True).start()
+        began.wait()
+    """
+    assert script(source).split() == ["held", "lost"]
+
+
+@pytest.mark.since("0.3.0")
+def test_work_that_is_recorded_after_an_outage_has_not_given_up():
+    events = []
+    with testing.client(hooks=[events.append]) as hf:
+        hf.once("charge", ttl_s=600).call(lambda: bool(hf.engine.unavailable(times=30)))
+    assert [event.kind for event in events] == ["held", "released"]

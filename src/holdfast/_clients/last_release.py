@@ -23,11 +23,11 @@ from ..contract import Engine, Request
 from ..core.claim_rules import Effects
 from ..core.claim_state import ClaimState
 from ..core.locks.lease import LeaseBase
-from ..core.renewal.registry import ENDING
 from ..core.renewal.releases import AT_ONCE
 from ..core.renewal.renewer import CLOSED
 from ..core.session import Session
 from ..errors import Misuse
+from ..hooks.event import ENDING
 from . import open_sessions
 
 PATIENCE_S = 2.0
@@ -92,8 +92,9 @@ def _tell_all(
         must_be_told = is_in_use(claim_state) or (claim_state.on_lost and id(claim_state.on_lost) in passed_on)
         if not must_be_told:
             continue
+        reason = f"{why}, and the lease had expired" if why == ENDING and claim_state.is_over(now) else why
         # The renewer must not free the lock while the callbacks run. The caller does that afterwards.
-        if effects := claim_state.revoke(now, now + TELL_S + PATIENCE_S, why):
+        if effects := claim_state.revoke(now, now + TELL_S + PATIENCE_S, reason):
             revoked.effects.append((claim_state, effects))
             # The renewer may take callbacks from this list too. With `pop`, each is called only once.
             with contextlib.suppress(IndexError):

@@ -53,6 +53,7 @@ ONLY_BEFORE_HELD = ("waiting", "held_back")
 ONLY_WHILE_HELD = ("renewed", "wanted")
 
 OUTAGE = "engine unavailable: "
+ENDING = "this process is ending"
 
 
 class Event(NamedTuple):
@@ -125,6 +126,11 @@ class Event(NamedTuple):
     def is_outage(self) -> bool:
         """Whether this is a ``gave_up`` because the engine was unavailable, and not because the lock was busy."""
         return self.why.startswith(OUTAGE)
+
+
+def as_monitored(event: Event) -> Event:
+    """Return an event as logs and metrics show it: a valid lease that ends with its process is no cause for alarm."""
+    return event._replace(kind="released") if event.kind == "lost" and event.why == ENDING else event
 
 
 class HeldBackEvent(Event):

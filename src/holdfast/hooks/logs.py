@@ -6,7 +6,7 @@ import logging
 
 from .._printable import printable
 from .._util.messages import get_logger
-from .event import Event
+from .event import Event, as_monitored
 from .route_event import RouteEvent
 
 log = get_logger("holdfast.lease")
@@ -42,6 +42,8 @@ def log_events(event: Event | RouteEvent) -> None:
 
     A `RouteEvent` goes to ``holdfast.route``: ``avoided`` and ``kept`` at WARNING, other changes of nodes at INFO.
     """
+    if isinstance(event, Event):
+        event = as_monitored(event)
     level = LEVELS.get(event.kind, logging.DEBUG)
     if isinstance(event, RouteEvent):
         route_log.log(level, "%s: %s %s %s", event.name or "router", event.kind, event.node, event.why)

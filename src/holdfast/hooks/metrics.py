@@ -13,7 +13,7 @@ from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histo
 
 from .._util import forks
 from ..errors import Misuse
-from .event import ENDS, KINDS, CountsInside, Event, HearsHeldBack
+from .event import ENDS, KINDS, CountsInside, Event, HearsHeldBack, as_monitored
 from .route_event import AVOIDS, ROUTE_KINDS, RouteEvent
 from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
@@ -143,6 +143,7 @@ class Prometheus(HearsHeldBack, CountsInside):
         if isinstance(event, RouteEvent):
             self._count_route_event(event)
             return
+        event = as_monitored(event)
         key = self._keys(event)
         series = self._series.get(key) or self._make(key)
         kind = event.kind

@@ -17,7 +17,7 @@ from opentelemetry.trace import Span, Status, StatusCode, TracerProvider, get_tr
 
 from .._util import clock, forks
 from .._version import __version__
-from .event import ENDS, KINDS, NOT_HELD, CountsInside, Event, HearsHeldBack
+from .event import ENDS, KINDS, NOT_HELD, CountsInside, Event, HearsHeldBack, as_monitored
 from .route_event import AVOIDS, RouteEvent
 from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
@@ -91,6 +91,7 @@ class OpenTelemetry(HearsHeldBack, CountsInside):
             self._routes.add(1, {"holdfast.name": event.name, "holdfast.event": event.kind})
             self._avoided.add(AVOIDS.get(event.kind, 0), {"holdfast.name": event.name})
             return
+        event = as_monitored(event)
         self._measure(event)
         self._trace(event)
 

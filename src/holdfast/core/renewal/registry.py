@@ -34,8 +34,6 @@ Each client draws its share once. So it renews its leases together, and at other
 renews sooner: see `claim_state.LEADERS_SHARE`.
 """
 
-ENDING = "this process is ending"
-
 _LAST_EVENTS: dict[str, EventKind] = {
     "released": "released",
     "lost": "lost",
@@ -333,11 +331,8 @@ class ClaimRegistry(ABC):
         else:
             claim_state.context = None
         if claim_state.life is not None:
-            # An ending process tells its threads of a loss only to stop them. It gives a valid lease up by itself.
-            is_clean_exit = claim_state.why == ENDING and not claim_state.is_over(self.runtime.now())
-            ended = "released" if is_clean_exit else claim_state.ended
-            is_handed_over = ended == "released" and claim_state.footprint.wanted
-            claim_state.report("handed_over" if is_handed_over else _LAST_EVENTS[ended], claim_state.why)
+            is_handed_over = claim_state.ended == "released" and claim_state.footprint.wanted
+            claim_state.report("handed_over" if is_handed_over else _LAST_EVENTS[claim_state.ended], claim_state.why)
 
     def _tell(self, claim_state: ClaimState) -> None:
         lease = f"{claim_state.turnstile.address} (token {claim_state.token})"
