@@ -39,6 +39,7 @@ class Gate:
         self._refusal = refusal
         self._free_attempts = free_attempts
         self._attempt_at = -math.inf
+        self._last_timeout_s = math.inf  # of the attempt that had the last turn
 
     def timed_out(self) -> None:
         self.is_shut = True
@@ -63,7 +64,11 @@ class Gate:
         least_s = max(timeout_s / 2, min(timeout_s, LEAST_ATTEMPT_S))
         while self.is_shut:
             now = monotonic()
-            if now >= self._attempt_at and left_s >= least_s:
+            # A slow server fails all hasty attempts. If those took every turn, a renewal would get none, although it
+            # could succeed. So a more patient attempt takes the next turn early.
+            early_s = ATTEMPT_EVERY_S if timeout_s > 2 * self._last_timeout_s else 0.0
+            if now >= self._attempt_at - early_s and left_s >= least_s:
+                self._last_timeout_s = timeout_s
                 earliest = now - (self._free_attempts - 1) * ATTEMPT_EVERY_S
                 self._attempt_at = max(self._attempt_at, earliest) + ATTEMPT_EVERY_S
                 break
