@@ -398,6 +398,18 @@ class Glances(Protocol):
         ...
 
 
+class FindsVacancies(Protocol):
+    """An `Engine` on which a rate limit's size adds no cost. Without this, `retry_after_s` reads all permits."""
+
+    def vacancy(self, turnstile: Turnstile, unqueued: int) -> Request[tuple[int, float]]:
+        """Build a request for how many callers are ahead of a new one, and the seconds until its permit is next free.
+
+        All claims weigh 1. Those ahead are the waiters and ``unqueued`` more. They take the permits in the order in
+        which these become free, round after round. For a free permit, the time is 0 or less.
+        """
+        ...
+
+
 class LendsReading(Protocol):
     """A `BlockingLink` whose signals a waiting thread may read itself. Without this, the link's thread reads all."""
 
@@ -450,6 +462,11 @@ def as_summarizing(engine: Engine) -> Summarizes | None:
 def glance_at(engine: Engine, turnstile: Turnstile) -> Request[Snapshot]:
     """Build the request of `Glances.glance`, or else that of `Engine.look`."""
     return cast(Glances, engine).glance(turnstile) if hasattr(engine, "glance") else engine.look(turnstile)
+
+
+def as_finding_vacancies(engine: Engine) -> FindsVacancies | None:
+    """Return the engine if it is a `FindsVacancies`, and otherwise None."""
+    return cast(FindsVacancies, engine) if hasattr(engine, "vacancy") else None
 
 
 def reading_of(link: BlockingLink) -> SignalReading | None:

@@ -8,22 +8,29 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import dataclass
+from functools import cache, partial
 
-from ..contract import Capabilities
+from .._util.messages import get_logger
+from ..contract import Capabilities, Engine, as_finding_vacancies
 from ..errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, RateLimited, Unsupported, shown
 from ..model import NEVER_S, UNBOUNDED, Turnstile, check_name
 from .claim_state import ClaimState
-from .crowds import questions
+from .crowds.lobby import LEAST_AT_ONCE
 from .locks import detaching
 from .locks import lease as leases
 from .locks.options import QUEUE, check_ttl, lock_deadline, timeout_until
 from .session import Session
+
+log = get_logger("holdfast.lock")
 
 PREFIX = "semaphore:rate:"
 """The start of the address of each rate limit."""
 
 MOST_READ = 200
 """The most calls that a refusal reads. A flood of refusals must not overload the engine."""
+
+PRACTICAL_CALLS = 500
+"""The largest limit that suits an engine on which a call reads all permits."""
 
 ESTIMATE_LASTS_S = 0.5
 """Under overload, refusals share one estimate of the time to retry for this long."""
@@ -60,6 +67,22 @@ def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimi
     return RateLimitRules(Turnstile("semaphore", stored_name, calls), per_s)
 
 
+def warn_if_large(engine: Engine, calls: int) -> None:
+    """Log a warning if a limit of ``calls`` is too large for the engine, once for each kind of engine."""
+    if calls > PRACTICAL_CALLS and as_finding_vacancies(engine) is None and engine.capabilities.scope != "process":
+        _warn_once(engine.capabilities.engine)
+
+
+@cache
+def _warn_once(engine: str) -> None:
+    log.warning(
+        "a rate limit of more than %d calls is slow on the %s engine, and may fail as it fills: "
+        "divide calls and per_s by the same number, or use Redis or PostgreSQL",
+        PRACTICAL_CALLS,
+        engine,
+    )
+
+
 def _new_permit(session: Session, rules: RateLimitRules) -> ClaimState:
     return session.new_claim_state(rules.turnstile, 1, rules.per_s, renews=False, guards=False)
 
@@ -83,7 +106,7 @@ async def _refusal(session: Session, rules: RateLimitRules) -> RateLimited:
     lobby = session.lobbies.get(rules.turnstile.address)
     if lobby is not None and now < min(lobby.overload.until, lobby.estimated_at + ESTIMATE_LASTS_S):
         after_s = lobby.estimated_wait_s or after_s
-    elif rules.turnstile.capacity <= MOST_READ:
+    elif rules.turnstile.capacity <= MOST_READ or as_finding_vacancies(session.engine) is not None:
         if lobby is not None:
             lobby.estimated_at = now
         with contextlib.suppress(HoldfastError):
@@ -97,18 +120,24 @@ async def _refusal(session: Session, rules: RateLimitRules) -> RateLimited:
 
 async def retry_after_s(session: Session, rules: RateLimitRules, give_up_at: float = NEVER_S) -> float:
     """Return when a permit is free for a new caller, if each present waiter takes one as soon as it can."""
-    queue = await questions.look(session, rules.turnstile, give_up_at)
-    calls = rules.turnstile.capacity
-    lag_s = session.engine.capabilities.expiry_lag_s
-    lobby = session.lobbies.get(rules.turnstile.address)
+    find = partial(_find_vacancy, session, rules.turnstile)
+    ahead, free_in_s = await session.vacancies.ask(rules.turnstile, LEAST_AT_ONCE, find, give_up_at)
+    # The waiters use up all permits for so many whole periods, and then the first ones that become free.
+    periods = ahead // rules.turnstile.capacity
+    return periods * (rules.per_s + session.engine.capabilities.expiry_lag_s) + max(0.0, free_in_s)
+
+
+async def _find_vacancy(session: Session, turnstile: Turnstile, give_up_at: float) -> tuple[int, float]:
+    """Return the result of `FindsVacancies.vacancy`. On an engine that lacks it, read all permits."""
+    lobby = session.lobbies.get(turnstile.address)
     unqueued = max(0, len(lobby.inside) - len(lobby.places)) if lobby else 0
-    # The waiters use up all permits for so many whole periods, and then the first `place` that become free.
-    periods, place = divmod(len(queue.waiting) + unqueued, calls)
-    # The new caller gets the next permit. Count it from the last to become free, since unused ones are not listed.
-    from_last = calls - 1 - place
-    ends = sorted((claim.remaining_s + lag_s for claim in queue.admitted), reverse=True)
-    free_in_s = max(0.0, ends[from_last]) if from_last < len(ends) else 0.0
-    return periods * (rules.per_s + lag_s) + free_in_s
+    if (engine := as_finding_vacancies(session.engine)) is not None:
+        return await session.call(engine.vacancy(turnstile, unqueued), give_up_at)
+    queue = await session.call(session.engine.look(turnstile), give_up_at)
+    ahead = len(queue.waiting) + unqueued
+    ends = sorted(claim.remaining_s + session.engine.capabilities.expiry_lag_s for claim in queue.admitted)
+    rank = len(ends) - turnstile.capacity + ahead % turnstile.capacity
+    return ahead, ends[rank] if rank >= 0 else 0.0
 
 
 async def take(session: Session, rules: RateLimitRules) -> bool:

@@ -113,7 +113,9 @@ class Client(ClientBase):
             from ..core import rate_limit
             from .rate_limit import RateLimit
 
-        return RateLimit(self, rate_limit.rules(self.capabilities, name, calls, in_seconds(per_s)))
+        rules = rate_limit.rules(self.capabilities, name, calls, in_seconds(per_s))
+        rate_limit.warn_if_large(self._engine, calls)
+        return RateLimit(self, rules)
 
     def once(
         self,

@@ -8,6 +8,22 @@
 -- the files in `_REPLACEABLE` (see `extension` in schema.py). After a change of what one of them does, add the next
 -- function after `revision_7`.
 
+-- Members of a group weigh nothing. The condition also keeps the planner from choosing this index for other queries.
+CREATE INDEX IF NOT EXISTS claim_ends ON @schema@.claim (turnstile, ends) WHERE weight > 0;
+
+-- Return when a holder's lease ends, where `p_rank` 0 is the first to end.
+CREATE OR REPLACE FUNCTION @schema@.holder_end(queue @schema@.turnstile, p_rank bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+  IF least(queue.admitted, queue.load) > SqlLimit.FEW_HOLDERS THEN
+    -- `next_end` skips the dead rows of former claims, and the `+ 0` rules out the primary key.
+    RETURN (SELECT ends FROM @schema@.claim WHERE turnstile = queue.id AND weight > 0 AND ends >= queue.next_end
+      AND token + 0 <= queue.frontier ORDER BY ends OFFSET p_rank LIMIT 1);
+  END IF;
+  RETURN (SELECT ends FROM @schema@.claim WHERE turnstile = queue.id AND token >= queue.first
+    AND token <= queue.frontier ORDER BY ends OFFSET p_rank LIMIT 1);
+END $$;
+
 -- Return the status of the claim with the token `p_token`. SqlReply describes the format.
 --
 -- A waiter with n waiters ahead of it checks when the nearest of them expires, or when n + 1 holders have expired.
@@ -32,8 +48,7 @@ BEGIN
   check_at := previous.ends;
   -- An absent waiter does not notice that a holder has expired, so the waiter behind it has to.
   IF previous.token > queue.frontier AND @schema@.is_absent(previous.inbox, previous.token) THEN
-    SELECT least(check_at, greatest(min(ends), now + Micros.LEAST_CHECK)) INTO check_at FROM @schema@.claim
-      WHERE turnstile = queue.id AND token >= queue.first AND token <= queue.frontier;
+    check_at := least(check_at, greatest(@schema@.holder_end(queue, 0), now + Micros.LEAST_CHECK));
   END IF;
   IF queue.admitted > 1 THEN
     SELECT count(*) INTO waiters_ahead FROM (
@@ -41,9 +56,7 @@ BEGIN
       ORDER BY token LIMIT SqlLimit.NEAR_WAITERS
     ) near;
     IF waiters_ahead < least(queue.admitted, SqlLimit.NEAR_WAITERS) THEN
-      SELECT least(check_at, ends) INTO check_at FROM @schema@.claim
-        WHERE turnstile = queue.id AND token >= queue.first AND token <= queue.frontier
-        ORDER BY ends OFFSET waiters_ahead LIMIT 1;
+      check_at := least(check_at, @schema@.holder_end(queue, waiters_ahead));
     END IF;
   END IF;
   IF queue.tied THEN check_at := least(check_at, now + Micros.TIED_CHECK); END IF;

@@ -153,6 +153,13 @@ class PostgresEngine:
     def summary(self, turnstile: Turnstile) -> Request[object]:
         return Request("look", (sql.SUMMARY, (self._key(turnstile.address),)))
 
+    def vacancy(self, turnstile: Turnstile, unqueued: int) -> Request[tuple[int, float]]:
+        def parse(rows: Sequence[BinaryRow]) -> tuple[int, float]:
+            return (rows[0].number_at(0), rows[0].number_at(1) / 1e6) if rows else (unqueued, 0.0)
+
+        values = self._key(turnstile.address), b"%d" % turnstile.capacity, b"%d" % unqueued
+        return Request("look", (sql.VACANCY, values), parse)
+
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         return Request("open", (sql.OPEN, (self._key(cell), *_fence(fence))), _cell_reply)
 

@@ -133,6 +133,8 @@ class SqlLimit:
     """A larger payload is not stored in the turnstile's row."""
     NEAR_WAITERS = 16
     """How many waiters watch the leases of a semaphore's holders, which means sorting those."""
+    FEW_HOLDERS = 32
+    """With more holders, a queue is searched by the index ``claim_ends``, and not read whole."""
     UNRENEWED_SHARE = UNRENEWED_SHARE
     CREATE_ATTEMPTS = 10
     """How often a function tries to create or lock a row that others create and delete meanwhile."""

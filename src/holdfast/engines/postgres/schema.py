@@ -91,6 +91,23 @@ SUMMARY = Statement(
     FROM @schema@.turnstile, @schema@.now_us() now WHERE address = $1)""",
 )
 """A turnstile's last token and its number of live claims. The claims are read only if one of them may have ended."""
+VACANCY = Statement(
+    "vacancy",
+    (BYTEA, INT8, INT8),
+    rows=True,
+    sql="""SELECT ahead, CASE
+      WHEN admitted + ahead % $2 < $2 THEN 0
+      WHEN alone IS NULL AND touched <= now THEN (
+        SELECT ends - now FROM @schema@.claim WHERE turnstile = t.id AND weight > 0 AND ends >= next_end
+          AND token + 0 <= frontier ORDER BY ends OFFSET admitted + ahead % $2 - $2 LIMIT 1)
+      ELSE (
+        SELECT remaining FROM @schema@.look($1) l WHERE l.admitted ORDER BY 1 DESC OFFSET $2 - 1 - ahead % $2 LIMIT 1)
+    END FROM @schema@.turnstile t, @schema@.now_us() now, LATERAL (
+      SELECT $3 + count(*) AS ahead FROM @schema@.claim
+      WHERE waiting > 0 AND turnstile = t.id AND token > frontier AND token <= last AND ends > now
+    ) waiters WHERE address = $1""",
+)
+"""`FindsVacancies.vacancy` for the capacity $2, in µs. It repeats ``holder_end``, which older schemas lack."""
 
 
 def _turnstiles_between(after: str, before: str) -> str:

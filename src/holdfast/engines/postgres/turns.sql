@@ -64,6 +64,11 @@ DECLARE
   queue @schema@.turnstile := s;
   removed record;
   has_removed boolean := false;
+  -- A rate limit has thousands of holders, and one of them expires for each call.
+  uses_index boolean :=
+    least(queue.admitted, queue.load) > SqlLimit.FEW_HOLDERS AND now >= queue.touched AND NOT queue.tied;
+  from_token bigint := 0;
+  to_token bigint := SqlLimit.HIGHEST_ID;
 BEGIN
   IF now < queue.touched THEN
     UPDATE @schema@.claim SET ends = now + ttl WHERE turnstile = queue.id AND ends > now + ttl;
@@ -72,8 +77,14 @@ BEGIN
   -- A transaction keeps the list of connections that it read first, which lacks the clients that have come since. The
   -- list must be read after the registrations.
   IF queue.tied THEN PERFORM pg_stat_clear_snapshot(); END IF;
+  IF uses_index THEN
+    SELECT min(token), max(token) INTO from_token, to_token FROM (
+      SELECT token FROM @schema@.claim
+      WHERE turnstile = queue.id AND weight > 0 AND ends BETWEEN queue.next_end AND now ORDER BY ends
+    ) expired;
+  END IF;
   FOR removed IN
-    DELETE FROM @schema@.claim WHERE claim.turnstile = queue.id
+    DELETE FROM @schema@.claim WHERE claim.turnstile = queue.id AND claim.token BETWEEN from_token AND to_token
       AND (claim.ends <= now OR (queue.tied AND claim.tied AND @schema@.has_closed(claim.inbox)))
     RETURNING claim.token, claim.weight
   LOOP
@@ -86,8 +97,15 @@ BEGIN
       PERFORM @schema@.notify_next(queue.id, removed.token);
     END IF;
   END LOOP;
-  SELECT coalesce(min(ends), 0), coalesce(min(token), 0), coalesce(bool_or(tied), false)
-    INTO queue.next_end, queue.first, queue.tied FROM @schema@.claim WHERE turnstile = queue.id;
+  IF uses_index AND queue.load > 0 THEN
+    SELECT ends INTO queue.next_end FROM @schema@.claim
+      WHERE turnstile = queue.id AND weight > 0 AND ends > now ORDER BY ends LIMIT 1;
+    SELECT token INTO queue.first FROM @schema@.claim
+      WHERE turnstile = queue.id AND token >= queue.first ORDER BY token LIMIT 1;
+  ELSE
+    SELECT coalesce(min(ends), 0), coalesce(min(token), 0), coalesce(bool_or(tied), false)
+      INTO queue.next_end, queue.first, queue.tied FROM @schema@.claim WHERE turnstile = queue.id;
+  END IF;
   queue.tail_end := queue.next_end;
   IF has_removed THEN queue := @schema@.settle(queue); END IF;
   PERFORM @schema@.save(queue);

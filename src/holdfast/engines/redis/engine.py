@@ -56,6 +56,7 @@ from .replies import (
     parse_cell_snapshot,
     parse_entered,
     parse_snapshot,
+    parse_vacancy,
 )
 from .turnstiles import TurnstileCalls
 from .witness import Witness
@@ -306,6 +307,9 @@ class RedisEngine:
 
     def summary(self, turnstile: Turnstile) -> Request[object]:
         return Request("look", self._turnstiles.summary_call(turnstile))
+
+    def vacancy(self, turnstile: Turnstile, unqueued: int) -> Request[tuple[int, float]]:
+        return Request("look", self._turnstiles.vacancy_call(turnstile, unqueued), parse_vacancy)
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         packed = self._keys.pack_cell(cell) + _pack_fence(fence)

@@ -77,6 +77,11 @@ def _view(id: bytes, token: bytes, weight: int, admitted: int, owner: bytes, pay
     return ClaimView(id.decode(), int(token), weight, admitted == 1, owner.decode(), payload, *times_s)
 
 
+def parse_vacancy(reply: Any) -> tuple[int, float]:
+    ahead, free_in_ms = check_layout(reply)
+    return ahead, float(free_in_ms) / 1000
+
+
 def parse_cell_reply(reply: Any) -> CellReply:
     accepted, version, token, value, applied, foreign, turnstile = check_layout(reply)
     done = tuple(digit == LockValue.YES for digit in applied.decode())

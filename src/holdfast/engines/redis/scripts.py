@@ -62,6 +62,7 @@ class QueueKey:
     OWN_TOKEN = 5  # t: the last token, for the first release
     COUNT = 5
     NO_OFFSET = 0  # in a call for one turnstile, no keys come before these
+    OF_RATE_LIMIT = ":semaphore:rate:"  # is in the names of a rate limit's keys
 
 
 class QueueField:
@@ -132,6 +133,11 @@ class TurnstileRenew:
     COUNT = 3
 
 
+class TurnstileVacancy:
+    CAPACITY = LuaArgument(1)
+    UNQUEUED = LuaArgument(2)
+
+
 class TurnstileReply:
     """The parts of replies that `LockReply` lacks."""
 
@@ -159,4 +165,5 @@ RENEW = Script(read_lua(__name__, "turnstile/renew.lua", *_TABLES, TurnstileRene
 RENEW_AND_COMPACT = Script(read_lua(__name__, "turnstile/renew_and_compact.lua", *_TABLES, TurnstileRenew))
 LOOK = Script(read_lua(__name__, "turnstile/look.lua", *_TABLES, RepliedCapacity))
 SUMMARY = Script(read_lua(__name__, "turnstile/summary.lua", *_TABLES))
+VACANCY = Script(read_lua(__name__, "turnstile/vacancy.lua", *_TABLES, TurnstileVacancy))
 COUNT_CLAIMS = Script(read_lua(__name__, "turnstile/count_claims.lua", *_TABLES, RepliedCapacity))

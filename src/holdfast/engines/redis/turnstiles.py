@@ -90,6 +90,10 @@ class TurnstileCalls:
     def summary_call(self, turnstile: Turnstile) -> ScriptCall:
         return ScriptCall(scripts.SUMMARY, 6, _FIVE_KEYS + self._keys.of_turnstile(turnstile.address).packed)
 
+    def vacancy_call(self, turnstile: Turnstile, unqueued: int) -> ScriptCall:
+        arguments = bulk(b"%d" % turnstile.capacity) + bulk(b"%d" % unqueued)
+        return ScriptCall(scripts.VACANCY, 8, _FIVE_KEYS + self._keys.pack(turnstile.address) + arguments)
+
     def renew(self, batch: Sequence[tuple[Turnstile, Claim]]) -> Request[dict[str, ClaimStatus]]:
         packed = [bulk(b"%d" % (QueueKey.COUNT * len(batch)))]
         packed += [self._keys.pack(turnstile.address) for turnstile, _ in batch]

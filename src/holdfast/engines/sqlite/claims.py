@@ -221,22 +221,29 @@ class ClaimsTransaction:
             is_wanted = token <= stored.wanted or self._first_waiting(address, stored) > 0
             return ClaimStatus(State.ADMITTED, token, is_wanted)
         self.watches.append((address, Signal(model.NUDGE, claim_id), self._processes_ahead(address, token)))
-        return ClaimStatus(State.WAITING, token, check_in_s=self._check_at(address, stored.frontier, token) - self.now)
+        return ClaimStatus(State.WAITING, token, check_in_s=self._check_at(address, stored, token) - self.now)
 
-    def _check_at(self, address: str, frontier: int, token: int) -> float:
+    def _check_at(self, address: str, stored: StoredTurnstile, token: int) -> float:
         """Return when a waiter with n others ahead should ask again: when the nearest expires, or n + 1 holders have.
 
         Far back in the queue the holders are left out. The signal CHECK tells the waiter when they matter.
         """
         ahead: list[tuple[float]] = self.db.execute(
             "SELECT ends FROM claim WHERE turnstile = ? AND token > ? AND token < ? ORDER BY token DESC LIMIT ?",
-            (address, frontier, token, CHECKED_AHEAD),
+            (address, stored.frontier, token, CHECKED_AHEAD),
         ).fetchall()
         ends = ahead[:1]
         if len(ahead) < CHECKED_AHEAD:
-            nth = "SELECT ends FROM claim WHERE turnstile = ? AND token <= ? ORDER BY +ends LIMIT 1 OFFSET ?"
-            ends += self.db.execute(nth, (address, frontier, len(ahead))).fetchall()
+            ends += self._holder_end(address, stored, len(ahead))
         return min(ends, default=(NEVER_S,))[0]
+
+    def _holder_end(self, address: str, stored: StoredTurnstile, rank: int) -> list[tuple[float]]:
+        """Return the row with the end of a holder's lease, if there is one. ``rank`` 0 is the first to end."""
+        # A + rules out a column's index. A few holders are sorted, since the index of ends has all waiters too.
+        has_many = stored.load > CHECKED_AHEAD and self._is_resizable(address)
+        holders = "+token <= ? ORDER BY ends" if has_many else "token <= ? ORDER BY +ends"
+        nth = f"SELECT ends FROM claim WHERE turnstile = ? AND {holders} LIMIT 1 OFFSET ?"
+        return self.db.execute(nth, (address, stored.frontier, rank)).fetchall()
 
     def _is_alive(self, inbox: str) -> bool:
         # One answer serves the whole transaction: the dead stay dead, and an outdated True only makes a claim wait.

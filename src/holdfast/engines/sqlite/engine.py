@@ -190,6 +190,9 @@ class SqliteEngine:
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         return in_transaction("look", lambda tx: tx.look(turnstile))
 
+    def vacancy(self, turnstile: Turnstile, unqueued: int) -> Request[tuple[int, float]]:
+        return in_transaction("look", lambda tx: tx.vacancy(turnstile, unqueued))
+
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         return in_transaction("list", SlowBody(TurnstileTransaction.page, prefix=prefix, start=start))
 

@@ -14,6 +14,7 @@ from .file import MAY_BE_MARK
 
 PAGE = 1000
 """The most turnstiles read for one page of a listing."""
+_ABOVE_ALL_TOKENS = 2**63 - 1
 _LOOK = """
 SELECT id, token, weight, owner, payload, ?1 - since, ends - ?1, coalesce(at - since, 0.0)
 FROM claim LEFT JOIN admission USING (token) WHERE turnstile = ?2 ORDER BY token
@@ -29,6 +30,10 @@ AND NOT EXISTS (SELECT 1 FROM claim WHERE turnstile = ?1 AND (id != ?2 OR ends <
 """
 _COUNT = "SELECT coalesce(sum(token <= ?1), 0), coalesce(sum(token > ?1), 0) FROM claim WHERE turnstile = ?2"
 _IN_SPAN = "SELECT DISTINCT turnstile FROM claim WHERE turnstile > ? AND turnstile < ?"
+_EXPIRED_IN_SPAN = """
+SELECT address FROM turnstile WHERE address > ? AND address < ?
+AND EXISTS (SELECT 1 FROM claim INDEXED BY claim_ends WHERE turnstile = address AND ends <= ?) LIMIT ?
+"""
 _IN_MARKS = f"SELECT turnstile FROM claim INDEXED BY claim_mark WHERE {MAY_BE_MARK} AND inbox = ?"
 
 SWEEP_EVERY = 128
@@ -133,6 +138,19 @@ class TurnstileTransaction(ClaimsTransaction):
         )
         return Snapshot(turnstile.kind, turnstile.name, self._latest_capacity(address, stored), views)
 
+    def vacancy(self, turnstile: Turnstile, unqueued: int) -> tuple[int, float]:
+        address = self.prefix + turnstile.address
+        stored = self._sweep(address)
+        if stored is not None:
+            stored = self._remove_dead(address, stored, self._processes_ahead(address, _ABOVE_ALL_TOKENS))
+        if stored is None:
+            return unqueued, 0.0
+        waiters = "SELECT count(*) FROM claim WHERE turnstile = ? AND token > ?"
+        ahead = unqueued + self.db.execute(waiters, (address, stored.frontier)).fetchone()[0]
+        rank = stored.load - turnstile.capacity + ahead % turnstile.capacity
+        ends = self._holder_end(address, stored, rank) if rank >= 0 else []
+        return ahead, ends[0][0] - self.now if ends else 0.0
+
     def page(self, prefix: str, start: str, *, skips_marks: bool = False) -> Page:
         start, end = span_without_marks(start) if skips_marks else (start, "")
         first = self.prefix + start
@@ -194,7 +212,7 @@ class TurnstileTransaction(ClaimsTransaction):
         expired = self.db.execute(f"{_IN_MARKS} AND ends <= ? LIMIT ?", ("", self.now, most)).fetchall()
         others: list[tuple[str]] = []
         for span in self._spans_without_marks():
-            others += self.db.execute(f"{_IN_SPAN} AND ends <= ? LIMIT ?", (*span, self.now, most - len(others)))
+            others += self.db.execute(_EXPIRED_IN_SPAN, (*span, self.now, most - len(others)))
         for (address,) in expired + others:
             self._sweep(address)
 

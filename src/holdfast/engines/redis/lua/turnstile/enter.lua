@@ -12,11 +12,18 @@ local function has_room(queue, weight, capacity)
   return queue.waiter_count == 0 and queue.load + weight <= capacity
 end
 
+-- Return whether the holders are the permits of a rate limit, to which nobody listens.
+local function has_permits(queue)
+  if not string.find(queue.hash, QueueKey.OF_RATE_LIMIT, 1, true) then return false end
+  local id = unpack(call('ZRANGE', queue.holders, '0', '0'))
+  return id and unpack_claim(id, read_record(queue, id)).channel == LockValue.NO_CHANNEL
+end
+
 -- Tell the holders that another claim wants their place, unless they were told. Holders beyond the first batch learn
 -- it from their next renewal. Return whether the summary has changed.
 local function signal_wanted(queue)
   if queue.wanted_up_to >= queue.admitted_up_to then return false end
-  for _, id in ipairs(call('ZRANGE', queue.holders, '0', BATCH - 1)) do
+  for _, id in ipairs(has_permits(queue) and {} or call('ZRANGE', queue.holders, '0', BATCH - 1)) do
     local token, _, _, _, channel = cmsgpack.unpack(read_record(queue, id))
     if token > queue.wanted_up_to then signal(queue.outbox, channel, LockSignal.WANTED, id) end
   end

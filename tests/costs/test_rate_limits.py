@@ -1,0 +1,182 @@
+"""A call to a full rate limit costs the same at ten times the size, while one permit after another expires."""
+
+from __future__ import annotations
+
+import contextlib
+import heapq
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+import redis
+
+import holdfast
+from holdfast.core import rate_limit
+from holdfast.engines.memory import MemoryEngine
+from holdfast.engines.redis.engine import RedisEngine
+from holdfast.engines.sqlite import turnstile as sqlite_turnstile
+from holdfast.engines.sqlite.engine import SqliteEngine
+from holdfast.model import Claim, State, Turnstile
+from tests.support.herd import sqlite_says
+from tests.support.postgres_functions import Database
+
+SIZES = (70, 700)
+PER_S = 100_000
+
+
+class OnRedis:
+    def __init__(self, request, stack):
+        url = request.getfixturevalue("redis_url")
+        self.admin = stack.enter_context(redis.Redis.from_url(url))
+        self.engine = RedisEngine(url)
+        self.link = stack.enter_context(contextlib.closing(self.engine.blocking_link()))
+
+    def call(self, request):
+        return self.link.call(request, 60)
+
+    def expire_first(self, limit):
+        (holders,) = self.admin.keys(f"*{limit.name}}}:a")
+        self.admin.zadd(holders, {self.admin.zrange(holders, 0, 0)[0]: 0})
+
+    def measure(self, request):
+        self.admin.config_resetstat()
+        reply = self.call(request)
+        info = self.admin.info("all")
+        commands = sum(stats["calls"] for name, stats in info.items() if name.startswith("cmdstat_"))
+        return reply, {"commands": commands, "bytes": info["total_net_output_bytes"]}
+
+
+class OnSqlite:
+    def __init__(self, request, stack):
+        request.getfixturevalue("monkeypatch").setattr(sqlite_turnstile, "SWEEP_EVERY", 1)
+        self.totals = stack.enter_context(sqlite_says())
+        self.engine = SqliteEngine(request.getfixturevalue("tmp_path") / "locks.db")
+        self.now = float(int(self.engine.clock()))
+        self.engine.clock = lambda: self.now
+        self.link = stack.enter_context(contextlib.closing(self.engine.blocking_link()))
+
+    def call(self, request):
+        return self.link.call(request, 60)
+
+    def expire_first(self, limit):
+        self.now += 1000
+
+    def measure(self, request):
+        before = Counter(self.totals())
+        return self.call(request), Counter(self.totals()) - before
+
+
+class OnPostgres:
+    ROWS = "SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class WHERE relnamespace = '@'::regnamespace"
+
+    def __init__(self, request, stack):
+        url = request.getfixturevalue("postgres_session").url
+        self.database = stack.enter_context(contextlib.closing(Database(url)))
+        self.database.reset()
+        self.sql = self.database.main.sql
+        self.sql("SET synchronous_commit = off; ALTER TABLE @.claim SET (autovacuum_enabled = off)")
+        self.engine = self.database.engine
+        self.call = self.database.main.call
+
+    def expire_first(self, limit):
+        self.database.advance(1000)
+
+    def measure(self, request):
+        before = int(self.sql(f"BEGIN; {self.ROWS}")[0][0])
+        reply = self.call(request)
+        rows = int(self.sql(self.ROWS)[0][0]) - before
+        self.sql("COMMIT")
+        return reply, {"rows": rows}
+
+
+@pytest.fixture(params=[OnRedis, OnSqlite, OnPostgres])
+def server(request):
+    with contextlib.ExitStack() as stack:
+        yield request.param(request, stack)
+
+
+def filled(server, calls, ttls_s):
+    limit = Turnstile("semaphore", f"rate:{calls}", calls)
+    for number, ttl_s in enumerate(ttls_s):
+        server.call(server.engine.enter(limit, Claim(f"old-{number}", 1, ttl_s, ""), False))
+    return limit
+
+
+def least_costs(server, calls):
+    """Return the least of each count in five rounds. The others may include a first use, or a check of the server."""
+    engine = server.engine
+    limit = filled(server, calls, [1000, 2000, 3000, 4000, 5000] + [PER_S] * (calls - 5))
+    least = {}
+
+    def measure(step, request):
+        reply, counts = server.measure(request)
+        for unit, count in counts.items():
+            least[step, unit] = min(count, least.get((step, unit), count))
+        return reply
+
+    for number in range(5):
+        permit = Claim(f"new-{number}", 1, PER_S, "")
+        other = permit._replace(id=f"other-{number}")
+        server.expire_first(limit)
+        assert measure("grant", engine.enter(limit, permit, True)).state is State.ADMITTED
+        measure("keep", *engine.renew([(limit, permit)]))
+        assert measure("refusal", engine.enter(limit, other, True)).state is State.BUSY
+        measure("time to retry", engine.vacancy(limit, 0))
+        assert measure("wait", engine.enter(limit, other, False)).state is State.WAITING
+        measure("wait on", *engine.renew([(limit, other)]))
+        measure("give up", engine.leave(limit, other.id, False))
+    return least
+
+
+def test_no_call_costs_more_in_a_larger_limit(server):
+    small, large = (least_costs(server, calls) for calls in SIZES)
+    assert all(small.values())
+    assert {key: (small[key], count) for key, count in large.items() if count > 1.2 * small[key] + 3} == {}
+
+
+@pytest.mark.parametrize(("calls", "taken", "waiters"), [(1, 0, 0), (1, 1, 0), (3, 2, 0), (3, 3, 4), (70, 70, 2)])
+def test_a_vacancy_is_the_turn_after_all_who_wait(server, calls, taken, waiters):
+    ends = [1000 * (taken - number) for number in range(taken)]  # the newest permit is the first to end
+    limit = filled(server, calls, ends + [500] * waiters)
+    for asked_calls in {1, calls, calls + 1}:
+        free_at = sorted(ends + [0] * asked_calls)[-asked_calls:]
+        for ahead in range(waiters + 5):
+            if ahead >= waiters:
+                asked = Turnstile(limit.kind, limit.name, asked_calls)
+                counted, free_in_s = server.call(server.engine.vacancy(asked, ahead - waiters))
+                assert counted == ahead
+                assert free_in_s == pytest.approx(free_at[0] % PER_S, abs=200)
+            heapq.heapreplace(free_at, free_at[0] + PER_S)
+
+
+def test_permits_expire_in_the_order_of_their_ends_and_not_of_their_calls(server):
+    limit = filled(server, 70, [PER_S] * 40 + [2000] + [PER_S] * 28 + [1000])
+    for number in range(2):
+        server.expire_first(limit)
+        assert server.call(server.engine.vacancy(limit, 0))[1] <= 0
+        tries = [server.engine.enter(limit, Claim(f"{name}{number}", 1, PER_S, ""), True) for name in "ab"]
+        assert [server.call(request).state for request in tries] == [State.ADMITTED, State.BUSY]
+
+
+def test_a_large_limit_names_the_time_to_retry_without_a_look(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(rate_limit, "MOST_READ", 0)
+    monkeypatch.setattr(rate_limit, "PRACTICAL_CALLS", 0)
+    engine = SqliteEngine(tmp_path / "locks.db")
+    with holdfast.Client(engine) as hf:
+        assert hf.rate_limit("api", 1, 1000).take()
+        monkeypatch.setattr(engine, "vacancy", lambda *_: replace(engine.ping(), parse=lambda _: (0, 7.0)))
+        limit = hf.rate_limit("api", 1, PER_S)
+        with pytest.raises(holdfast.RateLimited) as refused:
+            limit.wait(timeout_s=0)
+        assert refused.value.retry_after_s == limit.retry_after_s() == 7
+    assert "rate limit" not in caplog.text
+
+
+@pytest.mark.parametrize(("scope", "calls", "warnings"), [("fleet", 501, 1), ("fleet", 500, 0), ("process", 501, 0)])
+def test_a_limit_that_is_too_large_for_its_engine_is_logged_once(caplog, scope, calls, warnings):
+    rate_limit._warn_once.cache_clear()
+    engine = MemoryEngine()
+    engine.capabilities = replace(engine.capabilities, scope=scope)
+    with holdfast.Client(engine) as hf:
+        assert all(hf.rate_limit(name, calls).take() for name in "ab")
+    assert caplog.text.count("a rate limit of more than 500 calls") == warnings
