@@ -22,6 +22,7 @@ from tests.support.postgres_functions import Database
 
 SIZES = (70, 700)
 PER_S = 100_000
+EXPIRING_S = [1000, 2000, 3000, 4000, 5000]
 
 
 class OnRedis:
@@ -102,10 +103,9 @@ def filled(server, calls, ttls_s):
     return limit
 
 
-def least_costs(server, calls):
+def least_costs(server, limit):
     """Return the least of each count in five rounds. The others may include a first use, or a check of the server."""
     engine = server.engine
-    limit = filled(server, calls, [1000, 2000, 3000, 4000, 5000] + [PER_S] * (calls - 5))
     least = {}
 
     def measure(step, request):
@@ -129,9 +129,20 @@ def least_costs(server, calls):
 
 
 def test_no_call_costs_more_in_a_larger_limit(server):
-    small, large = (least_costs(server, calls) for calls in SIZES)
+    small, large = (least_costs(server, filled(server, calls, EXPIRING_S + [PER_S] * (calls - 5))) for calls in SIZES)
     assert all(small.values())
     assert {key: (small[key], count) for key, count in large.items() if count > 1.2 * small[key] + 3} == {}
+
+
+@pytest.mark.parametrize("server", [OnPostgres], indirect=True)
+def test_postgres_reads_few_rows_before_it_has_statistics(server):
+    limit = filled(server, 10_000, EXPIRING_S)
+    server.sql(f"""
+        INSERT INTO @.claim SELECT id, last + n, n::text::bytea, 1, {PER_S}e6, last, last + {PER_S}e6 + n, '', false,
+          'host:1', '', capacity FROM @.turnstile, generate_series(1, 9995) n;
+        UPDATE @.turnstile SET load = 10000, admitted = 10000, last = last + 9995, frontier = last + 9995;
+        DISCARD PLANS""")
+    assert {step: rows for step, rows in least_costs(server, limit).items() if rows > 50} == {}
 
 
 @pytest.mark.parametrize(("calls", "taken", "waiters"), [(1, 0, 0), (1, 1, 0), (3, 2, 0), (3, 3, 4), (70, 70, 2)])

@@ -11,9 +11,9 @@
 -- Members of a group weigh nothing. The condition also keeps the planner from choosing this index for other queries.
 CREATE INDEX IF NOT EXISTS claim_ends ON @schema@.claim (turnstile, ends) WHERE weight > 0;
 
--- Return when a holder's lease ends, where `p_rank` 0 is the first to end.
+-- Return when a holder's lease ends, where `p_rank` 0 is the first to end. Other scans would read all holders.
 CREATE OR REPLACE FUNCTION @schema@.holder_end(queue @schema@.turnstile, p_rank bigint) RETURNS bigint
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 BEGIN
   IF least(queue.admitted, queue.load) > SqlLimit.FEW_HOLDERS THEN
     -- `next_end` skips the dead rows of former claims, and the `+ 0` rules out the primary key.

@@ -98,8 +98,8 @@ VACANCY = Statement(
     sql="""SELECT ahead, CASE
       WHEN admitted + ahead % $2 < $2 THEN 0
       WHEN alone IS NULL AND touched <= now THEN (
-        SELECT ends - now FROM @schema@.claim WHERE turnstile = t.id AND weight > 0 AND ends >= next_end
-          AND token + 0 <= frontier ORDER BY ends OFFSET admitted + ahead % $2 - $2 LIMIT 1)
+        SELECT ends - now FROM @schema@.claim WHERE (turnstile, ends) >= (t.id, next_end) AND weight > 0
+          AND token + 0 <= frontier ORDER BY turnstile, ends OFFSET admitted + ahead % $2 - $2 LIMIT 1)
       ELSE (
         SELECT remaining FROM @schema@.look($1) l WHERE l.admitted ORDER BY 1 DESC OFFSET $2 - 1 - ahead % $2 LIMIT 1)
     END FROM @schema@.turnstile t, @schema@.now_us() now, LATERAL (
@@ -107,7 +107,11 @@ VACANCY = Statement(
       WHERE waiting > 0 AND turnstile = t.id AND token > frontier AND token <= last AND ends > now
     ) waiters WHERE address = $1""",
 )
-"""`FindsVacancies.vacancy` for the capacity $2, in µs. It repeats ``holder_end``, which older schemas lack."""
+"""`FindsVacancies.vacancy` for the capacity $2, in µs. It repeats ``holder_end``, which older schemas lack.
+
+With ``turnstile = t.id``, a planner without statistics would expect few rows, and sort them all. The offset is less
+than the number of holders, so the scan ends within this turnstile.
+"""
 
 
 def _turnstiles_between(after: str, before: str) -> str:

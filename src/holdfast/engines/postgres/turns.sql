@@ -59,7 +59,8 @@ END $$;
 
 -- Delete expired claims, and `tied` claims whose connection has closed. Admit waiters in their place. If the clock was
 -- set back, first shorten the leases so that none ends more than its TTL from now.
-CREATE OR REPLACE FUNCTION @schema@.sweep(s @schema@.turnstile, now bigint) RETURNS @schema@.turnstile LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION @schema@.sweep(s @schema@.turnstile, now bigint) RETURNS @schema@.turnstile
+LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off AS $$
 DECLARE
   queue @schema@.turnstile := s;
   removed record;
