@@ -10,6 +10,8 @@ publish(outbox)
 if other_layout then return LockReply.OTHER_LAYOUT .. other_layout end
 if not queue then return {ahead, '0'} end
 -- Expired claims beyond a batch are still stored.
-if queue.waiter_count > 0 then ahead = ahead + redis.call('ZCOUNT', queue.waiter_ends, queue.now, '+inf') end
+if queue.waiter_count > 0 then
+  ahead = ahead + queue.waiter_count - #redis.call('ZRANGEBYSCORE', queue.waiter_ends, '-inf', queue.now)
+end
 local rank = queue.holder_count - capacity + ahead % capacity
 return {ahead, rank < 0 and '0' or string.format('%.3f', holder_end(queue, rank) - queue.now)}
