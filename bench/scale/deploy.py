@@ -1,6 +1,6 @@
 """Take a group through a rolling deploy, on Redis and on ZooKeeper: ``python -m bench.scale.deploy``.
 
-Each member has its own client and its own ring, with the default options. A tenth of them is replaced at a time: the
+Each member has its own client and its own ring, with the default timeouts. A tenth is replaced at a time: the
 new members join, and then the old ones drain and leave. It takes about four minutes.
 """
 
@@ -16,7 +16,7 @@ from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from threading import Barrier
 
-from holdfast import LeaseLost, aio
+from holdfast import LeaseLost, Rendezvous, aio
 
 from ..common import machine
 from ..common.tables import table
@@ -42,7 +42,8 @@ class Member:
     async def start(self) -> None:
         group = self.client.group("web")
         self.membership = await group.join(self.name.encode())
-        self.ring = await group.ring()
+        # A hundred members share this event loop. Rebuilding a HashRing for each would stall it for over a second.
+        self.ring = await group.ring(Rendezvous())
 
     async def stop(self, faults: Counter[str]) -> None:
         faults["lost leases"] += await self.membership.wait_lost(0)
