@@ -225,3 +225,38 @@ def test_a_rate_limit_gives_a_429_with_the_time_to_retry() -> None:
         first, second = http.get("/"), http.get("/")
     assert (first.status_code, second.status_code, second.json()) == (200, 429, {"detail": "too many requests"})
     assert 3000 < int(second.headers["Retry-After"]) <= 3600
+
+
+def answer_to(error: Exception, own_handlers: dict[Any, Any]) -> httpx.Response:
+    app = FastAPI(exception_handlers=exception_handlers | own_handlers)
+
+    @app.get("/")
+    async def fail() -> None:
+        raise error
+
+    async def get() -> httpx.Response:
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app, raise_app_exceptions=False)) as http:
+            return await http.get("http://app/")
+
+    return asyncio.run(get())
+
+
+@pytest.mark.parametrize("name", ["KeyReused", "OutcomeUnknown", "LeaseLost", "StaleToken", "NoResult", "Misuse"])
+def test_an_error_that_a_retry_does_not_mend_invites_no_retry(name: str) -> None:
+    response = answer_to(getattr(holdfast, name)("secret"), {})
+    assert response.status_code == (422 if name == "KeyReused" else 500)
+    assert "Retry-After" not in response.headers
+    assert "secret" not in response.text
+
+
+@pytest.mark.parametrize("handled", [holdfast.KeyReused, Misuse, holdfast.HoldfastError, ValueError, Exception, 500])
+def test_a_handler_of_the_application_gets_a_reused_key_first(handled: object) -> None:
+    def blocking(request: Request, error: Exception) -> PlainTextResponse:
+        return PlainTextResponse(str(error), 400)
+
+    async def awaited(request: Request, error: Exception) -> PlainTextResponse:
+        return blocking(request, error)
+
+    for handler in (blocking, awaited):
+        response = answer_to(holdfast.KeyReused("reused"), {handled: handler})
+        assert (response.status_code, response.text) == (400, "reused")

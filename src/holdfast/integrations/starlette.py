@@ -15,12 +15,14 @@ Plain Starlette has no ``Depends``, so call ``client(request)`` there.
 
 from __future__ import annotations
 
+import inspect
 import math
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
 import starlette
+from starlette.concurrency import run_in_threadpool
 from starlette.requests import HTTPConnection
 from starlette.responses import JSONResponse
 from starlette.websockets import WebSocket
@@ -28,7 +30,7 @@ from starlette.websockets import WebSocket
 from .. import aio
 from .._insides.coroutine_mark import mark_coroutine_function
 from .._util.secret_url import SecretUrl, hide_variables
-from ..errors import AcquireTimeout, Misuse, RateLimited, Unavailable, Unsupported
+from ..errors import AcquireTimeout, KeyReused, Misuse, RateLimited, Unavailable, Unsupported
 
 # Versions before 0.26 ignore the state that a lifespan function returns.
 if tuple(int(part) for part in starlette.__version__.split(".")[:2]) < (0, 26):
@@ -94,4 +96,16 @@ async def _refuse(connection: HTTPConnection, error: Exception) -> JSONResponse 
     return JSONResponse({"detail": detail}, 409 if busy else 503, {"Retry-After": "1"})
 
 
-exception_handlers: dict[Any, Any] = {AcquireTimeout: _refuse, Unavailable: _refuse}
+async def _refuse_reused_key(connection: HTTPConnection, error: Exception) -> object:
+    """Return 422, unless the application has a handler for a base class, which this handler would hide."""
+    handlers = connection.app.exception_handlers
+    for base in KeyReused.__mro__[1:]:
+        if base in handlers and base is not Exception:
+            response = await run_in_threadpool(handlers[base], connection, error)
+            return await response if inspect.isawaitable(response) else response
+    if Exception in handlers or 500 in handlers or isinstance(connection, WebSocket):
+        raise error  # Starlette calls a catch-all handler from its outermost middleware
+    return JSONResponse({"detail": "this idempotency key was used for a different request"}, 422)
+
+
+exception_handlers: dict[Any, Any] = {AcquireTimeout: _refuse, Unavailable: _refuse, KeyReused: _refuse_reused_key}
