@@ -381,6 +381,24 @@ def test_words_of_gnu_parallel_stay_as_they_are_with_a_message(jobs: Jobs, word:
     assert (code, out, "is GNU parallel syntax" in err) == (0, f"a.wav {word}\n", is_told)
 
 
+def test_items_in_the_form_of_gnu_parallel_fail_with_what_to_type(jobs: Jobs) -> None:
+    code, out, err = jobs.run("--", "echo", "{}", ":::", "a", "b")
+    assert (code, out) == (2, "")
+    assert "printf '%s\\n' a b | holdfast each JOB -- CMD {}" in err
+    assert jobs.run("--", "echo", "{}", ":::", "a", lines=[b"x"])[:2] == (0, "x ::: a\n")
+
+
+@pytest.mark.parametrize("line", ["-- env parallel echo {} ::: a", "-- echo {} :::", "-I {} -- echo {} ::: a"])
+def test_an_empty_list_is_no_error_if_the_colons_of_gnu_parallel_are_an_argument(jobs: Jobs, line: str) -> None:
+    assert jobs.run(*line.split())[:2] == (0, "")
+
+
+def test_a_command_quoted_as_for_gnu_parallel_is_told_to_name_a_shell(jobs: Jobs) -> None:
+    code, _, err = jobs.run("echo {} | wc -c")
+    assert code == 2
+    assert "holdfast each job -- sh -c 'echo {} | wc -c'" in err
+
+
 def test_a_process_without_items_waits_and_work_begins_while_the_input_is_written(jobs: Jobs) -> None:
     start = [*PROGRAM, "each", "job", "--engine", jobs.url, "--workers", "1", *logging()]
     streams: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "cwd": jobs.folder}

@@ -8,6 +8,7 @@ import json
 import logging
 import math
 import os
+import shlex
 import stat
 import sys
 from collections.abc import Iterator
@@ -39,6 +40,7 @@ from .each_output import (
     print_records,
     print_summary,
     progress,
+    refuse_items_in_command,
     warn_of_braces,
 )
 from .engine_options import Options, engine_options, ttl_option
@@ -92,11 +94,15 @@ class EachVerb(Verb):
     """Refuses ``holdfast each -- rm {}``, which would take ``rm`` as JOB and run each line as a command."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        before_cmd = args[: args.index("--")] if "--" in args else args
+        has_dashes = "--" in args
+        before_cmd = args[: args.index("--")] if has_dashes else []
         rest = super().parse_args(ctx, args)
         job = ctx.params.get("job")
         cmd = ctx.params.get("cmd")
         if cmd and (ctx.params.get("placeholder") or "{}") in cmd[0] and job not in before_cmd:
+            if " " in cmd[0] and not has_dashes:
+                example = f"holdfast each {job} -- sh -c {shlex.quote(cmd[0])}"
+                raise click.UsageError(f"CMD is run without a shell; for a quoted command, write: {example}", ctx)
             raise click.UsageError(
                 "the name of the job is missing; put it before the --, for example: holdfast each my-job -- "
                 f"{job} {cmd[0]}",
@@ -260,6 +266,8 @@ def command(
                 handling(ENDING, lambda signum, frame: member.interrupt(signum)),
             ):
                 summary = member.run()
+        if summary.status == "nothing to do" and placeholder is None and source is None:
+            refuse_items_in_command(cmd)  # no earlier, since another process may bring the items
         if as_json:
             click.echo(json.dumps(dataclasses.asdict(summary)))
         else:

@@ -37,7 +37,7 @@ def warn_of_braces(cmd: tuple[str, ...]) -> None:
         )
     if found := next(filter(None, map(GNU_PARALLEL_SYNTAX.search, cmd)), None):
         hint = (
-            "give the items on stdin"
+            "give the items with --input FILE or on stdin, as in: printf '%s\\n' a b | holdfast each JOB -- CMD {}"
             if ":" in found[0]
             else (
                 "use a shell to edit file names instead; this example removes the extension: "
@@ -48,6 +48,12 @@ def warn_of_braces(cmd: tuple[str, ...]) -> None:
             f"{found[0]} is GNU parallel syntax, which holdfast does not support and passes to your command "
             f"unchanged; {hint}"
         )
+
+
+def refuse_items_in_command(cmd: tuple[str, ...]) -> None:
+    """Raise `Misuse` if items follow ``:::``, unless ``cmd`` runs GNU parallel itself."""
+    if {":::", "::::"} & {*cmd[:-1]} and "parallel" not in map(os.path.basename, cmd):
+        raise Misuse("nothing was run: give the items on stdin, not after :::; if ::: is meant for CMD, add -I {}")
 
 
 @contextlib.contextmanager
