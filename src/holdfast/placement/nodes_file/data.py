@@ -71,9 +71,7 @@ def _is_url(value: object) -> bool:
 def _hint(fields: dict[str, Any]) -> str:
     for name, value in fields.items():
         if isinstance(value, dict) and "servers" in value:
-            return (
-                f": {shown(name)} looks like a twemproxy pool; keep only its 'servers' list, and rename that to 'nodes'"
-            )
+            return f": {shown(name)} looks like a twemproxy pool; {_pool_hint(fields[name])}"
     lists = [name for name, value in fields.items() if isinstance(value, list) or field_name(name) == "nodes"]
     if len(lists) == 1:
         return f", but {shown(lists[0])}: call it nodes"
@@ -81,6 +79,16 @@ def _hint(fields: dict[str, Any]) -> str:
         if isinstance(value, str) and name not in ("algorithm", "hash") and not NUMBER.fullmatch(value):
             return f"; if {shown(name)} is a node, its weight must be a number, not {shown(value)}"
     return ""
+
+
+def _pool_hint(pool: dict[str, Any]) -> str:
+    distribution = pool.get("distribution", "ketama")  # both defaults are twemproxy's
+    key_hash = pool.get("hash", "fnv1a_64")
+    if distribution != "ketama" or key_hash not in ("fnv1a_64", "md5", "crc32a", "one_at_a_time"):
+        return f"no algorithm here agrees with its distribution {shown(distribution)} and hash {shown(key_hash)}"
+    tag = f""", 'hash_tag: "{pool["hash_tag"]}"'""" if pool.get("hash_tag") else ""
+    lines = f"'algorithm: ketama', 'hash: {key_hash}'{tag}"
+    return f"keep only its 'servers' list, rename that to 'nodes', and add the lines {lines}"
 
 
 def _add_all(nodes: NodeList, written: object, start: int | None) -> None:

@@ -30,6 +30,7 @@ _JSON = re.compile(r"""\s*+(?:\{\s*+["}]|\[\s*+(?:["\[{\]]|-?\d[\d.]*+\s*+[,\]])
 _TOML_NODES = re.compile(r"""(?m)^[ \t]*+(?:\[{1,2}+[ \t]*+["']?nodes["']?[ \t]*+[.\]]|["']?nodes["']?[ \t]*+=)""")
 _TOML_LINE = re.compile(rf"""{KEY}[ \t]*+=(?:\s|["'\[{{])|\[{{1,2}}+[ \t]*+{KEY}[ \t]*+\]{{1,2}}+$""")
 _YAML_LINE = re.compile(r"-(\s|$)|---$|%YAML|.*:(\s|$)|[\[{][^\]]*,")
+_NGINX_LINE = re.compile(r"upstream\s++[^\s{]++\s*+\{|server\s++[^\s;,:=.]++[.:][^;]*+;$")
 
 Source = str | os.PathLike[str]
 
@@ -135,6 +136,10 @@ def _read(source: str) -> DescribedNodes | Placement:
         return _from_data(text, parse_toml(text), exact=True)
     if header:
         return read_table(text, header)
+    if any(_NGINX_LINE.match(line) for line in lines):
+        hint = "write only the address and weight of each server, as in '10.0.0.1:80 weight=2', one on each line"
+        options = "--algorithm nginx then agrees with 'hash … consistent', but with no other method of nginx"
+        text.wrong(None, f"this looks like a configuration of nginx: {hint}; {options}")
     if lines and lines[0].startswith(("//", "/*")):
         what = "a file that lists nodes cannot have // or /* comments (use # instead, except in JSON)"
         text.wrong(text.text.index(lines[0]), f"remove this comment: {what}")
