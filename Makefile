@@ -71,6 +71,7 @@ generate: blocking reference ## write all generated files: the blocking API, the
 	@$(BIN)/python -m tools.pictures
 	@$(BIN)/python -m bench.choosing.page
 	@$(BIN)/python -m tools.claim_table
+	@$(BIN)/python -m tools.feature_table
 	@$(BIN)/python -m tools.cluster_table
 
 docs: $(VENV)/.ready-docs ## build the site from README and docs into build/docs/index.html; fails on broken links

@@ -23,7 +23,7 @@ Run CMD while holding the lock NAME. However many machines start this, CMD runs 
   holdfast run nightly --timeout 0 -- ./backup.sh            # give up at once if another process has the lock
   holdfast run nightly --once-per 1d -- ./backup.sh          # skip it if it has succeeded today
   holdfast run reports -n 3 -- ./report.sh                   # on up to three machines at a time
-  holdfast run deploy --ttl 60 -- sh -c 'deploy --fence $HOLDFAST_TOKEN'
+  holdfast run deploy --ttl 20 -- sh -c 'deploy --fence $HOLDFAST_TOKEN'
 
 CMD gets its fencing token in HOLDFAST_TOKEN and the name of the lock in HOLDFAST_NAME. Signals are forwarded to CMD.
 The lock is released when CMD itself has ended, although processes that it started in the background may still run.
