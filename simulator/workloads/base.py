@@ -189,6 +189,9 @@ class Queued:
         self._host = host
         self._id = id
 
+    def note_failure(self, error: BaseException) -> None:
+        """Ignore the error, which the workload records by itself."""
+
     def step(
         self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "", left_s: float = 0.0
     ) -> None:
