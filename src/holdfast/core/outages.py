@@ -112,6 +112,7 @@ class Outages:
         shard = self._shard(address)
         was_refused = now - sent < timeout_s / 2
         was_silent = now - max(sent, self._patience.continuity.progress_at) >= SILENT_S
+        outage = self.by_shard.get(shard)
         if was_refused or was_silent:
             # The count begins now, not at `sent`: one timeout may be a dead connection, or a pause of this process.
             outage = self.by_shard.setdefault(shard, _Outage(now, now, now, now))
@@ -121,7 +122,7 @@ class Outages:
             outage.cause = str(error)
             outage.fails_writes |= operation in WRITES
             outage.fails_reads |= operation not in WRITES
-        elif (outage := self.by_shard.get(shard)) is None or sent > outage.failed_at + GAP_S:
+        elif outage is None or sent > outage.failed_at + GAP_S:
             return
         outage.active_at = now
         if sent >= outage.probed_at and self._own_address() is not None:
