@@ -13,12 +13,13 @@ import redis
 import holdfast
 from holdfast.core import rate_limit
 from holdfast.engines.memory import MemoryEngine
+from holdfast.engines.postgres import schema
 from holdfast.engines.redis.engine import RedisEngine
 from holdfast.engines.sqlite import turnstile as sqlite_turnstile
 from holdfast.engines.sqlite.engine import SqliteEngine
-from holdfast.model import Claim, State, Turnstile
+from holdfast.model import UNBOUNDED, Claim, State, Turnstile
 from tests.support.herd import sqlite_says
-from tests.support.postgres_functions import Database
+from tests.support.postgres_functions import SCHEMA, Database
 
 SIZES = (70, 700)
 PER_S = 100_000
@@ -143,6 +144,42 @@ def test_postgres_reads_few_rows_before_it_has_statistics(server):
         UPDATE @.turnstile SET load = 10000, admitted = 10000, last = last + 9995, frontier = last + 9995;
         DISCARD PLANS""")
     assert {step: rows for step, rows in least_costs(server, limit).items() if rows > 50} == {}
+
+
+@pytest.mark.parametrize("server", [OnPostgres], indirect=True)
+def test_postgres_reads_no_other_limit_while_it_lacks_the_index(server):
+    limit = filled(server, 5, EXPIRING_S)
+    server.sql("""
+        INSERT INTO @.claim SELECT id + n, last, '', 1, 1, last, last, '', false, '', '', 1
+          FROM @.turnstile, generate_series(1, 5000) n;
+        DROP INDEX @.claim_ends;
+        SELECT set_config(name, 'off', false) FROM pg_settings WHERE name = 'enable_incremental_sort'""")  # as in 12
+    reply, counts = server.measure(server.engine.vacancy(limit, 0))
+    assert reply == (0, 1000)
+    assert counts["rows"] < 50
+
+
+@pytest.mark.parametrize("server", [OnPostgres], indirect=True)
+@pytest.mark.parametrize(("pages", "is_built"), [(10, "t"), (2500, "f")])
+def test_an_upgrade_holds_up_no_call_to_index_a_large_table(server, pages, is_built):
+    server.sql(f"""
+        DROP INDEX @.claim_ends; DROP FUNCTION @.revision_7; ALTER TABLE @.claim SET (fillfactor = 10);
+        INSERT INTO @.claim SELECT -n, 1, '', 1, 1, 1, 1, '', false, '', repeat('x', 500)::bytea, 1
+          FROM generate_series(1, {pages}) n""")
+    server.sql(schema.extension(SCHEMA))
+    found = server.sql(f"SELECT {schema.is_current(SCHEMA)}, to_regclass('@.claim_ends') IS NOT NULL")
+    assert found == [["t", is_built]]
+
+
+@pytest.mark.parametrize("server", [OnPostgres], indirect=True)
+def test_a_dead_member_expires_while_many_others_drain(server):
+    group = Turnstile("group", "web", UNBOUNDED, announces=True)
+    notices = [Claim(f"notice-{number}", 1, PER_S, "") for number in range(40)]
+    for claim in (Claim("dead", 0, 500, ""), *notices):
+        server.call(server.engine.enter(group, claim, True))
+    server.expire_first(group)
+    listed = server.call(server.engine.look(group)).claims
+    assert [claim.id for claim in listed] == [claim.id for claim in notices]
 
 
 @pytest.mark.parametrize(("calls", "taken", "waiters"), [(1, 0, 0), (1, 1, 0), (3, 2, 0), (3, 3, 4), (70, 70, 2)])

@@ -8,9 +8,6 @@
 -- the files in `_REPLACEABLE` (see `extension` in schema.py). After a change of what one of them does, add the next
 -- function after `revision_7`.
 
--- Members of a group weigh nothing. The condition also keeps the planner from choosing this index for other queries.
-CREATE INDEX IF NOT EXISTS claim_ends ON @schema@.claim (turnstile, ends) WHERE weight > 0;
-
 -- Return when a holder's lease ends, where `p_rank` 0 is the first to end. Other scans would read all holders.
 CREATE OR REPLACE FUNCTION @schema@.holder_end(queue @schema@.turnstile, p_rank bigint) RETURNS bigint
 LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off AS $$

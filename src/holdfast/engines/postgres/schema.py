@@ -97,7 +97,7 @@ VACANCY = Statement(
     rows=True,
     sql="""SELECT ahead, CASE
       WHEN admitted + ahead % $2 < $2 THEN 0
-      WHEN alone IS NULL AND touched <= now THEN (
+      WHEN alone IS NULL AND touched <= now AND pg_catalog.to_regclass('@schema@.claim_ends') IS NOT NULL THEN (
         SELECT ends - now FROM @schema@.claim WHERE (turnstile, ends) >= (t.id, next_end) AND weight > 0
           AND token + 0 <= frontier ORDER BY turnstile, ends OFFSET admitted + ahead % $2 - $2 LIMIT 1)
       ELSE (
@@ -110,7 +110,7 @@ VACANCY = Statement(
 """`FindsVacancies.vacancy` for the capacity $2, in µs. It repeats ``holder_end``, which older schemas lack.
 
 With ``turnstile = t.id``, a planner without statistics would expect few rows, and sort them all. The offset is less
-than the number of holders, so the scan ends within this turnstile.
+than the number of holders, so the scan ends within this turnstile. Without the index, it could read all others.
 """
 
 
@@ -222,7 +222,16 @@ _TRIGGER = (
 )
 """The condition spares a new lock the call. It is not `is_record`, whose body would be parsed for each INSERT."""
 
-_TABLES_AND_FUNCTIONS = "\n".join((_text("turnstile.sql"), _REPLACEABLE, _TRIGGER, _text("cell.sql")))
+_INDEX = "CREATE INDEX IF NOT EXISTS claim_ends ON @schema@.claim (turnstile, ends) WHERE weight > 0;"
+"""Only speed depends on this index. Its condition keeps the planner from choosing it for other queries."""
+
+_MOST_INDEXED_BYTES = 16 * 2**20
+"""An upgrade leaves the index of a larger table to the operator, who can build it CONCURRENTLY.
+
+All calls wait for an upgrade. After a timeout, each new connection would also begin the build again.
+"""
+
+_TABLES_AND_FUNCTIONS = "\n".join((_text("turnstile.sql"), _INDEX, _REPLACEABLE, _TRIGGER, _text("cell.sql")))
 
 
 def script(schema: str) -> bytes:
@@ -340,6 +349,7 @@ BEGIN
     END IF;
     PERFORM FROM pg_class WHERE oid = '@schema@.turnstile'::regclass AND 'fillfactor=20' = ANY (reloptions);
     IF FOUND THEN ALTER TABLE @schema@.turnstile SET (fillfactor = 50); END IF;
+    IF pg_relation_size('@schema@.claim') <= {_MOST_INDEXED_BYTES} THEN {_INDEX} END IF;
     EXECUTE $functions${_REPLACEABLE}$functions$;
     PERFORM FROM pg_trigger WHERE tgrelid = '@schema@.turnstile'::regclass AND tgname = 'unfold_mark';
     IF NOT FOUND THEN {_TRIGGER} END IF;

@@ -65,9 +65,10 @@ DECLARE
   queue @schema@.turnstile := s;
   removed record;
   has_removed boolean := false;
-  -- A rate limit has thousands of holders, and one of them expires for each call.
-  uses_index boolean :=
-    least(queue.admitted, queue.load) > SqlLimit.FEW_HOLDERS AND now >= queue.touched AND NOT queue.tied;
+  -- A rate limit has thousands of holders, and one of them expires for each call. The index lacks the members of a
+  -- group, which has a channel. A group has a load too, while members drain.
+  uses_index boolean := least(queue.admitted, queue.load) > SqlLimit.FEW_HOLDERS AND queue.channel = ''
+    AND now >= queue.touched AND NOT queue.tied;
   from_token bigint := 0;
   to_token bigint := SqlLimit.HIGHEST_ID;
 BEGIN
