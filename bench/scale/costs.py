@@ -19,7 +19,7 @@ import holdfast
 from holdfast.contract import continuity_of, glance_at
 from holdfast.engines import resolve
 from holdfast.lab.servers.kubernetes import KubernetesServer
-from holdfast.model import UNBOUNDED, Claim, State, Turnstile
+from holdfast.model import UNBOUNDED, Claim, ClaimView, State, Turnstile
 
 from ..common.server_time import cpu_s, processes_of
 from ..soak.site import Site
@@ -129,6 +129,7 @@ class Holder:
         self._id_mark = continuity.id_mark if continuity else ""
         self._link = self._engine.blocking_link()
         self._held: list[tuple[Turnstile, Claim]] = []
+        self._members: tuple[ClaimView, ...] = ()
 
     def take(self, count: int) -> None:
         for name in itertools.islice(NAMES, count):
@@ -145,7 +146,7 @@ class Holder:
             self._link.call(self._engine.enter(GROUP, claim, False), TIMEOUT_S)
 
     def list_members(self) -> None:
-        self._link.call(glance_at(self._engine, GROUP), TIMEOUT_S)
+        self._members = self._link.call(glance_at(self._engine, GROUP, self._members), TIMEOUT_S).claims
 
     def renew(self) -> None:
         for request in self._engine.renew(self._held):

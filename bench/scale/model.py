@@ -11,8 +11,6 @@ RENEWED_EVERY_S = 15 / 3
 """With the default ``ttl_s``."""
 LISTINGS_PER_S = 0.5
 """Of one ring, while its large group keeps changing."""
-CHANGES_PER_S = 4.0
-"""In a deploy that replaces one member a second: a join, a notice of draining, and two leaves."""
 MEMORY_BYTES = 8e9
 CONNECTIONS = {"redis": 10_000, "quorum": 10_000, "postgres": 100, "mysql": 151}
 """The defaults of ``maxclients`` and ``max_connections``."""
@@ -55,7 +53,7 @@ def members(name: str, costs: Costs) -> float | None:
     if not costs.listed_member_s:
         return None
     # ZooKeeper's watch fires once, and setting it again lists the group.
-    listings_per_s = LISTINGS_PER_S + (CHANGES_PER_S if name == "zookeeper" else 0)
+    listings_per_s = LISTINGS_PER_S * (2 if name == "zookeeper" else 1)
     return min(capacity(name, costs).clients.amount, math.sqrt(1 / (listings_per_s * costs.listed_member_s)))
 
 

@@ -32,7 +32,19 @@ from typing import Literal, Protocol, TypeVar, cast, runtime_checkable
 from ._util.pickling import by_name, local_field
 from .continuity import Continuity
 from .errors import HoldfastError, OutcomeUnknown, Unavailable
-from .model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Signal, Snapshot, Turnstile
+from .model import (
+    CellReply,
+    CellSnapshot,
+    Change,
+    Claim,
+    ClaimStatus,
+    ClaimView,
+    Fence,
+    Page,
+    Signal,
+    Snapshot,
+    Turnstile,
+)
 from .model import Request as Request  # engines import it from here
 from .model import UnfitServer as UnfitServer  # engines import it from here
 
@@ -391,10 +403,13 @@ class Summarizes(Protocol):
 
 
 class Glances(Protocol):
-    """An `Engine` that signals each expiry, and needs further requests to learn how long leases have left."""
+    """An `Engine` that lists a turnstile more cheaply for a caller that needs no exact times."""
 
-    def glance(self, turnstile: Turnstile) -> Request[Snapshot]:
-        """Build a request like `Engine.look`, which gives each claim's whole TTL as its ``remaining_s``."""
+    def glance(self, turnstile: Turnstile, known: Sequence[ClaimView]) -> Request[Snapshot]:
+        """Build a request like `Engine.look`. It may reuse the ``known`` claims, of an earlier listing of a group.
+
+        An engine that signals each expiry may give each claim's whole TTL as its ``remaining_s``.
+        """
         ...
 
 
@@ -459,9 +474,9 @@ def as_summarizing(engine: Engine) -> Summarizes | None:
     return cast(Summarizes, engine) if hasattr(engine, "summary") else None
 
 
-def glance_at(engine: Engine, turnstile: Turnstile) -> Request[Snapshot]:
+def glance_at(engine: Engine, turnstile: Turnstile, known: Sequence[ClaimView] = ()) -> Request[Snapshot]:
     """Build the request of `Glances.glance`, or else that of `Engine.look`."""
-    return cast(Glances, engine).glance(turnstile) if hasattr(engine, "glance") else engine.look(turnstile)
+    return cast(Glances, engine).glance(turnstile, known) if hasattr(engine, "glance") else engine.look(turnstile)
 
 
 def as_finding_vacancies(engine: Engine) -> FindsVacancies | None:

@@ -132,3 +132,31 @@ def test_a_ring_on_etcd_asks_for_no_lease_and_tokens_are_still_raised(etcd_url, 
         with web.ring() as ring:
             assert len(ring) == 1
         assert [member.token for member in web.members()] == [membership.token]
+
+
+@pytest.mark.parametrize("engine", ["redis", "zookeeper"])
+def test_a_change_in_a_large_group_reads_only_the_new_members(fleet_of):
+    fleet = fleet_of(100)
+    watch = group.watch(fleet.session, fleet.group)
+    for _ in range(2):
+        drive(watch.look())
+    before = watch.claims.snapshot.claims
+    fleet.leave(fleet.group, fleet.members[0])
+    fleet.enter(fleet.others, fleet.group)
+    assert drive(watch.look()) == drive(group.members(fleet.others, fleet.group, None))
+    assert watch.claims.snapshot.claims[:-1] == before[1:]  # a new reading would have other times
+
+
+@pytest.mark.parametrize("engine", ["zookeeper"])
+def test_a_large_group_signals_one_change_after_each_listing(fleet_of):
+    fleet = fleet_of(60)
+    drive(fleet.session.call(fleet.session.engine.ping()))  # a new connection signals a change too
+    runtime = fleet.session.runtime
+    watch = group.watch(fleet.session, fleet.group)
+    for _ in range(2):
+        drive(watch.look())
+        for _ in range(3):
+            fleet.enter(fleet.others, fleet.group)
+        assert drive(runtime.wait_signal(watch.mailbox, runtime.now() + 60)) is not None
+        drive(fleet.session.call(fleet.session.engine.ping()))  # its reply comes after all events
+        assert drive(runtime.wait_signal(watch.mailbox, runtime.now())) is None

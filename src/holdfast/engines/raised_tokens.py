@@ -53,8 +53,9 @@ class RaisedTokens:
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         return _then(self.engine.look(turnstile), self._all_raised)
 
-    def glance(self, turnstile: Turnstile) -> Request[Snapshot]:
-        return _then(glance_at(self.engine, turnstile), self._all_raised)
+    def glance(self, turnstile: Turnstile, known: Sequence[ClaimView]) -> Request[Snapshot]:
+        lowered = [claim._replace(token=claim.token - self._above) for claim in known]
+        return _then(glance_at(self.engine, turnstile, lowered), self._all_raised)
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         return _then(self.engine.open(cell, self._lowered(fence)), self._raised)

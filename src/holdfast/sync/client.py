@@ -385,6 +385,7 @@ def connect(
     """
     patience_s = in_seconds(patience_s)
     hang_s = in_seconds(hang_s)
+    fail_fast_s = in_seconds(fail_fast_s)
     engine = resolve(target, namespace, scope)
     helper = helper_for(renewer, target, namespace, engine, hang_s)
     # In a pickle, earlier releases refuse None for the first, and do not know the others.

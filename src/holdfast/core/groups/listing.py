@@ -24,17 +24,18 @@ class WatchedClaims:
         self._session = session
         self._turnstile = turnstile
         self._summary: object = None
-        self._reuses = 0
+        self._is_outdated = True
+        self._reuses = 0  # how many more looks may do without fresh times
         self.snapshot = Snapshot(turnstile.kind, turnstile.name, 0)
         self.rest_until = -NEVER_S
 
     def invalidate(self) -> None:
-        self._reuses = 0
+        self._is_outdated = True
 
     async def refresh(self, *, is_timed: bool = False) -> bool:
         """Bring the admitted claims of `snapshot` up to date. Return False if it was kept, with its outdated times.
 
-        Unless ``is_timed``, an engine that signals each expiry may give whole TTLs as the times left.
+        Unless ``is_timed``, the times left need not be exact, as in `Glances.glance`.
         """
         session = self._session
         engine = session.engine
@@ -42,15 +43,19 @@ class WatchedClaims:
         if summarizing is not None:
             # The summary is read first, so that a change between the two requests shows in the next one.
             summary = await session.call(summarizing.summary(self._turnstile))
-            if self._reuses > 0 and summary == self._summary:
+            if self._reuses > 0 and not self._is_outdated and summary == self._summary:
                 self._reuses -= 1
                 return False
             self.invalidate()  # the listing may fail
             self._summary = summary
-        request = engine.look(self._turnstile) if is_timed else glance_at(engine, self._turnstile)
+        # In a deploy, all watchers list again and again. Reading only the new members keeps the server from filling up.
+        reuses_claims = self._reuses > 0 and self._turnstile.kind == "group" and summarizing and not is_timed
+        known = self.snapshot.claims if reuses_claims else ()
+        request = engine.look(self._turnstile) if is_timed else glance_at(engine, self._turnstile, known)
         self.snapshot = await session.call(request)
+        self._is_outdated = False
         size = 0 if summarizing is None else len(self.snapshot.claims)
         # Rare listings refresh the times. Together, those of all members cost as much as in a small group.
-        self._reuses = size**2 // SMALL_GROUP**2 - 1
+        self._reuses = self._reuses - 1 if known else size**2 // SMALL_GROUP**2 - 1
         self.rest_until = session.runtime.now() + min(REST_MOST_S, REST_S * (size - SMALL_GROUP))
         return True

@@ -12,7 +12,7 @@ from typing import Any
 
 from ...continuity import Continuity
 from ...contract import AsyncLink, BlockingLink, Request, with_all_features
-from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
+from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, ClaimView, Fence, Page, Snapshot, Turnstile
 from ..common.batches import by_turnstile
 from ..common.cell_change import PutArguments
 from .cells import check_size
@@ -104,7 +104,7 @@ class EtcdEngine:
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         return _request("look", lambda link: look(link.state, turnstile))
 
-    def glance(self, turnstile: Turnstile) -> Request[Snapshot]:
+    def glance(self, turnstile: Turnstile, known: Sequence[ClaimView]) -> Request[Snapshot]:
         return _request("look", lambda link: look(link.state, turnstile, is_timed=False))
 
     def summary(self, turnstile: Turnstile) -> Request[object]:

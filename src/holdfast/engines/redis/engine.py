@@ -24,6 +24,7 @@ from ...model import (
     Change,
     Claim,
     ClaimStatus,
+    ClaimView,
     Fence,
     Page,
     Snapshot,
@@ -55,6 +56,7 @@ from .replies import (
     parse_cell_reply,
     parse_cell_snapshot,
     parse_entered,
+    parse_glance,
     parse_snapshot,
     parse_vacancy,
 )
@@ -304,6 +306,11 @@ class RedisEngine:
         if turnstile.kind == PLAIN_LOCK:
             return plain_locks.look(turnstile)
         return Request("look", self._turnstiles.look_call(turnstile), partial(parse_snapshot, turnstile))
+
+    def glance(self, turnstile: Turnstile, known: Sequence[ClaimView]) -> Request[Snapshot]:
+        if not known:
+            return self.look(turnstile)
+        return Request("look", self._turnstiles.glance_call(turnstile, known), partial(parse_glance, turnstile, known))
 
     def summary(self, turnstile: Turnstile) -> Request[object]:
         return Request("look", self._turnstiles.summary_call(turnstile))

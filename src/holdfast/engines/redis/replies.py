@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import json
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from ...contract import LAYOUT
@@ -70,6 +71,14 @@ def parse_snapshot(turnstile: Turnstile, reply: Any) -> Snapshot:
     capacity, *claims = check_layout(reply)
     views = sorted((_view(*claim) for claim in claims), key=lambda view: view.token)
     return Snapshot(turnstile.kind, turnstile.name, capacity, tuple(views))
+
+
+def parse_glance(turnstile: Turnstile, known: Sequence[ClaimView], reply: Any) -> Snapshot:
+    ids, *new = check_layout(reply)
+    present = set(json.loads(ids))
+    views = [view for view in known if view.id in present] + [_view(*claim) for claim in new]
+    views.sort(key=lambda view: view.token)
+    return Snapshot(turnstile.kind, turnstile.name, turnstile.capacity, tuple(views))
 
 
 def _view(id: bytes, token: bytes, weight: int, admitted: int, owner: bytes, payload: bytes, *ms: bytes) -> ClaimView:

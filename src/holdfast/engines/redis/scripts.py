@@ -133,6 +133,10 @@ class TurnstileRenew:
     COUNT = 3
 
 
+class TurnstileGlance:
+    KNOWN = LuaArgument(1)  # a JSON object whose keys are ids
+
+
 class TurnstileVacancy:
     CAPACITY = LuaArgument(1)
     UNQUEUED = LuaArgument(2)
@@ -164,6 +168,7 @@ LEAVE = Script(read_lua(__name__, "turnstile/leave.lua", *_TABLES, TurnstileLeav
 RENEW = Script(read_lua(__name__, "turnstile/renew.lua", *_TABLES, TurnstileRenew))
 RENEW_AND_COMPACT = Script(read_lua(__name__, "turnstile/renew_and_compact.lua", *_TABLES, TurnstileRenew))
 LOOK = Script(read_lua(__name__, "turnstile/look.lua", *_TABLES, RepliedCapacity))
+GLANCE = Script(read_lua(__name__, "turnstile/glance.lua", *_TABLES, TurnstileGlance))
 SUMMARY = Script(read_lua(__name__, "turnstile/summary.lua", *_TABLES))
 VACANCY = Script(read_lua(__name__, "turnstile/vacancy.lua", *_TABLES, TurnstileVacancy))
 COUNT_CLAIMS = Script(read_lua(__name__, "turnstile/count_claims.lua", *_TABLES, RepliedCapacity))

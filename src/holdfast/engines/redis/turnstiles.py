@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from functools import lru_cache
 
 from ..._transport.redis.protocol import ScriptCall, bulk, pack_inbox, pack_milliseconds
 from ...contract import TOMBSTONE_S, Request
-from ...model import DONE, MARK, RESIZABLE, Claim, ClaimStatus, Turnstile
+from ...model import DONE, MARK, RESIZABLE, Claim, ClaimStatus, ClaimView, Turnstile
 from . import scripts
 from .compact_marks import is_detached_mark
 from .keys import RedisKeys
@@ -86,6 +87,10 @@ class TurnstileCalls:
 
     def look_call(self, turnstile: Turnstile) -> ScriptCall:
         return ScriptCall(scripts.LOOK, 6, _FIVE_KEYS + self._keys.of_turnstile(turnstile.address).packed)
+
+    def glance_call(self, turnstile: Turnstile, known: Sequence[ClaimView]) -> ScriptCall:
+        ids = bulk(json.dumps({claim.id: 1 for claim in known}))
+        return ScriptCall(scripts.GLANCE, 7, _FIVE_KEYS + self._keys.pack(turnstile.address) + ids)
 
     def summary_call(self, turnstile: Turnstile) -> ScriptCall:
         return ScriptCall(scripts.SUMMARY, 6, _FIVE_KEYS + self._keys.of_turnstile(turnstile.address).packed)

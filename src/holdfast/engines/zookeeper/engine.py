@@ -16,7 +16,7 @@ from typing import Any
 
 from ...continuity import Continuity
 from ...contract import AsyncLink, BlockingLink, Request, with_all_features
-from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
+from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, ClaimView, Fence, Page, Snapshot, Turnstile
 from ..common.batches import by_turnstile
 from ..common.cell_change import PutArguments
 from .async_links import AsyncZooKeeperLink
@@ -90,7 +90,10 @@ class ZooKeeperEngine:
         return _request("renew", body)
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
-        return _request("look", lambda link: look(link.state, turnstile))
+        return self.glance(turnstile, ())
+
+    def glance(self, turnstile: Turnstile, known: Sequence[ClaimView]) -> Request[Snapshot]:
+        return _request("look", lambda link: link.watcher.look(turnstile, look(link.state, turnstile, known)))
 
     def summary(self, turnstile: Turnstile) -> Request[object]:
         return _request("look", lambda link: summary(link.state, turnstile))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -26,7 +27,7 @@ def summary(state: SessionState, turnstile: Turnstile) -> Operation[object]:
     return stat.pzxid if state.checked(stat, wrote=False) else None
 
 
-def look(state: SessionState, turnstile: Turnstile) -> Operation[Snapshot]:
+def look(state: SessionState, turnstile: Turnstile, known: Sequence[ClaimView] = ()) -> Operation[Snapshot]:
     parent = state.turnstile_path(turnstile.address)
     queue = yield from read_queue(parent, state)
     claims = queue.claims
@@ -42,8 +43,10 @@ def look(state: SessionState, turnstile: Turnstile) -> Operation[Snapshot]:
             found[path] = state.contents[path] = state.checked(reply, wrote=False)
     admitted = queue.admitted
     now = wall()
+    known_by_id = {view.id: view for view in known}
     views = [
-        _view(claim, position < admitted, found[path], now)._replace(waited_s=queue.waited_s(claim.id))
+        known_by_id.get(claim.id)
+        or _view(claim, position < admitted, found[path], now)._replace(waited_s=queue.waited_s(claim.id))
         for position, (claim, path) in enumerate(zip(claims, paths, strict=True))
         if path in found
     ]

@@ -12,11 +12,14 @@ from typing import Any
 
 from ... import model
 from ...errors import HoldfastError
-from ...model import Turnstile
+from ...model import Snapshot, Turnstile
 from .queue import ClaimQueue
 from .requests import CONTAINER, CreateContainer, GetChildren, GetData, NodeExistsError, NoNodeError, ignore, states
 from .session import ZooKeeperSession
 from .state import Operation, OwnClaim
+
+LARGE_GROUP = 50
+"""Setting a watch lists all members. So beyond this many, a watch that has fired is only set again by the next look."""
 
 
 class NodeWatch:
@@ -46,6 +49,8 @@ class ClaimWatcher:
         # kazoo keeps every distinct callback in memory, so each turnstile has only one.
         self._children_callbacks: dict[str, Any] = {}
         self._node_watches: dict[str, NodeWatch] = {}  # by path
+        self._large_groups: set[str] = set()  # addresses
+        self._awaiting_look: dict[str, Turnstile] = {}  # the large groups whose watch has fired
         session.on_ready = self._on_connected
 
     def watch_waiting(self, own: OwnClaim, queue: ClaimQueue) -> None:
@@ -151,7 +156,10 @@ class ClaimWatcher:
         if event.type == states.EventType.NONE:
             return
         if address in self._turnstiles:
-            self._watch_again(turnstile)
+            if address in self._large_groups:
+                self._awaiting_look[address] = turnstile  # before the signal, which causes that look
+            else:
+                self._watch_again(turnstile)
             self._state.notify(model.CHANGED, address)
         held = [own for own in self._state.claims_at(address) if own.admitted and not own.wanted and not own.is_member]
         if held:
@@ -182,6 +190,18 @@ class ClaimWatcher:
 
     def unwatch(self, turnstile: Turnstile) -> None:
         self._turnstiles.pop(turnstile.address, None)
+        self._large_groups.discard(turnstile.address)
+        self._awaiting_look.pop(turnstile.address, None)
+
+    def look(self, turnstile: Turnstile, listing: Operation[Snapshot]) -> Operation[Snapshot]:
+        """Carry out a ``listing`` of the queue. If the queue is watched, its next change is signaled."""
+        # The server keeps the order of a session's requests, so no change falls between the watch and the listing.
+        if self._awaiting_look.pop(turnstile.address, None):
+            self._watch_again(turnstile)
+        snapshot = yield from listing
+        if turnstile.kind == "group" and len(snapshot.claims) > LARGE_GROUP and turnstile.address in self._turnstiles:
+            self._large_groups.add(turnstile.address)
+        return snapshot
 
     def _watch_requests(self, turnstile: Turnstile) -> list[Any]:
         """Return the requests that create the queue's znode if it is missing, and watch its children."""
@@ -217,5 +237,7 @@ class ClaimWatcher:
     def reset(self) -> None:
         """Forget all watches, in a forked child process."""
         self._turnstiles.clear()
+        self._large_groups.clear()
+        self._awaiting_look.clear()
         self._children_callbacks.clear()
         self._node_watches.clear()
