@@ -26,7 +26,7 @@ LEGEND = """\
   only for workloads and faults like these. The turns of one storm are not independent, so its bound may be too low.
 - A wild seed breaks the protocols' assumptions: clocks jump, or servers forget their holders.
 - A turn is one acquisition, and a bare file has no fencing. "Undecided" is neither a violation nor a proof.
-- Each rival runs with one seed, which is too little to compare rates. docs/project/storm.md explains the columns.
+- Each rival runs with one seed, which is too little to compare rates. docs/project/finders.md explains the columns.
 - The soak counts operations, and under "held" locks. bench/soak/limits.py says how much a process may grow.
 """
 

@@ -1,1 +1,1 @@
-"""Tries every order of the messages in small scenes of a store. See ``docs/project/exhaustive.md``."""
+"""Tries every order of the messages in small scenes of a store. See ``docs/project/finders.md``."""

@@ -1,4 +1,4 @@
-"""The table in docs/reference/rules/connecting.md has each option that the engines' URLs accept, and no other."""
+"""The table in docs/connecting.md has each option that the engines' URLs accept, and no other."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The same application keeps its promises in every host of docs/hosts.md."""
+"""The same application keeps its promises in every host of docs/processes.md."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ If there are very many locks, those with the most waiters are shown, and the oth
 everything, which takes long if `once` has finished very many keys. --without-once leaves those out.
 
 To see the last failovers of an election or of partitions without members, give the whole name (election:scheduler). The
-fields of --json are described in docs/reference/rules/status.md.
+fields of --json are described in docs/status.md.
 """
 
 
