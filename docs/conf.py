@@ -19,14 +19,14 @@ import holdfast
 DOCS = Path(__file__).resolve().parent
 sys.path.insert(0, str(DOCS.parent))  # for the extensions in tools/
 
-OUTSIDE_THE_SIDEBAR = {"docs/project/previews"}
+OUTSIDE_THE_SIDEBAR = {"tests/releases/previews"}
 
 project = "holdfast"
 copyright = "the holdfast maintainers"
 version = release = holdfast.__version__
 
 root_doc = "README"
-include_patterns = ["*.md", "docs/**.md", "tests/**/README.md"]
+include_patterns = ["*.md", "docs/**.md", "tests/**/README.md", "tests/releases/previews.md"]
 exclude_patterns = [".*", "bench", "build", "dist", "examples", "src"]  # not even walked through
 extensions = ["myst_parser", "sphinx.ext.autodoc", "tools.reference.extension", "tools.chinese_search"]
 
@@ -87,6 +87,18 @@ def declare_language(app: Sphinx, name: str, template: str, context: dict[str, o
         context["language"] = "zh-CN"
 
 
+def fold_sidebar(app: Sphinx, name: str, template: str, context: dict[str, object], tree: object) -> None:
+    """Fold each part of the sidebar, except the first and the one with the current page."""
+
+    def fold(part: re.Match[str]) -> str:
+        is_open = part.start() == 0 or "current-page" in part["pages"]
+        summary = f'<summary class="caption">{part["caption"]}</summary>'
+        return f"<details{' open' if is_open else ''}>{summary}{part['pages']}</details>"
+
+    part = r'(?s)<p class="caption".*?>(?P<caption>.*?)</p>(?P<pages>.*?</ul>)'
+    context["furo_navigation_tree"] = re.sub(part, fold, str(context["furo_navigation_tree"]))
+
+
 def open_with_readme(app: Sphinx, failure: Exception | None) -> None:
     if app.builder.name == "html" and failure is None:
         shutil.copy(Path(app.outdir) / f"{root_doc}.html", Path(app.outdir) / "index.html")
@@ -95,4 +107,5 @@ def open_with_readme(app: Sphinx, failure: Exception | None) -> None:
 def setup(app: Sphinx) -> None:
     app.connect("source-read", list_pages)
     app.connect("html-page-context", declare_language)
+    app.connect("html-page-context", fold_sidebar, priority=900)  # after the theme has made the sidebar
     app.connect("build-finished", open_with_readme)

@@ -1,4 +1,5 @@
-// The ranks of search results: an object with exactly the name, then titles, then parts of names, then text.
+// The ranks of search results: a page's title, an object with exactly the name, headings, parts of names, and then text.
+// The pages for contributors come last.
 var Scorer = {
   objNameMatch: 20,
   objPartialMatch: 6,
@@ -8,7 +9,8 @@ var Scorer = {
   partialTitle: 7,
   term: 5,
   partialTerm: 2,
-  score: ([page, title, , , score]) => {
+  pageTitle: 30,
+  score: ([page, title, anchor, , score]) => {
     const query = new URLSearchParams(location.search).get("q") ?? "";
     // Sphinx treats words of under three characters as optional, so "Redis 锁" finds every page on Redis.
     const { docnames, terms, titleterms } = Search._index;
@@ -18,6 +20,13 @@ var Scorer = {
     // Sphinx ranks by the best single word, so every `release` would match `Lease.release` equally well.
     const dotted = (text) => `.${splitQuery(text.toLowerCase()).join(".")}`;
     if (dotted(title).endsWith(dotted(query))) score += 1;
+    const isForContributors = /^(CONTRIBUTING|tests\/|docs\/project\/(?!releases|guarantees))/.test(page);
+    if (isForContributors) return score - 2 * Scorer.pageTitle;
+    const placeInTitle = anchor ? -1 : `${dotted(title)}.`.indexOf(`${dotted(query)}.`);
+    if (placeInTitle >= 0) {
+      const isGuide = !/\/(reference|measured)\//.test(page);
+      return Scorer.pageTitle + (isGuide ? 2 : 0) + (placeInTitle === 0 ? 1 : 0);
+    }
     // Among equals, the blocking API comes before its twins and substitutes, and the manual before the changelog.
     const secondary = ["CHANGELOG", "docs/reference/compat"].includes(page) || title.startsWith("holdfast.aio.");
     return secondary ? score - 0.5 : score;

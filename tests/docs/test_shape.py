@@ -1,4 +1,4 @@
-"""Every guide has the same shape, the index leads to every page, and only the pages of releases name commits."""
+"""Guides begin with an example, the index leads to every page, and only the pages of releases name commits."""
 
 import re
 
@@ -12,7 +12,7 @@ SHORT_PATH = ["tutorial", "high-availability", "locks", "fencing", "once", "elec
 NO_GUIDES = {
     *("index", "tutorial", "recipes", "shop", "troubleshooting", "errors", "choosing"),
     *("redis", "postgres", "sqlite", "etcd-zookeeper", "document-stores"),
-    *("processes", "hosts", "least-privilege", "windows", "macos"),
+    *("processes", "pause", "least-privilege", "platforms"),
 }
 """Pages for looking something up, such as those of the engines, and pages that tell one story."""
 GUIDES = [page for page in sorted([*DOCS.glob("*.md"), *DOCS.glob("integrations/*.md")]) if page.stem not in NO_GUIDES]
@@ -25,13 +25,17 @@ def links(page):
 
 
 @pytest.mark.parametrize("guide", GUIDES, ids=lambda page: page.stem)
-def test_a_guide_begins_with_an_example_and_ends_with_mistakes_and_links(guide):
+def test_a_guide_begins_with_an_example(guide):
     text = guide.read_text("utf-8")
-    headings = re.findall(r"^## (.*)", text, re.MULTILINE)
-    assert [headings[0], *headings[-2:]] == ["Example", "Common mistakes", "See also"]
-    example_starts, example_ends = [text.count("\n", 0, found.start()) for found in re.finditer(r"\n## ", text)][:2]
+    second_heading = [text.count("\n", 0, found.start()) for found in re.finditer(r"\n## ", text)][1]
     # A block that cannot run here, such as one that needs Redis, says which test runs it.
-    assert any(example_starts < block.line <= example_ends for block in blocks(guide))
+    assert any(block.line <= second_heading for block in blocks(guide))
+
+
+@pytest.mark.parametrize("name", [name for name in SHORT_PATH if name not in NO_GUIDES])
+def test_a_guide_of_the_short_path_ends_with_mistakes_and_links(name):
+    headings = re.findall(r"^## (.*)", (DOCS / f"{name}.md").read_text("utf-8"), re.MULTILINE)
+    assert [headings[0], *headings[-2:]] == ["Example", "Common mistakes", "See also"]
 
 
 def test_the_index_shows_the_short_path_first():
@@ -45,11 +49,11 @@ def test_the_index_lists_every_guide_and_every_page_of_the_reference():
 
 
 def test_only_the_pages_of_releases_name_the_commits_of_releases():
-    releases = {DOCS / "project" / "releases.md", DOCS / "project" / "previews.md"}
+    releases = {DOCS / "project" / "releases.md", ROOT / "tests" / "releases" / "previews.md"}
     commits = {commit for page in releases for commit in re.findall(r"`([0-9a-f]{7,8})`", page.read_text("utf-8"))}
     assert len(commits) >= 4
     naming = [page for page in PAGES if any(commit in page.read_text("utf-8") for commit in commits)]
-    assert set(naming) == releases
+    assert naming == [DOCS / "project" / "releases.md"]
 
 
 def test_no_example_opens_a_file_at_the_root_of_the_file_system():

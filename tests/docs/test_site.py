@@ -116,10 +116,15 @@ def test_the_sidebar_has_the_order_of_the_index(site: Path) -> None:
     linked = list(dict.fromkeys(re.findall(r"\]\((\w[\w/-]*)\.md", index)))
     sidebar = re.findall(r'toctree-l1"><a [^>]*href="docs/([\w/-]+)\.html', (site / "index.html").read_text("utf-8"))
     assert [page for page in sidebar if page in linked] == linked
-    assert "project/previews" not in sidebar
 
 
-def test_the_search_finds_a_method_first_and_finds_chinese_words(site: Path) -> None:
+def test_the_sidebar_is_folded_except_for_the_short_path_and_the_current_part(site: Path) -> None:
+    parts = re.findall(r"<details( open)?><summary.*?>(.*?)</summary>", (site / "docs/redis.html").read_text("utf-8"))
+    assert len(parts) > 5
+    assert [text_of(caption) for is_open, caption in parts if is_open] == ["The short path", "Servers and operations"]
+
+
+def test_the_search_finds_a_title_or_a_method_first_and_finds_chinese_words(site: Path) -> None:
     try:
         browser.program()
     except FileNotFoundError as missing:
@@ -129,7 +134,10 @@ def test_the_search_finds_a_method_first_and_finds_chinese_words(site: Path) -> 
         "lease.release()": "docs/reference/leases.html#holdfast.Lease.release",
         "hf.lock": "docs/reference/clients.html#holdfast.Client.lock",
         "holdfast.Client": "docs/reference/clients.html#holdfast.Client",
-        "holdfast run": "docs/reference/",
+        "holdfast run": "docs/command.html",
+        "redis": "docs/redis.html",
+        "zookeeper": "docs/etcd-zookeeper.html",
+        "locks": "docs/locks.html",
         "Redis忙等待": "docs/zh/high-availability.html",
         "高可用": "docs/zh/high-availability.html",
         "容错": "docs/zh/high-availability.html",
