@@ -16,7 +16,6 @@ from holdfast.errors import Misuse
 from tests.support import ROOT
 
 GUIDE = (ROOT / "docs" / "connecting.md").read_text("utf-8")
-RULES = (ROOT / "docs" / "reference" / "rules" / "connecting.md").read_text("utf-8")
 NO_EFFECT = {
     "health_check_interval", "legacy_responses", "max_connections", "protocol", "retry_on_error", "retry_on_timeout",
     "socket_read_size", "timeout",
@@ -33,7 +32,7 @@ NEWER = {"ssl_ciphers", "ssl_min_version", "ssl_include_verify_flags", "ssl_excl
 def options_on_the_page() -> dict[str, set[str]]:
     """Return the names in the table, by the scheme of their URL."""
     found: dict[str, set[str]] = {}
-    for line in RULES.partition("\n## Options\n")[2].partition("\n## ")[0].splitlines():
+    for line in GUIDE.partition("\n## Options\n")[2].partition("\n## ")[0].splitlines():
         if line.startswith("| `"):
             schemes, names = (re.findall(r"`([\w+]+)`", cell) for cell in line.split(" | ")[:2])
             for scheme in schemes:
