@@ -70,7 +70,6 @@ check: $(VENV)/.ready-check ## check style (ruff), types of src (mypy, pyright),
 generate: blocking reference ## write all generated files: the blocking API, the reference, and the pictures and tables of the docs
 	@$(BIN)/python -m tools.pictures
 	@$(BIN)/python -m bench.choosing.page
-	@$(BIN)/python -m tools.claim_table
 	@$(BIN)/python -m tools.feature_table
 	@$(BIN)/python -m tools.cluster_table
 

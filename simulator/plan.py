@@ -18,6 +18,13 @@ idles for up to 30 hours. Each has its own subset of these faults:
   loses power.
 - a store: nodes pause, refuse writes, or restart with old data or none; one is away for up to 2.6 graces, or all are,
   after one has missed writes.
+
+Three of four seeds are *tame*: they stay within the protocols' assumptions. The fourth is *wild*. Clocks stop or step
+forward, servers forget their holders, and a failover forgets the last writes while the old primary still answers some
+hosts. Then a lock can have two holders, which is excused only for the names and the time that the fault concerns.
+
+A fault at a random time seldom falls between a request and its reply, so faults also strike at chosen steps of a
+protocol.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 With the wrong belief come its request and the faults around it. There is none if an engine admits too many and tells
 each the truth, for cells and stores, or if the run is endless or replays differently. Then the last events are shown.
+
+``>`` marks the events that prove the violation, and ``!`` the first *wrong belief*, in which a client and the engine
+differ about a claim. ``--events`` lists the whole run. ``--changes`` turns shrinking off, so leave it out to shrink a
+failure of ``tests/simulator/test_seeds.py``.
 """
 
 from __future__ import annotations

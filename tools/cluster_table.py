@@ -183,10 +183,9 @@ def exceptions() -> str:
 
 
 def run(rows: Sequence[Row]) -> str:
-    machines, days = ("; ".join(sorted({row[name] for row in rows})) for name in ("machine", "day"))
-    loads = [row["load"] for row in rows]
+    machines = "; ".join(sorted({row["machine"] for row in rows}))
     stalls = [stall_s for row in rows if (stall_s := row["findings"]["stall_s"])]
-    text = f"Made by `make clusters`: {machines}, {days}, with a load average of {min(loads):g} to {max(loads):g}."
+    text = f"Made by `make clusters`: {machines}."
     versions: dict[str, dict[str, None]] = {}
     for found in (row["findings"] for row in rows):
         versions.setdefault(found["cluster"], {})[found["version"]] = None

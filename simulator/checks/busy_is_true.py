@@ -2,6 +2,8 @@
 
 A lock is *taken* while the engine has so many claims, besides the caller's own, that the caller does not fit. Waiters
 count, since nobody may overtake them. So do claims that no caller uses, such as one whose release has not arrived.
+
+"Busy" is `AcquireTimeout`, `RateLimited`, None or a skipped job.
 """
 
 from __future__ import annotations

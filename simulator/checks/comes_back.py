@@ -1,6 +1,10 @@
 """The check "it comes back": soon after a trigger has gone, each client is served as before.
 
 It knows only when calls began and how they ended, so it can judge any service.
+
+Two timeouts and 2 s after the trigger, every new call must be served, and no client may be much slower than before. If
+the trigger leaves a lease or a pause running, the time counts from the end of that lease or pause. The check can miss a
+relapse, since it watches for only 1.5 s.
 """
 
 from __future__ import annotations

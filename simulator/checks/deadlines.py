@@ -2,6 +2,9 @@
 
 A deadline that is too late gives two holders only if the holder also stalls, works on, and has a waiter behind it. This
 check needs none of that: it compares the two ends directly, just after the client has set its own.
+
+It skips a waiter whose lease Redis or PostgreSQL has cut short, since a waiter protects no work. That claim is compared
+when its client begins to hold it. On Redis, two of three seeds count subscribers wrongly, so live waiters are cut too.
 """
 
 from __future__ import annotations

@@ -74,6 +74,32 @@ that also loses data, whose tokens then fall; on PostgreSQL, more than one step 
 same reason; on a quorum, a wipe that leaves no majority of intact founding nodes; and with ``ends_with_connection``, a
 broken connection in a tame run. In a run of ``store-days`` with wrong clocks, no value has a lifetime, since clocks
 decide when that ends. The cells of a server that loses its locks are kept: they stand for data in another database.
+
+The checks also allow for the following:
+
+- A paused holder cannot end its lease at ``max_hold_s`` or the end of ``extend()``. An evicted waiter's time counts
+  anew.
+- A holder counts ``max_hold_s`` on its own clock. While that clock is slow or stands still, the lease lasts longer in
+  true time.
+- Steps back of one clock add up. A record of ``once`` outlasts them, goes with its eviction, and may return with a
+  failover.
+- A message is slow from an eighth of a TTL, since a renewal has a quarter for two. A slow document store gets a network
+  that fits its clients' patience likewise.
+- A worker id's token is checked for its order only while leases exclude each other, since the history does not say when
+  it was asked for. A disturbed call may have had an id that it never returned.
+- On a document store, any lost race on a group counts for all its partitions. They outlast their member's leaving by a
+  TTL.
+- Messages are quick while the final state is recorded.
+- Another candidate may lead before the one that a hand-over names, if a fault may have cost that one its claim.
+- On SQLite, a pause within a transaction holds up everyone. A client doubts admissions for a TTL from when it notices a
+  deleted file.
+- On a quorum, a round that times out may cost a very short lease. A node that missed the first use counts as wiped. A
+  failed attempt answers only for its own grants.
+- The check of a router's retry budget allows a free retry after a refused connection, since that try has loaded no
+  server.
+- ``told``: a program may learn of its lease's end 0.1 ms late, plus the time in which it stood still.
+
+``deadlines``, ``pauses``, ``comes_back`` and ``busy_is_true`` state their own allowances.
 """
 
 from __future__ import annotations

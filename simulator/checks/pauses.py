@@ -6,6 +6,8 @@
   excused, and only if it was cut off after the loss.
 
 A fault that delays a client excuses that client's wait, and its failure to tell the others. Nothing else is excused.
+
+The length of a pause is allowed 3 % for drift, and at most 0.4 s for messages.
 """
 
 from __future__ import annotations

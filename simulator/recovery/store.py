@@ -1,6 +1,10 @@
 """A steady load on a store whose nodes have a capacity and a queue, while one trigger comes and goes.
 
 ``python -m simulator.recovery.store 1 200`` runs these seeds.
+
+It applies "it comes back" to caches and strict stores. The busiest node runs at 50 to 70 %. The trigger is a spike, a
+stall, slow replies, or a hung or dead node. The time counts from when the trigger's own queue would be gone. Slow
+replies must fail no call, and requests must settle at no more than 1.3 times their calm number.
 """
 
 from __future__ import annotations

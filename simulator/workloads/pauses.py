@@ -1,4 +1,8 @@
-"""A workload for the pause after an engine has forgotten its claims."""
+"""A workload for the pause after an engine has forgotten its claims.
+
+Its server runs in memory, and forgets or only restarts. Its clients are busy, idle, or forked from an idle parent, and
+have leases of seconds, of 15 s and of an hour.
+"""
 
 from __future__ import annotations
 

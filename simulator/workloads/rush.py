@@ -1,4 +1,19 @@
-"""A workload that overloads a lock, so that callers wait inside their process and share the engine's answers."""
+"""A workload that overloads a lock, so that callers wait inside their process and share the engine's answers.
+
+It sends waves of up to 14 callers from each host to one mutex, semaphore or read-write lock. The callers have mixed
+options. They wait, time out, are cancelled or only try. Only this workload lowers the thresholds of overload, so that
+callers wait inside their process, and overload begins and ends within a run. Besides the common checks, a run fails if:
+
+- a lease has the weight, ``ttl_s``, payload, ``renew`` or ``max_hold_s`` of another caller;
+- a caller goes on waiting while the lock has no claim;
+- without a fault, a waiting caller gets ``Unavailable``, although its timeout left the engine time to answer;
+- without a fault, a caller is served after a later one of its process that has equal options. This is checked on fair
+  engines, for callers that exclude each other. Claims that are on their way to the engine together may arrive in any
+  order, and a try may come before any has arrived.
+
+The order between processes is not checked here, since a place in the queue passes to a later caller when an earlier one
+gives up.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,14 @@
 
 Machine 0 is far from the nodes, and is killed every minute. It does one chore that needs several of its lives. The
 other machines are near, write without a pause, and do no maintenance. Nothing else fails, so the chore has no excuse.
+
+The chore is a repair, a purge, a move, a fill, ``clear()``, or a purge beside another client's purges. A run fails if:
+
+- the nodes' records do not show the chore as done after ten programs;
+- the chore raises an error, since all nodes are up;
+- an increment is lost or counted twice.
+
+The check can miss work that is slow, but ends within ten minutes.
 """
 
 from __future__ import annotations

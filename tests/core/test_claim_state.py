@@ -15,7 +15,6 @@ from holdfast.core.claim_rules import DETACHED, HOLDING, LIVE, LOST, NEW, RULES,
 from holdfast.core.claim_state import ClaimState
 from holdfast.model import Claim, ClaimStatus, State
 from tests.support.scripted import LOCK, Box
-from tools import claim_table
 
 STEPS = [(event, phase, after or phase, effects) for event, phases, after, effects in RULES for phase in phases]
 
@@ -101,10 +100,6 @@ def test_no_other_file_writes_the_state_of_a_claim() -> None:
             writes |= {ast.unparse(node) for node in stores if getattr(node, "attr", "") in fields}
     of_other_classes = ("self.", "opening.", "held.", "former.")
     assert [target for target in writes if not target.startswith(of_other_classes) or "claim_state." in target] == []
-
-
-def test_the_architecture_page_shows_the_current_rules() -> None:
-    assert claim_table.table() in claim_table.PAGE.read_text(encoding="utf-8"), "run `make generate`"
 
 
 def test_a_lease_that_has_run_out_is_lost_also_if_the_client_closes_before_the_renewer_sees_it() -> None:

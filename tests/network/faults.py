@@ -1,6 +1,46 @@
 """The table of faults. Each function is a row: it causes one fault, and asserts what holdfast promises under it.
 
 Leases have their default length, since the resolver's and the drivers' timeouts do not shrink with a shorter one.
+
+The faults, and what must hold:
+
+- a holder is cut off from its server and its name server: ``on_lost``, ``on_revoked``, the end of ``is_leader`` and
+  ``share.owned``, and a task's cancellation come before the next holder starts
+- ``run``, ``lead`` or ``each`` is cut off: its command stops before the next command starts
+- a waiter is cut off for 17 s: it goes on waiting, and gets the lock
+- DNS hangs under a connected client: the client keeps its lease, and further callers are served
+- DNS hangs or fails, and all connections break: the last good answer serves
+- DNS hangs from the start, or the client is cut off: a call ends within 1.5 s after its time limit
+- each look-up takes 3 s: the client connects
+- a name moves, and its old address is silent: the client follows
+- a name's first address is silent: the client uses the second
+- a firewall forgets the open connections: no call fails, and no lease is lost
+- one of the URL's hosts is silent from the start: the client uses the others
+- a server refuses connections, or hangs up on each: calls fail within their time limit, and work again afterwards
+- a server hangs under 26 callers: it gets at most five new connections a second (15 from asyncio), and all callers are
+  served afterwards
+- a server has no further connection to give: callers share the open ones
+- a Redis server's memory is full: new work is refused with that cause, and a holder keeps its lease and releases it
+- a client is idle after a burst: it keeps at most five connections to each server
+- the URL's certificate file is missing: the error names the file or its option
+- the event loop's executor is full: the client connects and works
+- the certificate has the server's address, but not the name in the URL: the client refuses it, and accepts it under a
+  name that it has
+
+In every case, no program's process or event loop may stand still for more than 2 s. To add a fault, write a function,
+and give it a row in `TABLE`.
+
+The exceptions and limits:
+
+- MongoDB is left out where a client has to connect without DNS, or past a silent address: PyMongo does neither.
+- PostgreSQL, MySQL and Kubernetes speak TLS themselves. The other servers stand behind a relay that does. Sentinel and
+  Redis Cluster run without TLS.
+- A server that refuses, hangs or hangs up is a stand-in, to which one host's new connections are led. Only Redis is
+  really filled, with data or clients.
+- DynamoDB and S3 get a new connection for each retry while they hang: about ten a second from 26 callers.
+- Callers share the last connections only on Redis, PostgreSQL, MySQL and ZooKeeper. Elsewhere, and in the blocking
+  store, calls may fail until the server has room.
+- ZooKeeper and MongoDB are single servers here, so their URLs list no silent host.
 """
 
 from __future__ import annotations

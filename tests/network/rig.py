@@ -1,6 +1,11 @@
 """The first process in the rig's namespaces. It starts the servers, and runs the cases side by side.
 
 Its input has one line with the plan. Each case leaves a folder with its verdict. The end of the input ends the rig.
+
+The rig has network, mount and PID namespaces of its own, with no route out. It changes neither the machine's network
+nor its resolver, and no process outlives it. Each client runs on a *host*: a further network namespace, with its own
+packet filters and answers from the name server. So 40 cases run side by side on the same servers, with leases of the
+default length.
 """
 
 from __future__ import annotations

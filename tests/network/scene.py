@@ -1,4 +1,9 @@
-"""What one case works with: hosts, the programs on them, and a judge of time that knows how busy the machine was."""
+"""What one case works with: hosts, the programs on them, and a judge of time that knows how busy the machine was.
+
+Programs report what they were told and when, by the machine's monotonic clock. A delay is excused only as far as the
+program's main thread, or a sleeping thread of the rig, was measured to wait for a processor at that time. A failed test
+prints the reports and logs of its programs.
+"""
 
 from __future__ import annotations
 

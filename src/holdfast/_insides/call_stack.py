@@ -3,6 +3,9 @@
 Hosts run many jobs in one thread, and most do not mark them with `holdfast.work`. What is inferred about jobs and
 generators only keeps a caller out, refuses it, or tells a holder. `Origin.encloses_caller`, `Entrant` and
 `was_exit_interrupted` infer nothing: they compare frames and objects.
+
+More frames are read for reentrant locks, for blocks that are entered by hand, after an interrupted exit, and when a
+client closes. Only an interrupted exit in code whose bytecode cannot be read walks the heap.
 """
 
 # pyright: reportPrivateUsage=false

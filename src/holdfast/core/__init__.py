@@ -1,4 +1,9 @@
-"""Internal. The protocols of locks, elections, groups and the other recipes, each written once against a `Runtime`."""
+"""Internal. The protocols of locks, elections, groups and the other recipes, each written once against a `Runtime`.
+
+The recipes are built from turnstiles and cells. A rate limit is a semaphore whose permits are kept until the period is
+over. ``once`` is a lock and a record: a cell for a period, or a mark for a key. A barrier is a group and a cell, a
+latch is a cell, and a worker id is a lock for each number.
+"""
 
 from typing import TYPE_CHECKING
 

@@ -1,6 +1,8 @@
 """The base class of all algorithms: construction, changes of nodes, and the checks of arguments.
 
 Each algorithm supplies a `Finder`, and perhaps a way to update it when a single node changes.
+
+The state is one immutable table. A writer replaces it by a single assignment, so readers need no lock.
 """
 
 from __future__ import annotations

@@ -28,6 +28,14 @@ These files describe a part of the protocol at their top:
 A read with a token writes the value again under that token, with its counter and writer, the value's *version*,
 unchanged. Lifetimes and stamps follow the median of the nodes' clocks. Second requests and retries are at most a fifth
 of all, so that they do not feed an overload.
+
+The protocol comes from these papers:
+
+- reads and writes: Attiya, Bar-Noy and Dolev, https://doi.org/10.1145/200836.200869
+- fences: CASPaxos, https://arxiv.org/abs/1802.07000
+- hints, which are no votes here, and the comparison of nodes: Dynamo, https://doi.org/10.1145/1294261.1294281
+- suspicion: the phi accrual failure detector, https://doi.org/10.1109/RELDIS.2004.1353004
+- changes of nodes: Raft's joint consensus, https://raft.github.io/raft.pdf
 """
 
 from typing import TYPE_CHECKING

@@ -1,4 +1,8 @@
-"""The engine for any backend that can compare and swap. Each queue and each cell is one document there."""
+"""The engine for any backend that can compare and swap. Each queue and each cell is one document there.
+
+A client reads a document, decides, and writes the next one if nobody else did meanwhile. `stamps` says when a claim
+expires, `write_sharing` and `anchors` save writes, and `sweeper` deletes the queues that others have left.
+"""
 
 from __future__ import annotations
 
