@@ -5,6 +5,7 @@ Usually each caller has a claim of its own. Under overload (`overload.py`), call
 engine's queue, the *places* (`places.py`), and offers each admitted place to the oldest guest. So a guest that gives up
 costs the engine nothing. Callers that only try a lock or look at it share the engine's answers (`shared_answers.py`).
 A guest is told that its lock is busy only if an answer shows that the lock was taken during its call (`answers.py`).
+Each engine's ``long_queue`` says how many waiters it serves well. Any burst joins its queue only 8 to 64 at a time.
 
 Nothing here decides who holds a lock. The engine admits each place, and `ClaimState.take_over` gives it to one caller.
 """
