@@ -7,6 +7,22 @@
 
 It starts its own PostgreSQL and three etcd, and exits with 1 if the audit finds something. Each fault waits until its
 victim is at a known line, and lasts until the others have gone on. So a slow machine gives the same verdict.
+
+The shop has no code for testing. This program plays the payment provider and the carrier, and delays one answer, so it
+knows at which line the caller waits. PostgreSQL itself does not fail. The faults are:
+
+- A web process is killed after a charge, and then etcd's leader. The retry charges nothing, and the nightly job finds
+  the payment. Without `once`, there is a second charge.
+- A web process is paused, and its charge is delayed. The order is cancelled, and the late charge is refunded. Without
+  `once`, there is a second charge.
+- A worker is paused between reading and writing, until the item is sold out. Its write raises `StaleToken`. Without
+  the fence, 5 items are sold from a stock of 3.
+- A worker is killed between reading and writing. The next owner ships the order.
+- A cache is killed. Another cache serves its pages.
+- Each process is replaced, and gets SIGTERM. It finishes its work, and exits with 0.
+
+The audit compares the database with the provider's books and with every answer that a customer got. An order is lost if
+its money was kept and nothing was shipped, or if its final state contradicts an answer.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""The code of the pages on migrating works on real servers, and what they say about other libraries is true."""
+"""The code of the page on migrating works on real servers, and what it says about other libraries is true."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from tests.support.pages import ROOT, blocks
 
 pytestmark = pytest.mark.live
 
-PAGES = (ROOT / "docs" / "migrating.md", ROOT / "docs" / "reference" / "rules" / "migrating.md")
+PAGE = ROOT / "docs" / "migrating.md"
 
 
 def test_the_old_and_the_new_side_of_the_page_s_code_run(redis_url: str, zookeeper_url: str, tmp_path: Path) -> None:
     for module in ("redis", "redis_lock", "kazoo", "tooz"):
         pytest.importorskip(module)
-    found = [block.text for page in PAGES for block in blocks(page) if block.kind == "python" and not block.wanted]
+    found = [block.text for block in blocks(PAGE) if block.kind == "python" and not block.wanted]
     assert len(found) == 6
     text = "\n".join(found).replace("redis://localhost", redis_url)
     (tmp_path / "page.py").write_text(text.replace("localhost:2181", zookeeper_url.removeprefix("zookeeper://")))

@@ -67,7 +67,7 @@ print(json.dumps([dict(os.environ), [os.readlink(f"/proc/self/fd/{fd}") for fd i
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux lists the files that a process has open")
 def test_cmd_gets_what_the_page_says_and_nothing_else(on_sqlite: Commands) -> None:
-    page = (ROOT / "docs" / "reference" / "rules" / "command.md").read_text("utf-8")
+    page = (ROOT / "docs" / "command.md").read_text("utf-8")
     looks = ("--", sys.executable, "-c", LOOK, "{}")
     on_sqlite.environment |= {"WATCHDOG_PID": "1", "WATCHDOG_USEC": "1000000"}
     for verb, arguments, lines in (("run", ("x",), ""), ("lead", ("x", "--once"), ""), ("each", ("x",), "item\n")):
