@@ -60,7 +60,7 @@ def test_requests_that_have_waited_for_a_halted_redis_get_tokens_from_its_clock(
 
 
 def test_another_leads_meanwhile_if_the_named_successor_is_killed() -> None:
-    outcome = run(saved_plan("hand-over@postgres", 212))
+    outcome = run(saved_plan("hand-over@postgres", 218))
     assert outcome.violations == []
     assert [one.check for one in outcome.excused if "detour" in one.check] == ["hand-over: detour"]
 
