@@ -21,7 +21,9 @@ def test_the_scarcest_resource_sets_each_limit() -> None:
 
 def test_members_are_limited_by_the_square_of_their_number_or_as_clients() -> None:
     costs = COSTS._replace(listed_member_s=2 / 600**2)
-    assert [members(name, costs) for name in ("redis", "zookeeper", "postgres")] == pytest.approx([600, 200, 50])
+    assert [members(name, costs) for name in ("redis", "zookeeper", "postgres")] == pytest.approx(
+        [600, 600 / 2**0.5, 50]
+    )
     assert members("s3", COSTS) is None
 
 
