@@ -81,6 +81,8 @@ def test_a_server_that_stays_away_shows_unsure_and_then_lost(server: LiveRedis, 
     assert lease.wait_lost(30)
     with pytest.raises(LeaseLost):
         lease.release()
+    # The renewer's thread may still be calling the hooks, of which the one for spans is the last.
+    eventually(lambda: any(span.name == "hold lock" for span in watched.spans.get_finished_spans()))
     assert watched.kinds()[-2:] == ["unsure", "lost"]
     assert watched.hold().attributes["error.type"] == "lost"
     assert watched.value("holdfast_lease_events_total", event="lost") == 1
