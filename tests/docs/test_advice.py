@@ -25,7 +25,7 @@ def test_the_table_of_environment_variables_has_exactly_those_of_the_source():
 def test_the_leases_of_the_examples_fit_a_stock_zookeeper():
     """The tests' own ZooKeeper allows longer sessions than the stock 40 s. ZooKeeper has no ``detach`` at all."""
     lease = re.compile(r"(?:\bhf\.\w+\([^)]*\bttl_s=|holdfast (?:run|lead|each) .*--ttl )(\d+)(?!\d|.*\.detach)")
-    examples = [block.text for page in PAGES if page.parent.name != "zh" for block in blocks(page)]
+    examples = [block.text for page in PAGES for block in blocks(page)]
     leases = [found for text in examples for found in lease.finditer(text)]
     assert leases
     assert [found[0] for found in leases if int(found[1]) > ttl_within(40)] == []
