@@ -72,6 +72,7 @@ generate: blocking reference ## write all generated files: the blocking API, the
 	@$(BIN)/python -m bench.choosing.page
 	@$(BIN)/python -m tools.feature_table
 	@$(BIN)/python -m tools.cluster_table
+	@$(BIN)/python -m tools.availability_tables
 
 docs: $(VENV)/.ready-docs ## build the site from README and docs into build/docs/index.html; fails on broken links
 	@$(BIN)/sphinx-build -q -W --keep-going -j auto -c docs . build/docs && echo build/docs/index.html

@@ -1,4 +1,4 @@
-"""The guide to high availability works on the servers that it names, and quotes the measured cost of busy waiting."""
+"""The guide to high availability works on the servers that it names, and quotes the measured figures."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import pytest
 import holdfast
 from tests.support import ROOT
 from tests.support.pages import blocks
+from tools import availability_tables
 
 DOCS = ROOT / "docs"
 
@@ -37,3 +38,10 @@ def test_the_cost_of_waiting_is_the_measured_one(page: str, strategy: str) -> No
     lines = (DOCS / page).read_text("utf-8").splitlines()
     (row,) = [line for line in lines if line.startswith(f"| `{strategy}` |")]
     assert f"| 32 {row}" in (DOCS / "measured" / "waiting.md").read_text("utf-8")
+
+
+@pytest.mark.parametrize("page", availability_tables.PAGES)
+def test_the_seconds_without_service_are_the_measured_ones(page: str) -> None:
+    text = (ROOT / page).read_text("utf-8")
+    assert "<!-- table: " in text
+    assert text == availability_tables.page(page), "run `make generate`"
