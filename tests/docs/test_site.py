@@ -134,7 +134,7 @@ def test_the_search_finds_a_title_or_a_method_first_and_finds_chinese_words(site
         "lease.release()": "docs/reference/leases.html#holdfast.Lease.release",
         "hf.lock": "docs/reference/clients.html#holdfast.Client.lock",
         "holdfast.Client": "docs/reference/clients.html#holdfast.Client",
-        "holdfast run": "docs/command.html",
+        "holdfast run": "docs/reference/",
         "redis": "docs/redis.html",
         "zookeeper": "docs/etcd-zookeeper.html",
         "locks": "docs/locks.html",
