@@ -13,6 +13,9 @@ MAX_NAME_BYTES = 512
 UNBOUNDED = 1 << 30
 """The capacity of groups, which admit every claim, and of read-write locks."""
 
+SMALL_GROUP = 50
+"""Up to so many claims, a watcher lists them all at every look and at every change."""
+
 RESIZABLE = "semaphore"
 """The only kind of turnstile whose capacity may change while it is in use."""
 

@@ -64,7 +64,6 @@ class Fleet:
     def idle_bytes(self):
         watches = {
             "ring": GroupNodes(self.session, self.group, None, lambda *news: None).watch,
-            "health": group.HealthWatch(self.session, self.group, 8, None),
             "watch": group.watch(self.session, self.group),
             "observer": election.watch(self.session, self.rules),
         }

@@ -145,6 +145,7 @@ async def members(rig):
         await rig.cost(group.members)
         await rig.cost(group.watch)
         await rig.cost(group.events)
+        (await rig.cost(group.health)).close()
         await rig.cost(member.wait_lost, 1)
         await rig.cost(member.release)
         member = await group.join(b"own", TTL_S)

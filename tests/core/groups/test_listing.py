@@ -1,5 +1,7 @@
 """When the watchers of a large group list it, and how soon they notice a change."""
 
+from collections import deque
+
 import pytest
 
 from holdfast.core.groups import group
@@ -65,23 +67,11 @@ def test_a_listing_that_failed_is_repeated(stage):
     assert "new" in news[-1]
 
 
-def test_health_stays_fresh_without_listings(stage):
-    fill(stage, 300)
-    health = group.HealthBase(stage.session, GROUP, 8)
-    stage.run(health._watch.begin())
-    stage.until(60)
-    assert max(stage.times("look")) == 0
-    assert health.age_s < 5.1
-    assert len(health.alive()) == 300
-
-
-def test_health_lists_until_a_suspect_is_alive_again(stage):
+def test_health_suspects_a_silent_member_of_a_large_group_until_it_renews(stage):
     fill(stage, 300)
     join(stage, "slow", ttl_s=60)
     health = group.HealthBase(stage.session, GROUP, 8)
     stage.run(health._watch.begin())
-    stage.until(40)
-    join(stage, "new")
     stage.until(45)
     assert health.state_of("slow") == "SUSPECT"
     stage.ask(*stage.engine.renew([(GROUP, Claim("slow", 0, 60))]))
@@ -101,7 +91,7 @@ def test_health_does_not_spin_while_the_engine_is_late_to_remove_a_lease(new_sta
     stage = new_stage(expiry_lag_s=1.6)
     join(stage, "dead", ttl_s=15)
     (claim,) = stage.queue(GROUP)
-    roster = group.HealthWatch(stage.session, GROUP, 8, None).roster
+    roster = group.HealthWatch(stage.session, GROUP, 8, deque()).roster
     roster.update([claim], 0)
     roster.update([claim._replace(remaining_s=0)], 15)
     assert roster.check_in_s == 1.6

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import weakref
 from collections import deque
-from dataclasses import replace
 
 from ..._runtime.interface import Mailbox
 from ..._util.messages import get_logger
@@ -84,11 +83,9 @@ def _member_claims(snapshot: Snapshot) -> list[ClaimView]:
 
 
 class HealthWatch(BackgroundWatch):
-    """Polls a group's members, to detect those that fail. It adds what happens to them to ``events``, if any."""
+    """Polls a group's members, to detect those that fail. It adds what happens to them to ``events``."""
 
-    def __init__(
-        self, session: Session, turnstile: Turnstile, threshold: float, events: deque[MemberEvent] | None
-    ) -> None:
+    def __init__(self, session: Session, turnstile: Turnstile, threshold: float, events: deque[MemberEvent]) -> None:
         # Renewals are the heartbeats. They cannot be seen where one session covers all leases, as on ZooKeeper.
         shows_renewals = session.engine.capabilities.ttl_s is None
         self.roster = Roster(check_threshold(threshold), shows_renewals, session.engine.capabilities.expiry_lag_s)
@@ -96,15 +93,10 @@ class HealthWatch(BackgroundWatch):
         super().__init__(session, turnstile, self._list)
 
     async def _list(self) -> tuple[GroupView, float]:
-        # Only fresh times tell a leave from an expiry, and show that a suspect is alive again.
-        if self._events is not None or self.roster.view.suspects:
-            self.claims.invalidate()
-        if await self.claims.refresh(is_timed=True):
-            events = self.roster.update(_member_claims(self.claims.snapshot), self._session.runtime.now())
-            if self._events is not None:
-                self._events.extend(events)
-        else:
-            self.roster.view = replace(self.roster.view, looked_at=self._session.runtime.now())
+        # Only fresh times show heartbeats, so even a large group is listed in full.
+        session = self._session
+        snapshot = await session.call(session.engine.look(self._turnstile))
+        self._events.extend(self.roster.update(_member_claims(snapshot), session.runtime.now()))
         return self.roster.view, self.roster.check_in_s
 
 
@@ -136,7 +128,7 @@ class HealthBase(StaysInProcess):
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        self._watch = HealthWatch(session, turnstile, threshold, events=None)
+        self._watch = HealthWatch(session, turnstile, threshold, events=deque(maxlen=0))
         weakref.finalize(self, self._watch.end).atexit = False
 
     def alive(self) -> tuple[Member, ...]:

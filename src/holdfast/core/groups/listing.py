@@ -6,11 +6,8 @@ Often each member watches its group. If each listed it at every look, the cost w
 from __future__ import annotations
 
 from ...contract import as_summarizing, glance_at
-from ...model import NEVER_S, Snapshot, Turnstile
+from ...model import NEVER_S, SMALL_GROUP, Snapshot, Turnstile
 from ..session import Session
-
-SMALL_GROUP = 50
-"""Up to so many claims are listed at every look."""
 
 REST_S = 0.01
 REST_MOST_S = 2.5
@@ -32,11 +29,8 @@ class WatchedClaims:
     def invalidate(self) -> None:
         self._is_outdated = True
 
-    async def refresh(self, *, is_timed: bool = False) -> bool:
-        """Bring the admitted claims of `snapshot` up to date. Return False if it was kept, with its outdated times.
-
-        Unless ``is_timed``, the times left need not be exact, as in `Glances.glance`.
-        """
+    async def refresh(self) -> None:
+        """Bring the admitted claims of `snapshot` up to date. Their times may be outdated, as in `Glances.glance`."""
         session = self._session
         engine = session.engine
         summarizing = as_summarizing(engine) if len(self.snapshot.claims) > SMALL_GROUP else None
@@ -45,17 +39,15 @@ class WatchedClaims:
             summary = await session.call(summarizing.summary(self._turnstile))
             if self._reuses > 0 and not self._is_outdated and summary == self._summary:
                 self._reuses -= 1
-                return False
+                return
             self.invalidate()  # the listing may fail
             self._summary = summary
         # In a deploy, all watchers list again and again. Reading only the new members keeps the server from filling up.
-        reuses_claims = self._reuses > 0 and self._turnstile.kind == "group" and summarizing and not is_timed
+        reuses_claims = self._reuses > 0 and self._turnstile.kind == "group" and summarizing
         known = self.snapshot.claims if reuses_claims else ()
-        request = engine.look(self._turnstile) if is_timed else glance_at(engine, self._turnstile, known)
-        self.snapshot = await session.call(request)
+        self.snapshot = await session.call(glance_at(engine, self._turnstile, known))
         self._is_outdated = False
         size = 0 if summarizing is None else len(self.snapshot.claims)
         # Rare listings refresh the times. Together, those of all members cost as much as in a small group.
         self._reuses = self._reuses - 1 if known else size**2 // SMALL_GROUP**2 - 1
         self.rest_until = session.runtime.now() + min(REST_MOST_S, REST_S * (size - SMALL_GROUP))
-        return True

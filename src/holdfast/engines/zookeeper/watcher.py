@@ -18,9 +18,6 @@ from .requests import CONTAINER, CreateContainer, GetChildren, GetData, NodeExis
 from .session import ZooKeeperSession
 from .state import Operation, OwnClaim
 
-LARGE_GROUP = 50
-"""Setting a watch lists all members. So beyond this many, a watch that has fired is only set again by the next look."""
-
 
 class NodeWatch:
     """A watch on a ZooKeeper node."""
@@ -49,6 +46,7 @@ class ClaimWatcher:
         # kazoo keeps every distinct callback in memory, so each turnstile has only one.
         self._children_callbacks: dict[str, Any] = {}
         self._node_watches: dict[str, NodeWatch] = {}  # by path
+        # Setting a watch lists all members. So in a large group, only the next look sets a fired watch again.
         self._large_groups: set[str] = set()  # addresses
         self._awaiting_look: dict[str, Turnstile] = {}  # the large groups whose watch has fired
         session.on_ready = self._on_connected
@@ -199,7 +197,8 @@ class ClaimWatcher:
         if self._awaiting_look.pop(turnstile.address, None):
             self._watch_again(turnstile)
         snapshot = yield from listing
-        if turnstile.kind == "group" and len(snapshot.claims) > LARGE_GROUP and turnstile.address in self._turnstiles:
+        is_large_group = turnstile.kind == "group" and len(snapshot.claims) > model.SMALL_GROUP
+        if is_large_group and turnstile.address in self._turnstiles:
             self._large_groups.add(turnstile.address)
         return snapshot
 
