@@ -4,13 +4,12 @@ import json
 import pickle
 import subprocess
 import sys
-from pathlib import Path
 from types import ModuleType
 
 import pytest
 
 from holdfast import KeyReused, Misuse, NoResult, connect
-from tests.support.releases import since
+from tests.support.releases import since, unpack
 
 IMPORTS = """
 import collections, datetime, enum, ipaddress, pathlib, re, uuid
@@ -236,10 +235,10 @@ def test_a_committed_row_of_sqlmodel_comes_back_and_is_not_inserted_again(hf, de
 
 EARLIER_PROCESS = """
 import json, sys, types
-archive, url, imports, requests, results = json.load(sys.stdin)
-sys.path.insert(0, archive)
+code, url, imports, requests, results = json.load(sys.stdin)
+sys.path.insert(0, code)
 import holdfast
-assert holdfast.__file__.startswith(archive)
+assert holdfast.__file__.startswith(code)
 with holdfast.connect(url) as hf:
     for key, source in (requests | results).items():
         app = sys.modules["deployed"] = types.ModuleType("deployed")
@@ -267,9 +266,8 @@ def test_records_are_shared_with_an_earlier_release(deploy, tmp_path, release):
             assert is_accepted(hf, f"new:{key}", deploy(before))
         for key, (before, _) in results.items():
             hf.once(f"new:{key}").call(lambda source: deploy(source).value, before)
-        archive = Path(__file__).parents[1] / "releases" / f"{release}.zip"
         sources = [{key: before for key, (before, _) in cases.items()} for cases in (requests, results)]
-        orders = json.dumps([str(archive), url, IMPORTS, *sources])
+        orders = json.dumps([unpack(release), url, IMPORTS, *sources])
         subprocess.run([sys.executable, "-c", EARLIER_PROCESS], input=orders, text=True, check=True)
         assert {key for key, (_, after) in requests.items() if is_accepted(hf, key, deploy(after))} == set(SAME)
         returned = {key for key, (_, after) in results.items() if comes_back(hf, key, deploy(after))}

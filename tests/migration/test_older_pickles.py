@@ -14,7 +14,7 @@ import pytest
 import holdfast
 from holdfast import hooks, placement
 from tests.support import pickled
-from tests.support.releases import RELEASES, archive, launcher, since
+from tests.support.releases import RELEASES, launcher, since, unpack
 
 OPTIONS = (
     "timeout_s=1.0, ttl_s=2.0, renew=False, max_hold_s=3.0, strategy=holdfast.Poll(0.5), reentrant=True, "
@@ -122,7 +122,7 @@ def answer_of(release: str) -> Answer:
     command = [*launcher(release), sys.executable, "-P", pickled.__file__]
     ran = subprocess.run(command, input=pickle.dumps(question), stdout=subprocess.PIPE, check=True)
     answer = Answer(*pickle.loads(ran.stdout))
-    assert answer.home.startswith(archive(release))
+    assert answer.home.startswith(unpack(release))
     return answer
 
 

@@ -10,7 +10,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlmodel import Field, Session, SQLModel, create_engine
 
 import holdfast.aio
-from tests.support.releases import archive
+from tests.support.releases import unpack
 
 pytestmark = pytest.mark.since("0.2.0")
 
@@ -188,5 +188,5 @@ def test_a_retry_after_an_upgrade_gets_a_result_whose_values_are_not_of_the_anno
         with holdfast.connect() as hf:
             print(hf.once("order").call(charge))
     """
-    first = script(source, "19.99", PYTHONPATH=archive("0.2.0"))
+    first = script(source, "19.99", PYTHONPATH=unpack("0.2.0"))
     assert script(source, "0") == first == "event={'id': 1} total=Decimal('19.99')\n"

@@ -26,7 +26,7 @@ from holdfast.lab.servers.postgres import PostgresServer
 from tests.support.engines import DOCUMENT_STORES, EXCLUSIVE, ON_SESSIONS, SHARED
 from tests.support.observer import Observer
 from tests.support.peer import Peer
-from tests.support.releases import RELEASES, archive, launcher, since
+from tests.support.releases import RELEASES, UNPACKED, launcher, since, unpack
 
 pytestmark = [pytest.mark.live, pytest.mark.quick_on("redis")]
 
@@ -74,7 +74,7 @@ def start(url: str) -> Iterator[Start]:
     def start(release: str = "") -> Peer:
         peers.append(Peer("sync", url, launcher=launcher(release) if release else (), patience_s=PATIENCE_S))
         home = peers[-1].do("home")
-        assert home.startswith(archive(release)) if release else ".zip" not in home
+        assert home.startswith(unpack(release)) if release else not home.startswith(str(UNPACKED))
         return peers[-1]
 
     yield start

@@ -22,7 +22,7 @@ from holdfast.store.data.map import StoreMap
 from holdfast.store.maintenance import copying, purging
 from holdfast.store.maintenance.bookmark import Bookmark
 from holdfast.store.node.packing import key_prefix
-from tests.support.releases import RELEASES, archive, launcher, since
+from tests.support.releases import RELEASES, launcher, since, unpack
 
 pytestmark = pytest.mark.live
 
@@ -54,13 +54,13 @@ class OlderUser:
     def __init__(self, nodes: dict[str, str], engine: str = "", release: str = "preview1") -> None:
         self._process = subprocess.Popen(
             [sys.executable, "-c", PROGRAM, json.dumps(nodes), engine],
-            env={"PYTHONPATH": archive(release)},
+            env={"PYTHONPATH": unpack(release)},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
             bufsize=1,
         )
-        assert archive(release) in self._answer()
+        assert unpack(release) in self._answer()
 
     def call(self, verb: str, *words: str, **options: float) -> Any:
         assert self._process.stdin

@@ -12,31 +12,17 @@ import subprocess
 import sys
 import tempfile
 import uuid
-import zipfile
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
 from tests.support import ROOT
-from tests.support.releases import RELEASES, archive
+from tests.support.releases import RELEASES, UNPACKED, unpack
 
 pytest_plugins = ["tests.support.failure_reports"]
 
 PROGRAMS = ROOT / "tests" / "programs"
-
-
-def unpack(release):
-    """Return a folder with the code of a release. Python would compile the files of an archive at every start."""
-    source = Path(archive(release))
-    folder = ROOT / "build" / "releases" / f"{release}-{source.stat().st_size}"
-    if not folder.exists():
-        folder.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=folder.parent) as draft, zipfile.ZipFile(source) as zipped:
-            zipped.extractall(Path(draft, "code"))
-            with contextlib.suppress(OSError):  # another worker was faster
-                Path(draft, "code").rename(folder)
-    return folder
 
 
 def run(release, arguments, **options):
@@ -48,7 +34,7 @@ def run(release, arguments, **options):
         redis = stack.enter_context(RedisServer(Path(stack.enter_context(tempfile.TemporaryDirectory()))))
         postgres = stack.enter_context(PostgresServer(Path(stack.enter_context(tempfile.TemporaryDirectory()))))
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
-        environment["PYTHONPATH"] = os.pathsep.join([str(unpack(release)), str(ROOT)])
+        environment["PYTHONPATH"] = os.pathsep.join([unpack(release), str(ROOT)])
         environment["HOLDFAST_PROGRAMS_RELEASE"] = release
         environment["HOLDFAST_PROGRAMS_REDIS"] = redis.url
         environment["HOLDFAST_PROGRAMS_POSTGRES"] = postgres.url
@@ -61,7 +47,7 @@ def run(release, arguments, **options):
 def pytest_sessionstart():
     import holdfast
 
-    assert Path(holdfast.__file__).is_relative_to(ROOT / "build" / "releases"), "this is not the release's code"
+    assert Path(holdfast.__file__).is_relative_to(UNPACKED), "this is not the release's code"
 
 
 @pytest.fixture
