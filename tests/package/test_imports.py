@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import re
 import subprocess
 import sys
@@ -53,6 +54,7 @@ def room_of(parts: Sequence[str]) -> str:
     return "/".join(parts[:2]) if "/".join(parts[:2]) in HOUSE else parts[0]
 
 
+@functools.cache
 def imports() -> list[tuple[Path, str, str]]:
     """Every import of the package: file, the room it stands in, and the full name of what it imports."""
     found = []
