@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -32,3 +33,11 @@ def test_each_translation_has_an_original_and_a_mark() -> None:
     for page in translations.pages():
         assert translations.original_of(page).exists()
         assert translations.MARK.search(page.read_text(encoding="utf-8"))
+
+
+def test_the_chinese_tables_of_engines_have_the_measured_figures():
+    def figures(page):
+        text = (translations.ROOT / page).read_text("utf-8")
+        return re.findall(r"\| (\d[\d,.]*(?: [µm]s)?) (?=\|)", text)
+
+    assert figures("docs/zh/choosing.md") == figures("docs/choosing.md") != []
