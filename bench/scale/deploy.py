@@ -2,6 +2,9 @@
 
 Each member has its own client and its own ring, with the default timeouts. A tenth is replaced at a time: the
 new members join, and then the old ones drain and leave. It takes about four minutes.
+
+The members of a process share its event loop. If they are too many, each step of a new connection waits until all their
+rings are rebuilt, and a join can fail. So the table has the longest stall of a loop.
 """
 
 from __future__ import annotations
@@ -23,10 +26,10 @@ from ..common.tables import table
 from ..soak.sites import serving
 from .costs import metering
 
-PROCESSES = 3
 WAVES = 10
 IDLE_S = 15.0
 SETTLE_S = 5.0
+TICK_S = 0.25
 TIMEOUT_S = 300.0
 FAULTS = ("lost leases", "late rings", "wrong rings")
 """A ring is late if it has a member whose drain has returned, and wrong unless it ends with the new members alone."""
@@ -42,7 +45,7 @@ class Member:
     async def start(self) -> None:
         group = self.client.group("web")
         self.membership = await group.join(self.name.encode())
-        # A hundred members share this event loop. Rebuilding a HashRing for each would stall it for over a second.
+        # All members share this machine, which could not rebuild a HashRing for each at every change.
         self.ring = await group.ring(Rendezvous())
 
     async def stop(self, faults: Counter[str]) -> None:
@@ -53,8 +56,15 @@ class Member:
         await self.client.aclose()
 
 
-async def _serve(url: str, size: int, process: int, phases: Barrier) -> Counter[str]:
-    numbers = range(process, size, PROCESSES)
+async def _note_stalls(stalls_s: list[float]) -> None:
+    while True:
+        due = time.monotonic() + TICK_S
+        await asyncio.sleep(TICK_S)
+        stalls_s.append(time.monotonic() - due)
+
+
+async def _serve(url: str, size: int, numbers: range, phases: Barrier, stalls_s: list[float]) -> Counter[str]:
+    ticker = asyncio.create_task(_note_stalls(stalls_s))
     faults = Counter[str]()
     members = [Member(url, f"old-{number}") for number in numbers]
     for member in members:
@@ -69,6 +79,7 @@ async def _serve(url: str, size: int, process: int, phases: Barrier) -> Counter[
         faults["late rings"] += sum(any(gone.name in member.ring for gone in old) for member in members)
         await asyncio.gather(*(member.stop(faults) for member in old))
     await asyncio.to_thread(phases.wait)  # the deploy is over
+    ticker.cancel()
     await asyncio.sleep(SETTLE_S)
     expected = {f"new-{number}" for number in range(size)}
     faults["wrong rings"] = sum(set(member.ring.nodes) != expected for member in members)
@@ -77,27 +88,31 @@ async def _serve(url: str, size: int, process: int, phases: Barrier) -> Counter[
     return faults
 
 
-def serve(url: str, size: int, process: int, phases: Barrier) -> Counter[str]:
-    """Run one process's share of the members, and count their `FAULTS`."""
+def serve(url: str, size: int, numbers: range, phases: Barrier) -> tuple[Counter[str], float]:
+    """Run the members with these ``numbers``. Return their `FAULTS`, and the longest stall of their loop."""
+    stalls_s = [0.0]
     try:
-        return asyncio.run(_serve(url, size, process, phases))
-    except BaseException:
+        return asyncio.run(_serve(url, size, numbers, phases, stalls_s)), max(stalls_s)
+    except BaseException as error:
+        error.add_note(f"The event loop had stalled for up to {max(stalls_s):.1f} s.")
         traceback.print_exc()  # the others only learn that the barrier is broken
         phases.abort()
         raise
 
 
-def deploy(engine: str, size: int) -> list[str]:
+def deploy(engine: str, size: int, processes: int) -> list[str]:
     """Start ``engine``, replace ``size`` members, and return a row of the table."""
     context = multiprocessing.get_context("spawn")
     with (
         serving(engine) as site,
         metering(engine, site) as busy_s,
         context.Manager() as manager,
-        ProcessPoolExecutor(PROCESSES, context) as pool,
+        ProcessPoolExecutor(processes, context) as pool,
     ):
-        phases = manager.Barrier(PROCESSES + 1, timeout=TIMEOUT_S)
-        runs = [pool.submit(serve, site.url, size, process, phases) for process in range(PROCESSES)]
+        phases = manager.Barrier(processes + 1, timeout=TIMEOUT_S)
+        runs = [
+            pool.submit(serve, site.url, size, range(process, size, processes), phases) for process in range(processes)
+        ]
         phases.wait()
         time.sleep(SETTLE_S)
         before_s = busy_s()
@@ -111,18 +126,20 @@ def deploy(engine: str, size: int) -> list[str]:
         took_s = time.monotonic() - began
         deploy_share = (busy_s() - before_s) / took_s
         phases.wait()
-        counts = [str(sum(run.result()[fault] for run in runs)) for fault in FAULTS]
-    return [engine, f"{idle_share:.1%}", f"{deploy_share:.1%}", f"{took_s:.0f} s", *counts]
+        faults, stalls_s = zip(*(run.result() for run in runs), strict=True)
+    counts = [str(sum(found[fault] for found in faults)) for fault in FAULTS]
+    return [engine, f"{idle_share:.1%}", f"{deploy_share:.1%}", f"{took_s:.0f} s", f"{max(stalls_s):.1f} s", *counts]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("engines", nargs="*", default=["redis", "zookeeper"])
     parser.add_argument("--members", type=int, default=300)
+    parser.add_argument("--processes", type=int, default=30)
     options = parser.parse_args()
-    rows = [deploy(engine, options.members) for engine in options.engines]
+    rows = [deploy(engine, options.members, options.processes) for engine in options.engines]
     print(machine() + "\n")
-    print(table(["engine", "server's core, idle", "in the deploy", "deploy", *FAULTS], rows))
+    print(table(["engine", "server's core, idle", "in the deploy", "deploy", "longest stall", *FAULTS], rows))
 
 
 if __name__ == "__main__":
