@@ -93,7 +93,11 @@ class Misuse(HoldfastError, ValueError):
     """A call was wrong, for example because of an invalid argument. The message says what would be right."""
 
 
-class KeyReused(Misuse):
+class _UnprocessableRequest(Exception):
+    """An internal mark of the errors that the integration with Starlette answers with 422."""
+
+
+class KeyReused(Misuse, _UnprocessableRequest):
     """A key of `Client.once` with ``same_arguments`` has had its run with other arguments. Nothing was run."""
 
 

@@ -18,6 +18,9 @@ import uvicorn
 from anyio import to_thread
 from fastapi import Depends, FastAPI, WebSocket
 from starlette.applications import Starlette
+from starlette.middleware import Middleware
+from starlette.middleware.base import BaseHTTPMiddleware
+from starlette.middleware.cors import CORSMiddleware
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse
 from starlette.routing import Route
@@ -227,8 +230,8 @@ def test_a_rate_limit_gives_a_429_with_the_time_to_retry() -> None:
     assert 3000 < int(second.headers["Retry-After"]) <= 3600
 
 
-def answer_to(error: Exception, own_handlers: dict[Any, Any]) -> httpx.Response:
-    app = FastAPI(exception_handlers=exception_handlers | own_handlers)
+def answer_to(error: Exception, handlers: dict[Any, Any], *middleware: Middleware) -> httpx.Response:
+    app = FastAPI(exception_handlers=handlers, middleware=middleware)
 
     @app.get("/")
     async def fail() -> None:
@@ -243,7 +246,7 @@ def answer_to(error: Exception, own_handlers: dict[Any, Any]) -> httpx.Response:
 
 @pytest.mark.parametrize("name", ["KeyReused", "OutcomeUnknown", "LeaseLost", "StaleToken", "NoResult", "Misuse"])
 def test_an_error_that_a_retry_does_not_mend_invites_no_retry(name: str) -> None:
-    response = answer_to(getattr(holdfast, name)("secret"), {})
+    response = answer_to(getattr(holdfast, name)("secret"), exception_handlers)
     assert response.status_code == (422 if name == "KeyReused" else 500)
     assert "Retry-After" not in response.headers
     assert "secret" not in response.text
@@ -258,5 +261,19 @@ def test_a_handler_of_the_application_gets_a_reused_key_first(handled: object) -
         return blocking(request, error)
 
     for handler in (blocking, awaited):
-        response = answer_to(holdfast.KeyReused("reused"), {handled: handler})
-        assert (response.status_code, response.text) == (400, "reused")
+        for handlers in (exception_handlers | {handled: handler}, {handled: handler} | exception_handlers):
+            response = answer_to(holdfast.KeyReused("reused"), handlers)
+            assert (response.status_code, response.text) == (400, "reused")
+
+
+def test_middleware_of_the_application_can_catch_a_reused_key() -> None:
+    async def catch(request: Request, call_next: Any) -> Any:
+        try:
+            return await call_next(request)
+        except holdfast.KeyReused:
+            return PlainTextResponse("caught", 400)
+
+    cors = Middleware(CORSMiddleware)
+    own = Middleware(BaseHTTPMiddleware, dispatch=catch)
+    assert answer_to(holdfast.KeyReused(), exception_handlers, cors, own).text == "caught"
+    assert answer_to(holdfast.KeyReused(), exception_handlers, cors).status_code == 422

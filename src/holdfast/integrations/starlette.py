@@ -15,14 +15,16 @@ Plain Starlette has no ``Depends``, so call ``client(request)`` there.
 
 from __future__ import annotations
 
-import inspect
 import math
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
 import starlette
-from starlette.concurrency import run_in_threadpool
+from starlette.middleware.cors import CORSMiddleware
+from starlette.middleware.gzip import GZipMiddleware
+from starlette.middleware.httpsredirect import HTTPSRedirectMiddleware
+from starlette.middleware.trustedhost import TrustedHostMiddleware
 from starlette.requests import HTTPConnection
 from starlette.responses import JSONResponse
 from starlette.websockets import WebSocket
@@ -30,7 +32,14 @@ from starlette.websockets import WebSocket
 from .. import aio
 from .._insides.coroutine_mark import mark_coroutine_function
 from .._util.secret_url import SecretUrl, hide_variables
-from ..errors import AcquireTimeout, KeyReused, Misuse, RateLimited, Unavailable, Unsupported
+from ..errors import (
+    AcquireTimeout,
+    Misuse,
+    RateLimited,
+    Unavailable,
+    Unsupported,
+    _UnprocessableRequest,  # pyright: ignore[reportPrivateUsage]
+)
 
 # Versions before 0.26 ignore the state that a lifespan function returns.
 if tuple(int(part) for part in starlette.__version__.split(".")[:2]) < (0, 26):
@@ -96,16 +105,22 @@ async def _refuse(connection: HTTPConnection, error: Exception) -> JSONResponse 
     return JSONResponse({"detail": detail}, 409 if busy else 503, {"Retry-After": "1"})
 
 
-async def _refuse_reused_key(connection: HTTPConnection, error: Exception) -> object:
-    """Return 422, unless the application has a handler for a base class, which this handler would hide."""
-    handlers = connection.app.exception_handlers
-    for base in KeyReused.__mro__[1:]:
-        if base in handlers and base is not Exception:
-            response = await run_in_threadpool(handlers[base], connection, error)
-            return await response if inspect.isawaitable(response) else response
-    if Exception in handlers or 500 in handlers or isinstance(connection, WebSocket):
-        raise error  # Starlette calls a catch-all handler from its outermost middleware
+_CATCH_NOTHING = (CORSMiddleware, GZipMiddleware, HTTPSRedirectMiddleware, TrustedHostMiddleware)
+
+
+async def _refuse_reused_key(connection: HTTPConnection, error: Exception) -> JSONResponse:
+    """Return 422, unless that would hide the error from the application's middleware or catch-all handler."""
+    app = connection.app
+    has_catch_all = Exception in app.exception_handlers or 500 in app.exception_handlers
+    middleware_may_catch = any(middleware.cls not in _CATCH_NOTHING for middleware in app.user_middleware)
+    if has_catch_all or middleware_may_catch or isinstance(connection, WebSocket):
+        raise error
     return JSONResponse({"detail": "this idempotency key was used for a different request"}, 422)
 
 
-exception_handlers: dict[Any, Any] = {AcquireTimeout: _refuse, Unavailable: _refuse, KeyReused: _refuse_reused_key}
+exception_handlers: dict[Any, Any] = {
+    AcquireTimeout: _refuse,
+    Unavailable: _refuse,
+    # This is the last base of `KeyReused`, so the entry neither replaces nor hides a handler of the application.
+    _UnprocessableRequest: _refuse_reused_key,
+}
