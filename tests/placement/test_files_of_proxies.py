@@ -42,3 +42,10 @@ def test_the_advice_for_an_nginx_upstream_leads_to_its_servers(tmp_path, text):
     [algorithm] = re.findall(r"--algorithm (\w+)", refusal(file, text))
     file.write_text("web1:6379 weight=2\nweb2:6379\n")
     assert load(file, algorithm=algorithm).locate(KEYS) == NginxRing(WEIGHTS).locate(KEYS)
+
+
+def test_the_advice_for_nginx_leaves_out_servers_that_get_no_keys(tmp_path):
+    file = tmp_path / "nginx.conf"
+    file.write_text("server 10.0.0.1:80 down;\nserver 10.0.0.2:80;\n")
+    with pytest.raises(Misuse, match="leave out those marked 'down'"):
+        load(file)

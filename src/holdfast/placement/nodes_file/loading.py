@@ -137,7 +137,10 @@ def _read(source: str) -> DescribedNodes | Placement:
     if header:
         return read_table(text, header)
     if any(_NGINX_LINE.match(line) for line in lines):
-        hint = "write only the address and weight of each server, as in '10.0.0.1:80 weight=2', one on each line"
+        hint = (
+            "write only the address and weight of each server, as in '10.0.0.1:80 weight=2', one on each line, "
+            "and leave out those marked 'down' or 'backup'"
+        )
         options = "--algorithm nginx then agrees with 'hash … consistent', but with no other method of nginx"
         text.wrong(None, f"this looks like a configuration of nginx: {hint}; {options}")
     if lines and lines[0].startswith(("//", "/*")):
