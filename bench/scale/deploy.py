@@ -13,6 +13,7 @@ import argparse
 import asyncio
 import contextlib
 import multiprocessing
+import os
 import time
 import traceback
 from collections import Counter
@@ -26,6 +27,7 @@ from ..common.tables import table
 from ..soak.sites import serving
 from .costs import metering
 
+LOWEST_PRIORITY = 19
 WAVES = 10
 IDLE_S = 15.0
 SETTLE_S = 5.0
@@ -90,6 +92,8 @@ async def _serve(url: str, size: int, numbers: range, phases: Barrier, stalls_s:
 
 def serve(url: str, size: int, numbers: range, phases: Barrier) -> tuple[Counter[str], float]:
     """Run the members with these ``numbers``. Return their `FAULTS`, and the longest stall of their loop."""
+    # A real server has a core of its own. As an equal of 30 busy processes, it would get a fifteenth of one.
+    os.nice(LOWEST_PRIORITY)
     stalls_s = [0.0]
     try:
         return asyncio.run(_serve(url, size, numbers, phases, stalls_s)), max(stalls_s)
