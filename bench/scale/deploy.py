@@ -20,7 +20,7 @@ from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from threading import Barrier
 
-from holdfast import LeaseLost, Rendezvous, aio
+from holdfast import LeaseLost, Rendezvous, Unavailable, aio
 
 from ..common import machine
 from ..common.tables import table
@@ -33,7 +33,8 @@ IDLE_S = 15.0
 SETTLE_S = 5.0
 TICK_S = 0.25
 TIMEOUT_S = 300.0
-FAULTS = ("lost leases", "late rings", "wrong rings")
+STARTS = 3
+FAULTS = ("failed starts", "lost leases", "late rings", "wrong rings")
 """A ring is late if it has a member whose drain has returned, and wrong unless it ends with the new members alone."""
 
 
@@ -42,9 +43,20 @@ class Member:
 
     def __init__(self, url: str, name: str) -> None:
         self.name = name
-        self.client = aio.connect(url)
+        self._url = url
 
-    async def start(self) -> None:
+    async def start(self, faults: Counter[str]) -> None:
+        """Join and make the ring. Start again after a failure, as a supervisor would, and count that."""
+        for _ in range(STARTS - 1):
+            try:
+                return await self._start()
+            except Unavailable:
+                faults["failed starts"] += 1
+                await self.client.aclose()
+        return await self._start()
+
+    async def _start(self) -> None:
+        self.client = aio.connect(self._url)
         group = self.client.group("web")
         self.membership = await group.join(self.name.encode())
         # All members share this machine, which could not rebuild a HashRing for each at every change.
@@ -70,13 +82,13 @@ async def _serve(url: str, size: int, numbers: range, phases: Barrier, stalls_s:
     faults = Counter[str]()
     members = [Member(url, f"old-{number}") for number in numbers]
     for member in members:
-        await member.start()
+        await member.start(faults)
     await asyncio.to_thread(phases.wait)  # all have joined
     await asyncio.to_thread(phases.wait)  # the deploy begins
     for wave in range(WAVES):
         old = members[wave::WAVES]
         new = members[wave::WAVES] = [Member(url, f"new-{number}") for number in numbers[wave::WAVES]]
-        await asyncio.gather(*(member.start() for member in new))
+        await asyncio.gather(*(member.start(faults) for member in new))
         await asyncio.gather(*(member.membership.drain() for member in old))
         faults["late rings"] += sum(any(gone.name in member.ring for gone in old) for member in members)
         await asyncio.gather(*(member.stop(faults) for member in old))
