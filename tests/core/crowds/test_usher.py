@@ -245,6 +245,17 @@ def test_the_usher_looks_at_the_queue_only_while_the_overload_depends_on_other_c
     assert stage.times("look") == looks
 
 
+def test_one_stalled_look_does_not_put_off_the_next_ones(stage):
+    stage.session.long_queue = 100
+    lobby = overloaded(stage, until=0)
+    crowd(stage, 8)
+    for quarter in range(1, 13):
+        stage.latency_s = 0.75 if quarter == 4 else 0.0
+        stage.until(quarter / 4)
+        lobby.last_arrival_at = stage.time
+    assert stage.times("look") == [0.5, 1, 2, 2.5, 3]
+
+
 @pytest.mark.parametrize("sign", ["own callers", "other clients"])
 def test_each_sign_of_an_overload_keeps_the_next_callers_inside(stage, sign):
     stage.session.long_queue = 20
