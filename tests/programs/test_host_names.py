@@ -11,6 +11,7 @@ import time
 from urllib.parse import urlsplit
 
 import pytest
+import redis
 
 import holdfast
 
@@ -135,10 +136,13 @@ def test_a_store_writes_nothing_to_the_server_that_has_got_a_nodes_old_address(r
         dns.addresses = []
         relay.url = stranger
         with (
-            pytest.raises(holdfast.Unavailable),
+            # If the time ends while a connection opens, the store cannot rule out that the write follows.
+            pytest.raises((holdfast.Unavailable, holdfast.OutcomeUnknown)),
             holdfast.ShardedStore(nodes, replicas=1, write=1, read=1, within_s=1) as store,
         ):
             store.set("key", b"second")
+    with redis.Redis.from_url(stranger) as server:
+        assert server.keys() == []
 
 
 @on_linux
