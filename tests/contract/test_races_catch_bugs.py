@@ -41,7 +41,8 @@ RACES: dict[str, Check] = {
 @pytest.fixture(autouse=True)
 def short_wait_for_signals(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some faults show as a signal that never comes. Giving up early cannot fail a test that expects a failure."""
-    monkeypatch.setattr(sys.modules[Seat.__module__], "eventually", functools.partial(eventually, timeout_s=1.0))
+    for module in (sys.modules[Seat.__module__], turnstiles):
+        monkeypatch.setattr(module, "eventually", functools.partial(eventually, timeout_s=1.0))
 
 
 def assert_caught(name: str, target: Any, schedules: Sequence[Schedule] = ()) -> None:
