@@ -312,7 +312,7 @@ def test_with_all_nodes_down_there_is_an_error_in_time_and_afterwards_all_goes_o
     eventually(reads)
     for server in nodes.servers:
         server.pause()
-    with pytest.raises(Unavailable, match=r"node 127\.0\.0\.1:\d+ "):
+    with pytest.raises(Unavailable, match=r"127\.0\.0\.1:\d+ (did not answer|has not replied)"):
         store.get("k")
     with pytest.raises((Unavailable, OutcomeUnknown)):
         store.set("k", b"w")

@@ -168,3 +168,16 @@ def test_without_echoes_writes_wait_until_all_replies_have_come(instead: bytes) 
         assert [reply.result() for reply in replies] == [0, 1, 2, 3]
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("kind", [Unavailable, OutcomeUnknown])
+def test_the_server_is_not_blamed_for_a_connection_that_the_client_gave_up(kind) -> None:
+    async def main() -> None:
+        connection, _ = connected()
+        reply = connection.send(b"\0")
+        connection.fail(kind("it has not replied"))
+        connection.connection_lost(None)
+        assert type(reply.result()) is OutcomeUnknown
+        assert str(reply.result()).endswith("it has not replied")
+
+    asyncio.run(main())

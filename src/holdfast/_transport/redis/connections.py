@@ -206,6 +206,7 @@ class SharedRedisConnection(WholeReads):
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = NEVER_S
         self._close_timer: asyncio.TimerHandle | None = None
+        self._why_lost = "the server closed the connection"
         self.on_reply: Callable[[Any], None] = self._take_reply
         self.where = where
         self.received_at = self._loop.time()
@@ -247,7 +248,7 @@ class SharedRedisConnection(WholeReads):
         for timer in (self._timer, self._close_timer):
             if timer is not None:
                 timer.cancel()
-        error = outcome_unknown(self.where, exc or "the server closed the connection")
+        error = outcome_unknown(self.where, exc or self._why_lost)
         reply = _for_unproven(self._order.held, error)
         while self._waiting:
             self._resolve_next(reply)
@@ -349,6 +350,7 @@ class SharedRedisConnection(WholeReads):
     def fail(self, error: Exception) -> None:
         """Close the connection because of an error. Tasks that wait for a reply get an `OutcomeUnknown` exception."""
         log.info("closing a connection to Redis at %s because of an error: %s", self.where, error)
+        self._why_lost = f"the client closed the connection after an error: {error}"
         self.transport.abort()
 
     def close(self) -> None:
