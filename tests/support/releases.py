@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.support import ROOT
 
-RELEASES = ("preview1", "preview2", "preview3", "0.1.0", "0.2.0", "0.3.0")
+RELEASES = ("preview1", "preview2", "preview3", "0.1.0", "0.2.0", "0.3.0", "0.4.0")
 """Oldest first. The tests of upgrades run beside each."""
 
 UNPACKED = ROOT / "build" / "releases"
