@@ -87,6 +87,7 @@ OBJECTS = {
         "hf.lock('x', ttl_s=__import__('datetime').timedelta(seconds=3))",
         "module('_util.secret_url').SecretUrl.from_file(URL, 'url.txt')",
     ],
+    "0.4.0": ["holdfast.connect(URL, fail_fast_s=2.0, liveness_dir='liveness')"],
 }
 """What can be pickled, by the first release that could. `pickled.make` evaluates it."""
 

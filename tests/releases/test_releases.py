@@ -314,7 +314,7 @@ def test_the_functions_of_an_earlier_release_are_replaced_under_its_holders_and_
 
     holder = start(release)
     token, theirs = holder.do("acquire", "x", TTL_S), functions()
-    added_by = {"preview3": "revision_4", "0.1.0": "revision_5", "0.2.0": "revision_6"}
+    added_by = {"preview3": "revision_4", "0.1.0": "revision_5", "0.2.0": "revision_6", "0.4.0": "revision_7"}
     revisions = [revision for first, revision in added_by.items() if release in since(first)]
     assert sorted(name for name in theirs if name.startswith("revision")) == revisions
     assert hf.lock("x").try_acquire() is None
@@ -414,3 +414,17 @@ def test_what_another_layout_says_is_refused_in_words_and_left_alone(
             assert newer.do("open", "x") == "kept"
     finally:
         newer.close()
+
+
+@pytest.mark.parametrize("old_dies", [True, False])
+@beside(since("0.4.0"), ["redis", "postgres"])
+def test_a_liveness_file_frees_the_lock_of_a_dead_process_for_the_other_release(
+    release, old_dies, start, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("HOLDFAST_LIVENESS_DIR", str(tmp_path / "liveness"))
+    holder = start(release if old_dies else "")
+    token = holder.do("acquire", "x", 3600)
+    successor = start("" if old_dies else release)
+    successor.order("acquire", "x", 3600)
+    holder.signal(signal.SIGKILL)
+    assert successor.answer() > token
