@@ -15,6 +15,7 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from ._clients.common_client import warn_of_ignored_variables
 from ._runtime.threads import drive
 from ._util import forks
 from ._util.clock import in_seconds
@@ -161,6 +162,8 @@ def _client_of(target: Any) -> Client:
     with _making:
         client = _clients.get(key)
         if client is None:
-            client = _clients[key] = _SharedClient(resolve(target, "", None), again=partial(_client_of, target))
+            engine = resolve(target, "", None)
+            warn_of_ignored_variables(engine)
+            client = _clients[key] = _SharedClient(engine, again=partial(_client_of, target))
         _latest = client
     return client

@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import timedelta
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, ClassVar, cast
 
@@ -18,6 +18,7 @@ from .._insides import strands
 from .._runtime.interface import Runtime
 from .._util import forks, pickling
 from .._util.clock import in_seconds
+from .._util.messages import get_logger
 from ..contract import Capabilities, Engine
 from ..core.held_leases import HeldLeases
 from ..core.locks.options import check_patience, is_number
@@ -29,6 +30,8 @@ from ..errors import Misuse, Unsupported, shown
 from ..hooks import Hook
 from ..model import check_name
 from . import open_sessions, termination
+
+log = get_logger("holdfast.engine")
 
 
 class CommonClient(pickling.OneInProcess, ABC):
@@ -141,6 +144,31 @@ def _read_fail_fast(given_s: float | None) -> float:
         if (given_s is None or is_number(given)) and float(given) > 0:
             return float(given)
     raise Misuse(f"fail_fast_s or HOLDFAST_FAIL_FAST_S must be a number of seconds above 0, not {shown(given)}")
+
+
+def warn_of_ignored_variables(engine: Engine, namespace: str = "", patience_s: float | None = None) -> None:
+    """Warn of each variable that sets a default for the command, if a program's client keeps its own default.
+
+    A client must not obey HOLDFAST_NAMESPACE: it would no longer share locks with processes of earlier releases.
+    """
+    if engine.capabilities.scope == "process":  # the command cannot use such an engine
+        return
+    if not namespace and os.environ.get("HOLDFAST_NAMESPACE"):
+        _warn_once(
+            "only the holdfast command reads HOLDFAST_NAMESPACE, so this program and the command can hold the same "
+            "lock at once: give connect(namespace=…) and the command the same namespace, and stop the processes "
+            "whose namespace changes before you start new ones"
+        )
+    if patience_s is None and os.environ.get("HOLDFAST_PATIENCE"):
+        _warn_once(
+            "only the holdfast command reads HOLDFAST_PATIENCE, so this program keeps the default patience: "
+            "pass connect(patience_s=…), or set the variable for the command alone"
+        )
+
+
+@cache
+def _warn_once(message: str) -> None:
+    log.warning(message)
 
 
 def whoami() -> str:

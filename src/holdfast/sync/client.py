@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 
 from .. import core
+from .._clients.common_client import warn_of_ignored_variables
 from .._renewer_process import HANG_S, RenewerKind, helper_for
 from .._runtime.threads import drive
 from .._util import forks
@@ -387,6 +388,7 @@ def connect(
     hang_s = in_seconds(hang_s)
     fail_fast_s = in_seconds(fail_fast_s)
     engine = resolve(target, namespace, scope)
+    warn_of_ignored_variables(engine, namespace, patience_s)
     helper = helper_for(renewer, target, namespace, engine, hang_s)
     # In a pickle, earlier releases refuse None for the first, and do not know the others.
     optional: dict[str, Any] = {

@@ -8,9 +8,10 @@ import statistics
 import time
 from collections.abc import Callable
 
+from ...engines import resolve
 from ...lab.bench.contender import HoldfastContender
 from ...lab.bench.team import Team
-from ...sync import Lock, connect
+from ...sync import Client, Lock
 from ..core_access import Queue
 from .lock_figures import LockFigures
 
@@ -24,7 +25,7 @@ def measure(
     """Measure locks at ``url``, in a namespace of their own. This keeps the engine busy for some seconds."""
     namespace = f"holdfast-choose-{os.getpid()}"
     say("one process alone")
-    with connect(url, namespace=namespace, scope="machine") as client:
+    with Client(resolve(url, namespace, "machine")) as client:
         pair_s = _pair_s(client.lock("free"), pairs)
         kept_pair_s = _pair_s(client.lock("kept", sticky=True), pairs)
     say(f"throughput when {processes} processes compete for one lock at the same time")

@@ -8,7 +8,7 @@ import sys
 import click
 
 from ..._util.secret_url import SecretUrl
-from ...sync import connect
+from ...engines import resolve
 from ..jobs import demo
 from .engine_options import name_engine
 from .output import say, show_table, show_text
@@ -49,7 +49,7 @@ def command(engine: SecretUrl | None, spoil: bool, as_json: bool) -> None:
     if engine is None:
         say("using an SQLite file in a temporary folder for the locks; they work only on this machine")
     else:
-        name_engine(engine, connect(engine).capabilities.scope)
+        name_engine(engine, resolve(engine, "", None).capabilities.scope)
     report = demo.run(engine, print_nothing if as_json else print_event, spoil)
     if as_json:
         shown = ("events", "files", "workers", "checks", "seconds", "wrong")

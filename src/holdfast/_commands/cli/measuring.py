@@ -11,7 +11,8 @@ import time
 from collections.abc import Generator
 from pathlib import Path
 
-from ...sync import connect
+from ...engines import resolve
+from ...sync import Client
 from ..processes.signals import handling, signals_named
 from .engine_options import name_engine
 from .output import say
@@ -34,7 +35,7 @@ def engine_to_measure(url: str | None) -> Generator[tuple[str, str]]:
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="holdfast-"))
             url = f"sqlite:///{Path(folder).as_posix().removeprefix('/')}/bench.db"
             say("using an SQLite file in a temporary folder for the locks; they work only on this machine")
-        with connect(url, scope="machine") as client:
+        with Client(resolve(url, "", "machine")) as client:
             if not url.startswith("sqlite:"):
                 name_engine(url, client.capabilities.scope)
             client.ping()

@@ -9,7 +9,8 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from ...sync import Client, connect
+from ...engines import resolve
+from ...sync import Client
 from ..history import Writer
 from .recorder import Recorder
 from .reporter import Reporter
@@ -42,7 +43,7 @@ class StormMember:
         self.recorder = Recorder(self.write)
         url = self.options["url"]
         namespace = self.options["namespace"]
-        self.client = connect(url, namespace=namespace, hooks=[self.recorder], owner=self.who)
+        self.client = Client(resolve(url, namespace, None), hooks=[self.recorder], owner=self.who)
         self.recorder.session = self.client.session
         self.reporter = Reporter(self.client.session, self.write)
 
