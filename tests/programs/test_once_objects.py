@@ -7,7 +7,7 @@ import pytest
 from pydantic import BaseModel, computed_field
 from sqlalchemy import event, orm, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlmodel import Field, Session, SQLModel, create_engine
+from sqlmodel import Field, Session, SQLModel, create_engine, func, select
 
 import holdfast.aio
 from tests.support.releases import unpack
@@ -112,9 +112,29 @@ def test_the_first_caller_reads_its_committed_rows_after_the_session_has_closed(
     assert [booking.model_dump() for booking in bookings] == [{"id": 1, "seats": 2}, {"id": 2, "seats": 3}]
 
 
+@pytest.mark.since("0.3.0")
+@pytest.mark.fails_on("0.4.0")
+@pytest.mark.parametrize("query", [select(func.count(Booking.id)), select(Ticket), select(Booking).filter_by(id=9)])
+def test_the_returned_row_keeps_its_columns_after_the_next_query(hf, session, query):
+    booking = hf.once("webhook").call(save, session, Booking(seats=2))
+    session.exec(query).all()
+    assert booking.model_dump() == {"id": 1, "seats": 2}
+
+
+@pytest.mark.fails_on("0.3.0")
+def test_a_query_of_the_returned_row_sees_what_others_have_written_since(hf, session):
+    booking = hf.once("webhook").call(save, session, Booking(seats=2))
+    assert session.exec(select(Booking).filter_by(id=9)).all() == []
+    with session.bind.begin() as other:
+        other.execute(text("UPDATE booking SET seats = 3"))
+    assert session.exec(select(Booking).with_for_update()).one() is booking
+    assert booking.seats == 3
+
+
 def test_a_change_of_the_returned_row_is_committed(hf, session):
     booking = hf.once("webhook").call(save, session, Booking(seats=2))
     booking.seats += 1
+    session.exec(select(Booking)).all()
     session.commit()
     assert session.connection().scalar(text("SELECT seats FROM booking")) == 3
 

@@ -15,7 +15,7 @@ import dataclasses
 import functools
 import json
 import sys
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
@@ -26,11 +26,9 @@ from zoneinfo import ZoneInfo
 from ..._insides.modules import imported
 from . import restoring
 from .fields import declared_fields, has_fields, is_model, is_text_type
+from .orm_rows import loading_columns
 
 _Notes = dict[str, dict[str, str]]
-# Keys of `info` of a session of SQLAlchemy.
-_LOADING = "holdfast loading"
-_LOADED_ROWS = "holdfast loaded rows"
 
 _BUILT_IN = (str, int, float, bool, bytes, list, tuple, set, frozenset, dict)
 _AS_TEXT: dict[str, Any] = {"decimal": Decimal, "uuid": UUID}
@@ -124,7 +122,7 @@ class _Packer:
             raise TypeError(f"the related rows of a {kind.__name__} cannot be stored")
         if state.async_session and state.unloaded & kind.model_fields.keys():  # a load would fail and keep a connection
             raise TypeError(f"the columns of a {kind.__name__} are not loaded, as after a commit")
-        with _undoing_loads(row, state):
+        with loading_columns(state):
             columns = {name: getattr(row, name) for name in kind.model_fields}
         return ["row", _name_of(kind), self._pack_fields(kind, columns), state.has_identity]
 
@@ -155,49 +153,6 @@ class _Packer:
 
 def _is_table(kind: Any) -> bool:
     return is_model(kind) and bool(kind.model_config.get("table"))  # SQLModel
-
-
-@contextlib.contextmanager
-def _undoing_loads(row: object, state: Any) -> Generator[None]:
-    """Leave a row's session as it was, although the block reads columns that a commit has expired.
-
-    Only the database has those values. Another session would lack this one's settings, such as its tenant's schema.
-    """
-    if not state.persistent:
-        yield
-        return
-    session = state.session
-    unloaded = state.unloaded
-    was_in_transaction = session.in_transaction()
-    try:
-        session.info[_LOADING] = True  # the transaction of this load must not expire the result's other rows
-        with session.no_autoflush:
-            yield
-    finally:
-        session.info.pop(_LOADING, None)
-        if session.in_transaction() and not was_in_transaction:
-            session.get_transaction().close()  # a commit or a rollback would expire the session's other rows
-            _expire_at_next_transaction(session, state, unloaded - state.unloaded)
-
-
-def _expire_at_next_transaction(session: Any, state: Any, columns: set[str]) -> None:
-    """Let the caller use the loaded ``columns``, also after the session has closed, but not in a later transaction."""
-    if _LOADED_ROWS not in session.info:
-        session.info[_LOADED_ROWS] = []
-        imported("sqlalchemy").event.listen(session, "after_transaction_create", _expire_loaded_rows)
-    session.info[_LOADED_ROWS].append((state, columns))
-
-
-def _expire_loaded_rows(session: Any, transaction: object) -> None:
-    if _LOADING in session.info:
-        return
-    rows = session.info.get(_LOADED_ROWS, [])
-    while rows:
-        state, columns = rows.pop()
-        row = state.object
-        # A change of the row may be what begins the transaction, and expiring would discard that change.
-        if columns and row is not None and state.session is session and state.persistent and not state.modified:
-            session.expire(row, columns)
 
 
 def _dump_model(model: Any) -> Any:
