@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import signal
 import subprocess
@@ -190,3 +191,32 @@ except Unsupported as refused:
 """
     said = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
     assert "pip install 'apscheduler>=3." in said
+
+
+@pytest.mark.parametrize("step", ["candidate.SchedulerCandidate._note_gap", "candidate.log.info"])
+def test_a_scheduler_that_is_elected_as_it_shuts_down_ends_quietly(
+    sqlite_url: str, step: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Scheduler(LeaderOnly, AsyncIOScheduler): ...
+
+    elected: list[threading.Thread] = []
+    stopped = threading.Event()
+
+    def wait_for_shutdown(*_: object, **__: object) -> None:
+        elected.append(threading.current_thread())
+        stopped.wait(60)
+
+    async def serve(hf: holdfast.Client) -> None:
+        scheduler = Scheduler(hf, "jobs", timezone="UTC")
+        scheduler.start()
+        await asyncio.to_thread(eventually, lambda: elected)
+        scheduler.shutdown()
+        await asyncio.sleep(0)  # which it does in the loop
+
+    monkeypatch.setattr(f"holdfast.integrations.apscheduler.{step}", wait_for_shutdown)
+    with holdfast.connect(sqlite_url) as hf:
+        asyncio.run(serve(hf))
+        stopped.set()
+        elected[0].join(60)
+        assert hf.election("jobs").leader() is None
+    assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import time
 from collections.abc import Callable
@@ -17,7 +18,7 @@ from ...core.hand_over import HandOverRequest
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, StaleToken
 from ...sync import Client, Election, Leadership, OpenCell
 from .last_runs import LastRuns
-from .modules import base, is_private
+from .modules import base, is_private, jobstores
 
 log = get_logger("holdfast.apscheduler")
 
@@ -163,8 +164,8 @@ class SchedulerCandidate:
                 if not timeout.held_back_s:
                     self._busy_at = monotonic()
             except Misuse as wrong:
-                if threading.main_thread().is_alive():
-                    # Otherwise the program has only closed its client on exit.
+                if threading.main_thread().is_alive() and not self._closing:
+                    # Otherwise the program has only closed its client, on exit or after the shutdown.
                     log.warning(
                         "this scheduler runs no more jobs, because it had to leave the leader election after "
                         "an error: %s",
@@ -172,6 +173,8 @@ class SchedulerCandidate:
                     )
                 return
             except HoldfastError as trouble:
+                if self._closing and not self._has_led:
+                    return  # only the campaign has failed, which is no longer needed
                 log.warning(
                     "this scheduler cannot run jobs at the moment, and will try to become the leader again in %g s: %s",
                     RETRY_S,
@@ -199,7 +202,10 @@ class SchedulerCandidate:
         cell = self._client.cell(f"{self._election.name}/jobs").open(leadership)
         self._last_runs.load(cell.value)
         self._note_gap(ttl_s=leadership.remaining_s)
-        self._continue_private_jobs()
+        with self._parts.lock:
+            if self._is_stopped():
+                return  # it has dropped its in-memory jobs, so it must not save their last runs
+            self._continue_private_jobs()
         leadership.on_lost(self._news.set)
         if leadership.can_hand_over:
             leadership.on_hand_over(self._on_hand_over)
@@ -210,7 +216,9 @@ class SchedulerCandidate:
         )
         self._leadership = leadership
         self._has_led = True
-        self._scheduler.wakeup()
+        with self._parts.lock:
+            if not self._is_stopped():
+                self._scheduler.wakeup()
         while leadership.is_leader and not (self._closing or self._is_paused() or self._request):
             if not self._is_stored:
                 self._store_last_runs(cell)
@@ -231,7 +239,8 @@ class SchedulerCandidate:
         jobs = self._private_jobs()
         self._present = {job.id for job in jobs}
         for job in jobs:
-            self.continue_schedule(job)
+            with contextlib.suppress(jobstores.JobLookupError):  # once a shutdown has begun, APScheduler finds no job
+                self.continue_schedule(job)
 
     def _finish_jobs(self, leadership: Leadership, cell: OpenCell) -> None:
         """Start no more jobs, and save the last runs. For a hand-over, also wait for the running jobs."""
@@ -305,3 +314,11 @@ class SchedulerCandidate:
 
     def _is_paused(self) -> bool:
         return bool(self._scheduler.state == base.STATE_PAUSED)
+
+    def _is_stopped(self) -> bool:
+        """Return whether a shutdown has begun.
+
+        A shutdown sets the state, then takes the lock of the job stores, and only then drops its jobs and its event
+        loop. So a caller that holds that lock and gets False can use both.
+        """
+        return self._closing or bool(self._scheduler.state == base.STATE_STOPPED)
