@@ -25,7 +25,7 @@ from sqlalchemy.orm import (
 )
 
 from holdfast import Misuse, StaleToken, Unsupported
-from holdfast.integrations.sqlalchemy import Fenced, execute_fenced
+from holdfast.integrations.sqlalchemy import Fenced, execute_fenced, late_writes, own_tokens
 
 
 class Base(DeclarativeBase):
@@ -385,3 +385,47 @@ def test_a_flush_is_checked_although_the_driver_counts_no_rows(engine: Engine, m
         session.get_one(Invoice, 1).fence = 6
         with pytest.raises(StaleToken):
             session.flush()
+
+
+def test_a_related_object_keeps_its_writers_token_in_a_merge(engine: Engine) -> None:
+    with Session(engine) as session:
+        session.get_one(Invoice, 1).fence = 6
+        session.rollback()
+        shop = session.get_one(Shop, 1)
+        shop.invoices[0].paid = 0
+    with Session(engine) as session:
+        session.merge(shop)
+        with pytest.raises(StaleToken, match="token 6 is older than token 7"):
+            session.commit()
+
+
+def test_a_token_for_one_row_does_not_count_for_another(engine: Engine) -> None:
+    with Session(engine) as session:
+        refund = session.get_one(Refund, 2)
+        refund.fence = 6
+        session.rollback()
+        execute_fenced(session, update(Invoice).where(Invoice.id == 1), 9)
+        refund.reason = "late"
+        with pytest.raises(StaleToken, match="token 6 is older than token 7"):
+            session.commit()
+
+
+def test_a_change_without_a_token_gets_one_warning(engine: Engine, caplog: pytest.LogCaptureFixture) -> None:
+    late_writes._warn_of_no_token.cache_clear()
+    for paid, sets_token in enumerate([True, False, False]):
+        with Session(engine) as session, session.begin():
+            invoice = session.get_one(Invoice, 1)
+            invoice.paid = paid
+            session.flush()
+            if sets_token:
+                invoice.fence = invoice.fence
+        assert caplog.text.count("Invoice was changed without a fencing token") == (0 if sets_token else 1)
+
+
+def test_a_session_remembers_the_tokens_of_its_latest_rows(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(own_tokens, "MAX_ROWS", 2)
+    with Session(engine) as session:
+        for token in (10, 11, 12):
+            session.add(Parcel(fence=token))
+            session.commit()
+        assert [*own_tokens.tokens_of(session).of_rows.values()] == [11, 12]

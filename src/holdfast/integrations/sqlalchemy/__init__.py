@@ -20,6 +20,7 @@ from ...errors import Unsupported
 if int(sqlalchemy.__version__.partition(".")[0]) < 2:
     raise Unsupported(f"this needs SQLAlchemy 2 or later, not {sqlalchemy.__version__}: pip install -U sqlalchemy")
 
+from . import tracking as tracking  # registers its listeners
 from .rows import Fenced
 from .statements import execute_fenced
 

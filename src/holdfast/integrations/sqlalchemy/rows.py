@@ -9,10 +9,12 @@ from typing import TYPE_CHECKING, Any, cast
 import sqlalchemy
 from sqlalchemy import BigInteger, ColumnElement, Connection, Select, Table, event, select, update
 from sqlalchemy.orm import InstanceState, Mapped, Mapper, RelationshipDirection, Session, mapped_column, object_session
-from sqlalchemy.orm.attributes import flag_modified
+from sqlalchemy.orm.attributes import flag_modified, set_committed_value
 
 from ..._insides.modules import imported
 from ...errors import Misuse, StaleToken, shown
+from .late_writes import LateWrite, require_token
+from .own_tokens import own_token
 
 
 class Fenced:
@@ -22,9 +24,8 @@ class Fenced:
     row, set ``fence`` to the token of your lease. The flush then raises `StaleToken` if the row was already
     written with a newer token.
 
-    Set ``fence`` again in every transaction, because the session reloads the object after a commit. Suppose that your
-    token is 5, and a newer holder has written the row with 6. After the reload, ``fence`` is 6. If you leave it at
-    that, your stale write passes the check.
+    The object and its session remember your token. After a reload, ``fence`` may show a newer holder's token, but your
+    changes are still judged by your own, at the commit or before.
 
     ORM statements and bulk methods that would bypass this check raise `Misuse`. Use `execute_fenced` instead.
     """
@@ -83,7 +84,15 @@ def _check_object(mapper: Mapper[Any], connection: Connection, row: Fenced) -> N
             "token cannot be checked: load that column too, or supply the token yourself with row.fence = "
             "lease.token"
         )
+    session = state.session
+    assert session is not None
+    token = own_token(state, session)
+    loaded = cast(object, row.fence)
+    if isinstance(loaded, int) and loaded < token:  # a rollback or a refresh has discarded the writer's token
+        set_committed_value(row, "fence", token)
     _check_row(mapper, connection, key, row.fence)
+    if isinstance(loaded, int) and loaded > token:
+        require_token(session, LateWrite(state, loaded, connection, _where_key(mapper, key)))
 
 
 def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...], token: object) -> None:
@@ -97,7 +106,7 @@ def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...]
     fence = mapper.columns["fence"]
     table = fence.table
     assert isinstance(table, Table)
-    where = [column == value for column, value in zip(_key_columns(mapper, table), key, strict=True)]
+    where = _where_key(mapper, key)
     # SQLAlchemy sends its own UPDATE too, so a column with `onupdate` would change twice.
     unchanged = {column: column for column in table.c if column.onupdate is not None}
     store = update(table).where(*where, accepts(fence, cast(object, token))).values({**unchanged, fence: token})
@@ -147,7 +156,9 @@ def _post_update_relationships(mapper: Mapper[Any]) -> list[str]:
     ]
 
 
-def _key_columns(mapper: Mapper[Any], table: Table) -> list[ColumnElement[Any]]:
-    """Return the primary key of ``table``. With joined-table inheritance, each table has its own."""
+def _where_key(mapper: Mapper[Any], key: tuple[Any, ...]) -> list[ColumnElement[bool]]:
+    """Return the conditions for a row of the fence's table. With joined-table inheritance, each table has a key."""
+    table = mapper.columns["fence"].table
     attributes = [mapper.get_property_by_column(column) for column in mapper.primary_key]
-    return [next(column for column in attribute.columns if column.table is table) for attribute in attributes]
+    columns = [next(column for column in attribute.columns if column.table is table) for attribute in attributes]
+    return [column == value for column, value in zip(columns, key, strict=True)]

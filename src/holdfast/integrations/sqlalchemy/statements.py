@@ -13,6 +13,7 @@ from ..._util.unawaited import must_await
 from ..._util.wrappers import class_names, unwrapped
 from ...errors import Misuse, StaleToken
 from ...fence import HasToken, token_of
+from .own_tokens import tokens_of
 from .refusals import CHECKED
 from .rows import Fenced, accepts, latest
 
@@ -116,4 +117,6 @@ def _execute(
             f"fencing token {number} is older than {found}, the token with which a row of {statement.table} was "
             "last written"
         )
+    if isinstance(connection, Session):
+        tokens_of(connection).of_statements[fence.table] = number
     return cast("CursorResult[Any]", done)

@@ -1,0 +1,101 @@
+"""Refuses the commit of a change whose writer has an older token than the one that it has reloaded.
+
+The flush cannot refuse it yet: a writer with a new lease may set its token last, and any query before that flushes.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary, WeakSet
+
+from sqlalchemy import ColumnElement, Connection, event, select
+from sqlalchemy.orm import InstanceState, Session, SessionTransaction
+
+from ..._util.autocommit import has_committed
+from ..._util.unawaited import log
+from ...errors import StaleToken
+from .own_tokens import NO_TOKEN, own_token, remember, tokens_of
+
+
+class LateWrite(NamedTuple):
+    """A flushed change of a row that has a higher token than its writer has set so far."""
+
+    state: InstanceState[Any]
+    needed_token: int
+    connection: Connection
+    where: list[ColumnElement[bool]]
+
+
+# Kept for each transaction and savepoint, so that a rollback takes its changes out of the judgement.
+_late_writes: WeakKeyDictionary[SessionTransaction, list[LateWrite]] = WeakKeyDictionary()
+_committing: WeakSet[SessionTransaction] = WeakSet()
+
+
+def require_token(session: Session, write: LateWrite) -> None:
+    """Raise `StaleToken`, at the commit or before, unless the writer has brought the needed token by then.
+
+    A writer that has set no token at all may hold no lock, and is only warned.
+    """
+    transaction = _innermost_transaction(session)
+    connection = write.connection
+    commits_unseen = session.bind is connection or has_committed(connection.connection.driver_connection)
+    if transaction is None or transaction in _committing or commits_unseen:
+        _judge(session, write)
+        return
+    writes = _late_writes.setdefault(transaction, [])
+    # One write without a token is enough for the warning, and a batch job may have millions.
+    if not writes or own_token(write.state, session) != NO_TOKEN:
+        writes.append(write)
+
+
+@event.listens_for(Session, "before_commit")
+def _judge_flushed_changes(session: Session) -> None:
+    # The event does not say whether a savepoint ends or the whole transaction, so all levels are judged.
+    transaction = _innermost_transaction(session)
+    if transaction is not None:
+        _committing.add(transaction)  # the commit's own flush comes after this event
+    while transaction is not None:
+        for write in _late_writes.get(transaction, []):
+            _judge(session, write)
+        transaction = transaction.parent
+
+
+def _innermost_transaction(session: Session) -> SessionTransaction | None:
+    return session.get_nested_transaction() or session.get_transaction()
+
+
+def _judge(session: Session, write: LateWrite) -> None:
+    state = write.state
+    token = own_token(state, session)
+    if token >= write.needed_token:
+        return
+    if token_of_statement := _token_of_statement(session, write):
+        remember(state, token_of_statement)
+    elif token == NO_TOKEN:
+        _warn_of_no_token(state.class_.__name__)
+    else:
+        raise StaleToken(
+            f"fencing token {token} is older than token {write.needed_token}, which is stored in "
+            f"{state.class_.__name__} {state.identity}: a later holder of the lock has changed this row. Roll back; "
+            "if you have a new lease, set row.fence = lease.token before you change the row"
+        )
+
+
+def _token_of_statement(session: Session, write: LateWrite) -> int:
+    """Return the token of the session's last `execute_fenced` if the row has that token, or else `NO_TOKEN`."""
+    fence = write.state.mapper.columns["fence"]
+    token = tokens_of(session).of_statements.get(fence.table, NO_TOKEN)
+    stored = write.needed_token
+    if token > stored:  # the statement may have run after the flush
+        stored = write.connection.scalar(select(fence).where(*write.where))
+    return token if token == stored else NO_TOKEN
+
+
+@lru_cache(maxsize=1 << 10)  # once for each model
+def _warn_of_no_token(model: str) -> None:
+    log.warning(
+        "a row of %s was changed without a fencing token, so a late write would be accepted: set row.fence = "
+        "lease.token",
+        model,
+    )

@@ -1,0 +1,238 @@
+"""Programs that go on using a row of an ORM after another holder of the lock has written it."""
+
+import asyncio
+import gc
+
+import pytest
+import sqlmodel
+from sqlalchemy import create_engine, orm, select, text, update
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+from holdfast import StaleToken
+
+pytestmark = pytest.mark.since("0.1.0")
+accepted_by_releases = pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0")
+
+FIRST, SECOND, THIRD = 5, 6, 7
+
+
+@pytest.fixture(params=["sqlalchemy", "sqlmodel"])
+def model(request):
+    from holdfast.integrations.sqlalchemy import Fenced
+
+    if request.param == "sqlmodel":
+
+        class Table(sqlmodel.SQLModel, registry=orm.registry()): ...
+
+        class Invoice(Fenced, Table, table=True):
+            id: int = sqlmodel.Field(primary_key=True)
+            state: str
+    else:
+
+        class Invoice(Fenced, orm.declarative_base()):
+            __tablename__ = "invoice"
+            id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+            state: orm.Mapped[str]
+
+    return Invoice
+
+
+@pytest.fixture
+def engine(tmp_path, model):
+    engine = create_engine(f"sqlite:///{tmp_path}/shop.db")
+    model.metadata.create_all(engine)
+    with Session(engine) as session, session.begin():
+        session.add(model(id=1, state="new"))
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+def session(engine):
+    with Session(engine) as session:
+        yield session
+
+
+def pay_as_second_holder(engine):
+    with engine.begin() as connection:
+        connection.execute(text(f"UPDATE invoice SET state = 'paid', fence = {SECOND}"))
+
+
+def overtaken(session, model, end=Session.commit):
+    """Return the first holder's invoice, which the second holder has written since."""
+    invoice = session.get_one(model, 1)
+    invoice.fence = FIRST
+    end(session)
+    pay_as_second_holder(session.bind.engine)
+    return invoice
+
+
+def stored(engine):
+    with engine.connect() as connection:
+        return connection.execute(text("SELECT state, fence FROM invoice")).first()
+
+
+def assert_refused(session, invoice, *steps):
+    def write():
+        invoice.state = "failed"
+        for step in steps:
+            step()
+        session.commit()
+
+    with pytest.raises(StaleToken, match="token 5 is older than token 6"):
+        write()
+    session.rollback()
+    assert stored(session.bind.engine) == ("paid", SECOND)
+
+
+@accepted_by_releases
+@pytest.mark.parametrize("end", [Session.commit, Session.rollback, Session.expire_all])
+def test_a_late_write_is_refused_after_each_reload(session, model, end):
+    invoice = overtaken(session, model, end)
+    assert_refused(session, invoice)
+    session.refresh(invoice)
+    assert invoice.fence == SECOND
+    assert_refused(session, invoice)
+    assert_refused(session, session.scalar(select(model).execution_options(populate_existing=True)))
+    assert_refused(session, invoice, lambda: session.delete(invoice))
+    assert_refused(session, invoice, lambda: session.delete(invoice), session.flush)
+    assert_refused(session, invoice, session.begin_nested)
+    assert_refused(session, invoice, session.flush, session.expunge_all)
+
+
+@accepted_by_releases
+@pytest.mark.parametrize("key", [1, 2], ids=["changed", "inserted"])
+def test_a_late_write_is_refused_although_the_session_has_dropped_its_object(session, model, key):
+    session.merge(model(id=key, state="charging", fence=FIRST))
+    session.commit()
+    pay_as_second_holder(session.bind)
+    gc.collect()
+    assert not session.identity_map
+    assert_refused(session, session.get_one(model, key), session.flush, session.expunge_all)
+
+
+@accepted_by_releases
+@pytest.mark.parametrize("reload", [Session.expire, Session.refresh])
+def test_a_late_write_is_refused_in_another_session(session, model, reload):
+    invoice = overtaken(session, model)
+    reload(session, invoice)
+    session.close()
+    for load in (True, False):
+        with Session(session.bind) as other:
+            assert_refused(other, other.merge(invoice, load=load))
+    with Session(session.bind) as other:
+        other.add(invoice)
+        assert_refused(other, invoice)
+
+
+@accepted_by_releases
+def test_a_late_write_is_refused_at_the_flush_if_the_session_does_not_commit_it(engine, model):
+    with Session(engine.execution_options(isolation_level="AUTOCOMMIT")) as session:
+        invoice = overtaken(session, model)
+        assert_refused(session, invoice, session.flush)
+    with engine.connect() as connection, Session(connection) as session:
+        session.add(invoice)
+        assert_refused(session, invoice, session.flush, connection.commit)
+
+
+@accepted_by_releases
+def test_a_late_write_is_refused_in_an_async_session(engine, model):
+    async def write():
+        asynchronous = create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"))
+        try:
+            async with AsyncSession(asynchronous) as session:
+                invoice = await session.get_one(model, 1)
+                invoice.fence = FIRST
+                await session.commit()
+                pay_as_second_holder(engine)
+                await session.refresh(invoice)
+                invoice.state = "failed"
+                await session.flush()
+                await session.commit()
+        finally:
+            await asynchronous.dispose()
+
+    with pytest.raises(StaleToken):
+        asyncio.run(write())
+    assert stored(engine) == ("paid", SECOND)
+
+
+@accepted_by_releases
+def test_a_token_that_a_refresh_has_discarded_is_stored_with_the_next_change(session, model):
+    invoice = session.get_one(model, 1)
+    invoice.fence = SECOND
+    session.refresh(invoice)
+    invoice.state = "paid"
+    session.commit()
+    assert stored(session.bind) == ("paid", SECOND)
+
+
+@pytest.mark.parametrize("steps", ["token change", "change query token", "statement change", "change statement"])
+def test_a_long_lived_session_writes_under_its_next_lease(session, model, steps):
+    from holdfast.integrations.sqlalchemy import execute_fenced
+
+    invoice = overtaken(session, model)
+    actions = {
+        "token": lambda: setattr(invoice, "fence", THIRD),
+        "change": lambda: setattr(invoice, "state", "refunding"),
+        "query": lambda: session.scalars(select(model)).all(),
+        "statement": lambda: execute_fenced(session, update(model).filter_by(id=1), THIRD),
+    }
+    for step in steps.split():
+        actions[step]()
+    session.commit()
+    invoice.state = "refunded"
+    session.commit()
+    assert stored(session.bind) == ("refunded", THIRD)
+
+
+def test_a_late_write_that_was_rolled_back_to_a_savepoint_does_not_stop_the_commit(session, model):
+    invoice = overtaken(session, model)
+    savepoint = session.begin_nested()
+    invoice.state = "failed"
+    session.flush()
+    savepoint.rollback()
+    session.commit()
+    assert stored(session.bind) == ("paid", SECOND)
+
+
+def test_a_session_that_was_closed_writes_without_a_lock(session, model):
+    overtaken(session, model)
+    session.close()
+    session.get_one(model, 1).state = "archived"
+    session.commit()
+    assert stored(session.bind) == ("archived", SECOND)
+
+
+def test_a_model_of_django_is_fenced_by_the_lease_also_after_a_refresh(script):
+    source = """
+        import django, holdfast
+        from django.conf import settings
+        from django.db import connection, models, transaction
+        from holdfast import fence
+
+        settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+        django.setup()
+
+        class Invoice(models.Model):
+            state = models.TextField()
+            fence = models.BigIntegerField(default=0)
+
+            class Meta:
+                app_label = "shop"
+
+        with connection.schema_editor() as editor:
+            editor.create_model(Invoice)
+        invoice = Invoice.objects.create()
+        for token, state in [(5, "charging"), (6, "paid"), (5, "failed")]:
+            try:
+                with transaction.atomic(), connection.cursor() as cursor:
+                    fence.row(cursor, "shop_invoice", {"id": 1}, token)
+                    invoice.refresh_from_db()
+                    invoice.state = state
+                    invoice.save()
+            except holdfast.StaleToken:
+                print(Invoice.objects.get().state)
+    """
+    assert script(source) == "paid\n"
