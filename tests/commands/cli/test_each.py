@@ -241,13 +241,12 @@ def test_a_signal_ends_it_in_order_and_hands_over_at_once(jobs: Jobs, how: signa
 
 
 def test_a_failing_command_stops_the_job_and_later_runs_try_again(jobs: Jobs) -> None:
-    bad = logging('until test -e go; do sleep 0.02; done; test "$1" != "item 7"')
-    first = jobs.start("--retry", "1", "--workers", "1", *bad, lines=numbered(20))
-    eventually(lambda: jobs.items() == 20)  # a failure also stops the upload of the list
-    (jobs.folder / "go").touch()
-    code, _, err = ended(first)
+    bad = logging('test "$1" != "item 7"')
+    code, _, err = jobs.run("--retry", "1", "--workers", "1", *bad, lines=numbered(20))
     assert code == 1
     assert "'item 7' failed with exit code 1 after 2 tries" in err
+    assert jobs.items() == 20
+    assert "the job is not finished" in jobs.run("--results")[2]
     assert jobs.run(*logging())[0] == 0
     assert len(jobs.results()) == 20
 

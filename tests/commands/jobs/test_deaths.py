@@ -173,7 +173,7 @@ def test_completions_that_the_engine_forgot_are_made_again(fleet: Fleet) -> None
 
 def test_a_publisher_that_was_overtaken_publishes_nothing_twice(fleet: Fleet) -> None:
     paused, quick = fleet.store("paused"), fleet.store("quick")
-    state, share = paused.enter(1, lambda state: paused.members(state).join(), has_input=True)
+    state, share = paused.enter(1, lambda state: paused.members(state).join())
     calls = 0
 
     def going() -> bool:

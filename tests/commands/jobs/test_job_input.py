@@ -93,7 +93,7 @@ def test_items_with_newlines_are_stored_so_that_older_releases_stop() -> None:
 
 def test_input_that_arrives_later_is_published_once_and_beside_other_members(fleet: Fleet) -> None:
     mine, theirs = fleet.store("mine"), fleet.store("theirs")
-    state, share = mine.enter(3, lambda state: mine.members(state).join(), has_input=True)
+    state, share = mine.enter(3, lambda state: mine.members(state).join())
     given = JobInput(lines(10), is_complete=False)
     publisher = StreamPublisher(mine, given)
     told: list[int] = []

@@ -36,6 +36,16 @@ def test_again_without_items_keeps_the_records_and_says_so(fleet: Fleet) -> None
     assert len(fleet.records()) == 3
 
 
+def test_again_says_that_it_only_continues_an_unfinished_job(fleet: Fleet) -> None:
+    fleet.member(lines(2)).run()
+    fleet.member(lines(3), ("false", "{}"), retry=0).run()
+    fleet.said.clear()
+    assert fleet.member(lines(3), again=True).run().done == 1
+    assert fleet.member(lines(3), again=True).run().done == 3
+    (warning,) = fleet.said
+    assert "--again restarts only a finished job" in warning
+
+
 def test_another_command_for_a_finished_job_runs_nothing_and_says_why(fleet: Fleet) -> None:
     fleet.member(lines(3)).run()
     same = fleet.member(lines(3)).run()

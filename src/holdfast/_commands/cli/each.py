@@ -42,6 +42,8 @@ from .each_output import (
     progress,
     refuse_items_in_command,
     warn_of_braces,
+    warn_of_cut_lists,
+    warn_of_pending_items,
 )
 from .engine_options import Options, engine_options, ttl_option
 from .output import say
@@ -85,8 +87,8 @@ fails, the job stops, and the next run tries the item again. With --keep-going, 
 instead, and the job goes on. --dead prints that list, and --retry-dead runs its items again.
 
 \b
-Exit codes: 0 all items are done; 1 an item failed; 126 CMD cannot be executed; 127 CMD not found;
-130 ended by Ctrl-C; 143 ended by SIGTERM.
+Exit codes: 0 all items are done; 1 an item failed, or a list was cut short; 126 CMD cannot be executed;
+127 CMD not found; 130 ended by Ctrl-C; 143 ended by SIGTERM.
 """
 
 
@@ -159,6 +161,7 @@ def only_looks(options: Options) -> bool:
     "--again",
     help="Run a finished job again from the start: delete its recorded results, and run all lines of the input.",
 )
+@flag_option("--accept-incomplete", help="Let the job finish although a list of its items was cut short.")
 @click.option(
     "--input", "source", type=click.File("rb"), metavar="FILE", help="Read the items from FILE instead of stdin."
 )
@@ -226,6 +229,8 @@ def command(
         raise Misuse(
             "--results, --dead, --json, --dry-run and --delete print different things on stdout: give only one of them"
         )
+    if options["accept_incomplete"] and not cmd:
+        raise Misuse("--accept-incomplete first runs the items that the job has: give CMD too")
     records_output = collect or results
     if keep_order:
         check_keep_order(ungroup=ungroup, prints_batches=batch > 1 and not records_output)
@@ -241,6 +246,8 @@ def command(
             print_in_order(output, read_input(source, null)[0])
         else:
             print_records(output)
+        warn_of_pending_items(records)
+        warn_of_cut_lists(records)
         return
     if placeholder is None:
         warn_of_braces(cmd)
@@ -255,6 +262,7 @@ def command(
         if dry_run:
             items.read_to_end()
             print_commands(planned_commands(records, job_command, settings, items))
+            warn_of_cut_lists(records)
             return
         with progress() as (show, aside):
             printer = choose_printer(

@@ -14,9 +14,11 @@ import click
 
 from ..._util.numbers import count
 from ...errors import Misuse
+from ..jobs.cut_lists import cut_lists, explain
 from ..jobs.items import identity, quoted
 from ..jobs.job_input import JobInput
 from ..jobs.printing import Aside
+from ..jobs.records import JobRecords
 from ..jobs.report import JobSummary
 from ..jobs.state import JobCounters
 from .output import printable, say
@@ -48,6 +50,18 @@ def warn_of_braces(cmd: tuple[str, ...]) -> None:
             f"{found[0]} is GNU parallel syntax, which holdfast does not support and passes to your command "
             f"unchanged; {hint}"
         )
+
+
+def warn_of_cut_lists(records: JobRecords) -> None:
+    state = records.state()
+    if state is not None and (cut := cut_lists(records, state)):
+        say(f"{records.job}: {explain(cut)}")
+
+
+def warn_of_pending_items(records: JobRecords) -> None:
+    counters = records.count(records.existing_state())
+    if pending := sum(map(counters.pending, counters.unfinished)):
+        say(f"{records.job}: the job is not finished: {count(pending, 'item has', 'items have')} no result yet")
 
 
 def refuse_items_in_command(cmd: tuple[str, ...]) -> None:
@@ -87,7 +101,7 @@ def print_summary(summary: JobSummary) -> None:
     if summary.status == "nothing to do":
         say(f"{summary.job}: nothing to do: the input is empty, and no other process has added items to the job")
         return
-    if summary.status == "finished before" and summary.why:
+    if summary.status in ("finished before", "incomplete") and summary.why:
         say(f"{summary.job}: {summary.why}")
     outcomes = {
         "stopped": "stopped, since an item failed in another process that runs this job",
@@ -168,5 +182,6 @@ def print_commands(commands: Iterator[list[bytes]]) -> None:
 def job_exit_code(summary: JobSummary) -> int:
     if summary.signal:
         return 128 + summary.signal
-    is_good = not summary.failed and not summary.without_output and summary.status not in ("failed", "stopped")
+    is_unfinished = summary.status in ("failed", "stopped", "incomplete")
+    is_good = not summary.failed and not summary.without_output and not is_unfinished
     return 0 if is_good else 1

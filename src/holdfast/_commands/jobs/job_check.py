@@ -59,6 +59,7 @@ class JobCheck:
         self._tell = tell
         self.retries_dead = self._settings.retry_dead
         self._seen: JobState | None = None
+        self._has_open_lists = False
 
     def wait_for_input(self) -> None:
         """Wait for the first item, and then briefly for the rest."""
@@ -88,6 +89,8 @@ class JobCheck:
         is_idle = self._is_idle()
         if is_idle and (self._summary.status == "nothing to do" or self._settings.wait_finished):
             is_idle = not self._wait()
+        if self._has_open_lists and not self._summary.signal:
+            is_idle = False  # A member finds out whether those lists lack anything.
         if not is_idle:
             self._summary.status = "finished"
             self._summary.why = ""
@@ -98,11 +101,13 @@ class JobCheck:
         """Return whether the job has no unfinished items, and this process no new ones."""
         state = self._seen = self._records.state()
         if state is None:
+            self._has_open_lists = False
             self._summary.status = "nothing to do"
             return not self._given
         if (self._settings.again and self._given) or self._records.publishers().members():
             return False
         self._records.check_partitions(state, self._settings.partitions)
+        self._has_open_lists = bool(self._records.open_lists(state))
         counters = self._records.count(state)
         if counters.failed and self._input_has_skipped_items():
             self.retries_dead = True

@@ -12,6 +12,7 @@ from typing import Any
 from ..._util.thread_queue import SIGNALS_S
 from ...errors import HoldfastError
 from .items import InputFingerprint, JobItem, check_line, id_range, identity
+from .open_lists import OpenList
 
 CACHE_KIB = 16_000
 
@@ -44,6 +45,9 @@ class JobInput:
         self._fingerprints: list[InputFingerprint] = []
         self._lines = 0  # how many lines were read, empty ones included
         self._items = 0
+        self._digest = 0  # as in `InputFingerprint`
+        self._first_id = b""
+        self._last_id = b""
         # Whether the table "fresh", of the unpublished items, has been filled. That happens on first use.
         self._tracks = False
         self._complete = False
@@ -69,6 +73,9 @@ class JobInput:
                     id = identity(line, times)
                     execute(add, (id, times, line, self._items))
                 self._items += 1
+                self._digest ^= int.from_bytes(id, "big")
+                self._first_id = self._first_id or id
+                self._last_id = id
                 if self._tracks:
                     execute("INSERT INTO fresh SELECT ?1 WHERE NOT EXISTS (SELECT 1 FROM known WHERE id = ?1)", (id,))
 
@@ -136,6 +143,23 @@ class JobInput:
             for id, text in texts:
                 execute("INSERT INTO sorted VALUES (?, ?)", (self.position(id), text))
         return (row[0] for row in self._rows("SELECT text FROM sorted ORDER BY position", ()))
+
+    @property
+    def fingerprint(self) -> InputFingerprint:
+        """The fingerprint of the items that have been read so far."""
+        with self._changed:
+            return InputFingerprint(self._items, self._digest)
+
+    def fingerprint_of_first(self, items: int) -> InputFingerprint:
+        if items >= self._items:
+            return self.fingerprint
+        rows = self._rows("SELECT id FROM item WHERE position < ?", (items,))
+        return InputFingerprint().plus(row[0] for row in rows)
+
+    def as_open_list(self, owner: str, *, has_ended: bool) -> OpenList:
+        """Describe what has been read so far."""
+        with self._changed:
+            return OpenList(owner, self.fingerprint, self._first_id.hex(), self._last_id.hex(), has_ended)
 
     def fingerprints(self, partitions: int) -> list[InputFingerprint]:
         """Return the fingerprint of each partition's items, to compare with what is published."""

@@ -14,9 +14,11 @@ from ..._util.thread_queue import ThreadQueue
 from ...errors import HoldfastError, LeaseLost, OutcomeUnknown, StaleToken, Unavailable
 from ...sync import Lease, Share
 from .command import JobCommand
+from .cut_lists import explain
 from .in_order import OrderedPartitions
 from .job_check import JobCheck
 from .job_input import JobInput
+from .open_lists import OpenLists
 from .partitions import OwnedPartitions
 from .printing import OutputPrinter
 from .publisher import OUTAGE_S, InputPublisher
@@ -74,6 +76,8 @@ class JobMember:
         self._known: JobCounters | None = None
         # A lower count later means that the engine has lost data.
         self._most_items = 0
+        # The lists that were still open when nobody published any more, and all published items had an outcome.
+        self._cut: OpenLists = {}
         self._summary = JobSummary(records.job, "finished", member=owner)
         self._ordered = OrderedPartitions(records, owner, given) if printer and printer.keeps_order else None
         self._partitions = self._ordered or OwnedPartitions(records, owner)
@@ -109,6 +113,7 @@ class JobMember:
             for command in list(self._partitions.commands):
                 threading.Thread(target=command.kill, daemon=True).start()
         self._summary.signal = self._summary.signal or signum
+        self._publisher.cancel()
         self._wake.put(None)
 
     def run(self) -> JobSummary:
@@ -142,7 +147,7 @@ class JobMember:
             self._partitions.state, share = self._records.enter(
                 self._settings.partitions,
                 self._join,
-                has_input=bool(self._given),
+                brings=self._publisher.first_note(),
                 again=self._settings.again and bool(self._given),
                 retry_dead=self._check.retries_dead,
                 command=self._command.digest,
@@ -165,6 +170,13 @@ class JobMember:
                 self._note_failures()
                 # The other members should not have to wait until this one's commands have exited.
                 self._records.stop(self._partitions.state.session, self._summary.why)
+            if self._cut and self._settings.accept_incomplete:
+                self._records.close_lists(self._partitions.state, self._cut)
+            elif self._error is None and not self._summary.signal:
+                self._publisher.close_completed_lists()
+        except BaseException:
+            self._publisher.cancel()
+            raise
         finally:
             self._leave(threads, share)
         if self._error is not None:
@@ -172,11 +184,32 @@ class JobMember:
         # More commands may have failed while this member was leaving.
         self._note_failures()
         state = self._partitions.state
+        if self._cut and self._summary.status == "finished":
+            self._report_cut_lists(state)
         counters = self._records.count(state)
         if self._summary.status == "finished" and self._runner.is_unused and counters == before:
             self._check.report_finished(state, counters)
         else:
             summarize(self._summary, self._records, state, counters)
+
+    def _report_cut_lists(self, state: JobState) -> None:
+        """Mark the job as incomplete, unless another member makes up for the lists that were cut short.
+
+        Each member compares those lists with its own before it leaves, so this waits until all have left.
+        """
+        records = self._records
+        until = monotonic() + records.ttl_s + LOOK_MAX_S
+        while True:
+            has_members = bool(records.members(state).members())
+            cut = {key: noted for key, noted in records.open_lists(state).items() if key in self._cut}
+            # A newcomer that has completed a list may not have run its items yet.
+            if not cut and not records.count(state).unfinished:
+                return
+            if not has_members or self._summary.signal or monotonic() > until:
+                break
+            self._wake.wait(LOOK_MAX_S / 4)
+        self._summary.status = "incomplete"
+        self._summary.why = explain(cut or self._cut)
 
     def _learn_of_earlier_runs(self, before: JobCounters) -> None:
         """Pass on what was done and what failed ``before`` this member joined. Call it before the threads start."""
@@ -185,6 +218,11 @@ class JobMember:
         self._publisher.had_dead = any(partition.failed for partition in before.counters)
         notes = self._records.notes(self._partitions.state)
         self._runner.stopped_before = notes.failed
+        if before.done and self._settings.again:
+            self._tell(
+                f"--again restarts only a finished job: this run continues job {self._records.job!r}, and skips "
+                "the items that are already done"
+            )
         if before.done and notes.has_other_command(self._command.digest):
             self._tell(
                 f"{before.done} items are already done, by an earlier run of this job with a different "
@@ -221,6 +259,7 @@ class JobMember:
             body(*args)
         except BaseException as error:
             self._error = self._error or error
+            self._publisher.cancel()
             self._partitions.stop()
         self._wake.put(None)
 
@@ -272,12 +311,17 @@ class JobMember:
         else:
             counters = self._count(known)
         is_over = is_done_here and not publishing and not counters.unfinished
-        if is_over and known is not None:
-            # Read everything before declaring the job finished: a restarted engine may have lost recent writes.
-            counters = self._count(None)
-            is_over = not counters.unfinished
         if is_over:
-            self._check_no_items_lost(counters)
+            open_lists = self._records.open_lists(state)
+            # A list that is open because its process has only just joined was not cut short.
+            publishing = bool(open_lists and self._records.publishers().members())
+            # Read everything before declaring the job finished: a restarted engine may have lost recent writes, and
+            # a list may have been completed since the last count.
+            counters = self._count(None)
+            is_over = not publishing and not counters.unfinished
+            if is_over:
+                self._check_no_items_lost(counters)
+                self._cut = open_lists
         self._known = None if publishing else counters
         if self._show is not None:
             self._show(counters, len(self._partitions.commands))

@@ -7,12 +7,15 @@ from __future__ import annotations
 
 import contextlib
 import math
+import os
 import time
 from collections.abc import Callable, Generator
 
 from ..._util.clock import monotonic
 from ...errors import LeaseLost, OutcomeUnknown, StaleToken, Unavailable
+from .cut_lists import completed_lists
 from .job_input import JobInput
+from .open_lists import OpenLists
 from .partitions import OwnedPartitions
 from .publishing import StreamPublisher, publish
 from .records import JobRecords
@@ -37,6 +40,10 @@ class InputPublisher:
         self._given = given
         self._partitions = partitions
         self._retries_dead = retries_dead
+        self._key = os.urandom(8).hex()
+        self._noted: OpenLists = {}  # what this process has last stored about its list
+        self._is_whole = False  # whether the list is published to its end
+        self._is_cancelled = False
 
     @property
     def is_done(self) -> bool:
@@ -52,33 +59,87 @@ class InputPublisher:
             with contextlib.suppress(LeaseLost):
                 lease.release()
 
+    def first_note(self) -> OpenLists:
+        """Return the note of this process's list, which the caller stores as it joins the job."""
+        if self._given:
+            self._noted = self._note(has_ended=self._given.is_complete)
+        return self._noted
+
+    def cancel(self) -> None:
+        """Publish nothing more. A signal handler may call this."""
+        self._is_cancelled = True
+
     def run(self, announced: contextlib.ExitStack) -> None:
-        """Publish all items, and then close ``announced``, which holds that lease."""
+        """Publish all items, and then close ``announced``, which holds that lease.
+
+        A list that has been read to its end is published even if the job stops, so that the next run has all items.
+        """
         with announced:
             if self._given:
-                if self._given.is_complete:
-                    self._repeat(self._publish_whole_input)
-                else:
-                    self._follow_input()
-                if self._may_go_on():
+                self._publish()
+                if self._is_whole and not self._partitions.stopping:
                     self._repeat(self._update_skip_list)
         self.published = math.inf
 
+    def close_completed_lists(self) -> None:
+        """Delete the notes of other processes whose lists lack nothing.
+
+        Such a process may still be reading. It then writes its note again, as soon as it has read another item.
+        """
+        state = self._partitions.state
+        whole = self._given if self._is_whole else None
+        self._repeat(lambda: self._records.close_lists(state, completed_lists(self._records, state, whole)))
+
+    def _publish(self) -> None:
+        has_ended = self._noted[self._key].has_ended
+        if has_ended:
+            self._repeat(self._publish_whole_input)
+        else:
+            has_ended = self._follow_input()
+        if has_ended and self._may_go_on():
+            self._is_whole = True
+            self._repeat(lambda: self._records.close_lists(self._partitions.state, self._noted))
+            self.close_completed_lists()
+
     def _may_go_on(self) -> bool:
-        return not self._partitions.stopping
+        return not self._is_cancelled
 
     def _publish_whole_input(self) -> None:
         publish(self._records, self._partitions.state, self._given, self._may_go_on, self._partitions.reload)
 
-    def _follow_input(self) -> None:
-        """Publish items as they arrive, until the input ends or this member stops."""
+    def _follow_input(self) -> bool:
+        """Publish items as they arrive, until the input ends or this member stops. Return whether it has ended."""
         publisher = StreamPublisher(self._records, self._given)
-        is_complete = False
-        while not is_complete and self._may_go_on():
-            is_complete = self._given.wait_until_complete(PAUSE_S)
+        while True:
+            has_ended = self._wait_for_end()
             last = len(self._given) - 1
+            self._update_note(has_ended=has_ended)
+            if self._is_cancelled or (self._partitions.stopping and not has_ended):
+                return False
             self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
             self.published = last
+            if has_ended:
+                return True
+
+    def _wait_for_end(self) -> bool:
+        """Wait briefly, and return whether the input has come to its own end."""
+        if not self._given.wait_until_complete(PAUSE_S):
+            return False
+        # Ctrl-C and a service manager also end the program that writes the list. Its pipe can close before the main
+        # thread has handled the signal, and that is not the end of the list.
+        time.sleep(PAUSE_S)
+        return self._may_go_on()
+
+    def _note(self, *, has_ended: bool) -> OpenLists:
+        return {self._key: self._given.as_open_list(self._records.client.session.owner, has_ended=has_ended)}
+
+    def _update_note(self, *, has_ended: bool) -> None:
+        note = self._note(has_ended=has_ended)
+        # A writer that was killed leaves half a line, with which the note would match no list.
+        may_be_torn = self._given.is_complete and not has_ended
+        if note != self._noted and not may_be_torn:
+            self._repeat(lambda: self._records.note_lists(self._partitions.state, note))
+            self._noted = note
 
     def _update_skip_list(self) -> None:
         records = self._records

@@ -7,6 +7,7 @@ finished job is rerun from scratch.
     each2:job:JOB        The job's state. Written under the lock each:job:JOB.
                          main value     a `JobState`
                          entry "notes"  a `JobNotes`
+                         entry "lists"  the `OpenLists`, if there are any
     each2:in:G:P:JOB     The input items, in numbered blocks. Written under the lock each:in:JOB.
                          main value     a `PublishedInput`
                          entry "N"      the items of block number N
@@ -32,12 +33,14 @@ from ...model import Change, Turnstile, check_name
 from ...sync import Cell, Client, Group, Lock, Partitions, Share
 from ..core_access import Assignment, drive, member_turnstile, partition_turnstile, reassign, ttl_of
 from .notes import JobNotes
+from .open_lists import OpenLists, dump_lists, load_lists
 from .state import JobCounters, JobState, PartitionCounters, PublishedInput
 
 PARTITIONS = 64
 MAX_PARTITIONS = 16_384
 
 NOTES = "notes"
+LISTS = "lists"
 
 
 class JobRecords:
@@ -68,15 +71,15 @@ class JobRecords:
         partitions: int | None,
         join: Callable[[JobState], Share],
         *,
-        has_input: bool = False,
+        brings: OpenLists | None = None,
         again: bool = False,
         retry_dead: bool = False,
         command: str = "",
     ) -> tuple[JobState, Share]:
         """Create the job if need be, call ``join(state)`` under the job's lock, and return the state and that result.
 
-        ``again`` reruns a finished job from scratch, unless it has members. Raises `Misuse` if the job has a different
-        number of ``partitions``.
+        ``brings`` has this process's list, if it has one. ``again`` reruns a finished job from scratch, unless it has
+        members. Raises `Misuse` if the job has a different number of ``partitions``.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -97,10 +100,13 @@ class JobRecords:
             self.check_partitions(state, partitions)
             if not others or state.stop:
                 state = replace(state, session=state.session + 1, stop="")
-            state = replace(state, inputs=state.inputs + has_input, retrials=state.retrials + retry_dead)
+            state = replace(state, inputs=state.inputs + bool(brings), retrials=state.retrials + retry_dead)
             # With this digest, later members notice that their command differs.
             begins = stored is None or state.generation != stored.generation
             notes = [Change(NOTES, JobNotes(state.generation, command).dump())] if begins else []
+            if brings:
+                lists = load_lists(opened.entries([LISTS]).get(LISTS), state)
+                notes.append(Change(LISTS, dump_lists(lists | brings, state)))
             opened.put(state.dump(), notes)
             if state.old is not None:
                 self._delete_generation(*state.old)
@@ -134,6 +140,25 @@ class JobRecords:
             if opened.value is not None and JobState.load(opened.value).generation == state.generation:
                 notes = JobNotes.load(opened.entries([NOTES]).get(NOTES), state)
                 opened.set(NOTES, change(notes).dump())
+
+    def open_lists(self, state: JobState) -> OpenLists:
+        """Read the notes of the lists that are still being published, or were cut short."""
+        return load_lists(self._job_cell().read([LISTS]).entries.get(LISTS), state)
+
+    def note_lists(self, state: JobState, changed: OpenLists) -> None:
+        self._change_lists(state, lambda lists: lists | changed)
+
+    def close_lists(self, state: JobState, closed: OpenLists) -> None:
+        """Delete the notes ``closed``, except those whose processes have read more since."""
+        if closed:
+            self._change_lists(state, lambda lists: {key: lists[key] for key in lists if lists[key] != closed.get(key)})
+
+    def _change_lists(self, state: JobState, change: Callable[[OpenLists], OpenLists]) -> None:
+        with self.lock("job") as lease:
+            opened = self._job_cell().open(lease)
+            if opened.value is not None and JobState.load(opened.value).generation == state.generation:
+                lists = load_lists(opened.entries([LISTS]).get(LISTS), state)
+                opened.put(changes=[Change(LISTS, dump_lists(change(lists), state))])
 
     def members(self, state: JobState) -> Partitions:
         return self.client.partitions(self._group_name, state.partitions, self.ttl_s)

@@ -26,6 +26,7 @@ class JobSettings:
     retry_dead: bool = False
     wait_s: float = 0.0
     wait_finished: bool = False
+    accept_incomplete: bool = False
 
     def __post_init__(self) -> None:
         if self.again and self.retry_dead:
@@ -41,7 +42,8 @@ class JobSummary:
 
     job: str
     status: str
-    """One of "finished", "failed", "interrupted", "nothing to do", "stopped" (elsewhere) or "finished before"."""
+    """One of "finished", "failed", "interrupted", "nothing to do", "stopped" (elsewhere), "finished before" or
+    "incomplete" (a list was cut short)."""
     items: int = 0
     done: int = 0
     """Completed by this member. The next two count those of others since it joined, and all before."""

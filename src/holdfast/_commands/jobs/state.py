@@ -97,6 +97,14 @@ class JobCounters:
         return sum(partition.fingerprint.items for partition in self.published)
 
     @property
+    def fingerprint(self) -> InputFingerprint:
+        """The fingerprint of all published items."""
+        digest = 0
+        for partition in self.published:
+            digest ^= partition.fingerprint.digest
+        return InputFingerprint(self.items, digest)
+
+    @property
     def done(self) -> int:
         return sum(partition.done for partition in self.counters)
 

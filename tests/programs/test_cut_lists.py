@@ -1,0 +1,71 @@
+"""`holdfast each` after the process that was reading its list has been killed."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.releases import RELEASES, launcher, running_release
+
+pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
+
+ECHO = ("--", "echo", "{}")
+UNAWARE = RELEASES[: RELEASES.index("0.4.0") + 1]
+"""The releases that do not know whether a list was cut short."""
+
+
+def command(url, release):
+    start = launcher(release) if release else ()
+    return [*start, sys.executable, "-m", "holdfast", "each", "job", "--engine", url, "--ttl", "2", "--partitions", "2"]
+
+
+def each(url, *words, lines="", release=""):
+    return subprocess.run(
+        [*command(url, release), *words], input=lines, capture_output=True, text=True, timeout=50, check=False
+    )
+
+
+def kill_while_reading(url, release=""):
+    with subprocess.Popen([*command(url, release), *ECHO], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:
+        reader.stdin.write(b"a\n")
+        reader.stdin.flush()
+        assert reader.stdout.readline() == b"a\n"
+        reader.kill()
+
+
+@pytest.mark.since("0.1.0")
+def test_the_same_list_finishes_the_job(url):
+    kill_while_reading(url)
+    resumed = each(url, *ECHO, lines="a\nb\n")
+    assert resumed.returncode == 0
+    assert "b\n" in resumed.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.since("0.1.0")
+@pytest.mark.fails_on(*UNAWARE)
+def test_without_the_list_the_job_is_incomplete_until_it_is_accepted(url):
+    kill_while_reading(url)
+    ended = each(url, "--json", "--collect", *ECHO)
+    assert (ended.returncode, json.loads(ended.stdout)["status"]) == (1, "incomplete")
+    for words in (ECHO, ["--results"], ["--dead"], ["--dry-run", *ECHO]):
+        assert "run it with --accept-incomplete" in each(url, *words).stderr
+    assert "give CMD too" in each(url, "--accept-incomplete").stderr
+    assert each(url, "--accept-incomplete", *ECHO).returncode == 0
+    assert "cut short" not in each(url, "--results").stderr
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(running_release() is not None, reason="it needs today's code beside a release")
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+def test_an_earlier_release_and_its_jobs_end_as_they_did(url, release):
+    kill_while_reading(url, release)
+    assert each(url, *ECHO).returncode == 0
+    assert each(url, "--delete").returncode == 0
+    kill_while_reading(url)
+    assert each(url, *ECHO, lines="other\n", release=release).returncode == 0
+    assert each(url, *ECHO).returncode == 1
+    assert each(url, "--again", *ECHO, lines="new\n", release=release).returncode == 0
+    assert each(url, *ECHO).returncode == 0
