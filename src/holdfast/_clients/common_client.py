@@ -154,21 +154,26 @@ def warn_of_ignored_variables(engine: Engine, namespace: str = "", patience_s: f
     if engine.capabilities.scope == "process":  # the command cannot use such an engine
         return
     if not namespace and os.environ.get("HOLDFAST_NAMESPACE"):
-        _warn_once(
-            "only the holdfast command reads HOLDFAST_NAMESPACE, so this program and the command can hold the same "
-            "lock at once: give connect(namespace=…) and the command the same namespace, and stop the processes "
-            "whose namespace changes before you start new ones"
-        )
+        _warn_once_of_namespace()
     if patience_s is None and os.environ.get("HOLDFAST_PATIENCE"):
-        _warn_once(
-            "only the holdfast command reads HOLDFAST_PATIENCE, so this program keeps the default patience: "
-            "pass connect(patience_s=…), or set the variable for the command alone"
-        )
+        _warn_once_of_patience()
 
 
 @cache
-def _warn_once(message: str) -> None:
-    log.warning(message)
+def _warn_once_of_namespace() -> None:
+    log.warning(
+        "only the holdfast command reads HOLDFAST_NAMESPACE, so this program and the command can hold the same "
+        "lock at once: give connect(namespace=…) and the command the same namespace, and stop the processes "
+        "whose namespace changes before you start new ones"
+    )
+
+
+@cache
+def _warn_once_of_patience() -> None:
+    log.warning(
+        "only the holdfast command reads HOLDFAST_PATIENCE, so this program keeps the default patience: "
+        "pass connect(patience_s=…), or set the variable for the command alone"
+    )
 
 
 def whoami() -> str:
