@@ -20,7 +20,7 @@ UNSAFE = 78
 
 EXIT_CODES = (
     (0, "success"),
-    (1, "`holdfast each` had a failed item, `holdfast demo` failed a check, or `holdfast evict` found no holder"),
+    (1, "`holdfast each` had a failed item or a cut list, `demo` failed a check, or `evict` found no holder"),
     (2, "the command line is wrong, or it asks for a feature that the engine lacks"),
     (UNAVAILABLE, "the engine cannot be reached"),
     (
