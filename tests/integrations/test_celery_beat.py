@@ -7,14 +7,17 @@ import signal
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
+import redis
 from celery import Celery
 
 import holdfast
 from holdfast import Unsupported
+from holdfast.integrations import celery_beat
 from holdfast.integrations.celery_beat import LeaderScheduler
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
@@ -117,3 +120,57 @@ def test_beat_refuses_an_engine_that_other_machines_cannot_see(
         ),
     ):
         LeaderScheduler(app, lazy=True)
+
+
+@pytest.mark.parametrize("case", ["same leader", "next leader", "elected again", "result backend", "expired"])
+def test_a_task_that_is_due_while_the_broker_is_down_is_sent_late(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, case: str
+) -> None:
+    monkeypatch.setattr(celery_beat, "RETRY_S", 0.0)
+    with RedisServer(tmp_path) as broker, Celery("shop", broker=broker.url, set_as_current=False) as app:
+        nightly = {
+            "task": "shop.nightly",
+            "schedule": timedelta(days=1),
+            "last_run_at": app.now() - timedelta(days=2),
+            "options": {"expires": 1e-6 if case == "expired" else 3600},
+        }
+        app.conf.update(
+            holdfast_url=f"sqlite://{tmp_path}/locks.db",
+            beat_schedule={"nightly": nightly},
+            broker_transport_options={"max_retries": 0},
+            result_backend=broker.url if case == "result backend" else None,
+            result_backend_transport_options={"retry_policy": {"max_retries": 0}},
+        )
+        beat = LeaderScheduler(app)
+        assert beat.producer  # which connects
+        broker.kill()
+        beat.tick()
+        assert "Couldn't apply scheduled task nightly" in caplog.text
+        broker.launch()
+        assert broker.comes_up()
+        if case in ("next leader", "elected again"):
+            beat.close()
+        if case == "next leader":
+            beat = LeaderScheduler(app)
+        for _ in range(3):
+            beat.tick()
+        beat.close()
+        successor = LeaderScheduler(app)
+        successor.tick()
+        successor.close()
+        with redis.Redis.from_url(broker.url) as client:
+            assert client.llen("celery") == (0 if case == "expired" else 1)
+
+
+def test_a_task_that_can_never_be_sent_is_not_tried_again(
+    sqlite_url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(celery_beat, "RETRY_S", 0.0)
+    with Celery("shop", broker="memory://", set_as_current=False) as app:
+        broken = {"task": "broken", "schedule": 3600, "last_run_at": app.now() - timedelta(days=1), "args": [object()]}
+        app.conf.update(holdfast_url=sqlite_url, beat_schedule={"broken": broken})
+        beat = LeaderScheduler(app)
+        for _ in range(3):
+            beat.tick()
+        beat.close()
+    assert sum(message.startswith("Message Error") for message in caplog.messages) == 1

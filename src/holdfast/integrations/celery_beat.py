@@ -16,16 +16,17 @@ from .._util.clock import monotonic
 from .._util.messages import get_logger
 from .._util.secret_url import SecretUrl
 from ..core.hand_over import HandOverRequest
-from ..errors import AcquireTimeout, HoldfastError, LeaseLost, StaleToken
+from ..errors import AcquireTimeout, HoldfastError, LeaseLost, OutcomeUnknown, StaleToken, Unavailable
 from ..sync import Leadership, OpenCell, connect
 
 # Celery has no type annotations
 _beat: Any = import_module("celery.beat")
+_exceptions: Any = import_module("celery.exceptions")
 
 log = get_logger("holdfast.celery")
 
 RETRY_S = 1.0
-"""How long to wait before the next attempt after the engine did not answer."""
+"""How long to wait before the next attempt after the engine or the broker did not answer."""
 
 LastRuns = dict[str, tuple[int, str]]
 """For each entry of the schedule: how often it was sent, and when it was sent last (in UTC)."""
@@ -36,7 +37,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
 
     The leader records when it sent each entry of the schedule, so that the next leader continues from there. If a
     leader dies before it has recorded that a task was sent, the next leader sends the task again, with the same task
-    id.
+    id. A task that is due while the broker is down is sent when the broker is back, unless it has expired.
 
     The scheduler reads these Celery settings:
 
@@ -59,6 +60,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         self._leadership: Leadership | None = None
         self._cell: OpenCell
         self._written: LastRuns = {}
+        self._unsent: dict[str, Any] = {}  # the entries whose send met an outage, as they were before it
+        self._resend_at = 0.0
         self._tick_lock = threading.Lock()
         self._stays_out_until = 0.0
         super().__init__(app, **options)
@@ -75,7 +78,11 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
                     if (left_s := self._stays_out_until - monotonic()) > 0:
                         return min(left_s, float(self.max_interval))
                     self._campaign()
-                again_s: float = super().tick(*args, **options)
+                again_s: float = 0.0
+                if self._unsent and monotonic() >= self._resend_at:
+                    self._resend()
+                else:
+                    again_s = super().tick(*args, **options)
                 self._write()
         except AcquireTimeout:
             # Celery expects tick() to return from time to time, even in a process that does not lead.
@@ -87,7 +94,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
             if isinstance(trouble, (LeaseLost, StaleToken)):
                 self._leadership = None
             return RETRY_S
-        return again_s
+        return min(again_s, RETRY_S) if self._unsent else again_s
 
     def setup_schedule(self) -> None:
         self.merge_inplace(self.app.conf.beat_schedule)
@@ -98,7 +105,33 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         before = entry.last_run_at.astimezone(UTC).isoformat()
         task_id = str(uuid.uuid5(uuid.NAMESPACE_OID, f"{self._election.name} {entry.name} {before}"))
         named = type(entry)(**{**dict(entry), "options": {**entry.options, "task_id": task_id}})
-        return super().apply_async(named, producer, advance, **options)
+        self._unsent.pop(entry.name, None)  # one run makes up for all that an outage has held back
+        try:
+            return super().apply_async(named, producer, advance, **options)
+        except _beat.SchedulingError as error:
+            # Celery only logs the error, and has already moved the schedule on.
+            if self._is_outage(error.__context__):
+                self._unsent[entry.name] = entry
+                self._resend_at = monotonic() + RETRY_S
+            raise
+
+    def _is_outage(self, error: BaseException | None) -> bool:
+        """Return whether a send has failed at the broker, the result backend, or the engine of `queued_once`."""
+        backend_errors = getattr(self.app.backend, "connection_errors", ())
+        outages = (_exceptions.OperationalError, Unavailable, OutcomeUnknown, *backend_errors)
+        return error is not None and (isinstance(error, outages) or isinstance(error.__cause__, outages))
+
+    def _resend(self) -> None:
+        """Try again to send the task whose last attempt is the oldest, unless the task has expired."""
+        name = next(iter(self._unsent))
+        entry = self._unsent.pop(name)
+        if name not in self.schedule:
+            return
+        late_s = (entry.default_now() - self.schedule[name].last_run_at).total_seconds()
+        expires_s = entry.options.get("expires")  # Celery would count these seconds from the late send
+        has_expired = isinstance(expires_s, int | float) and late_s > expires_s
+        if not has_expired:
+            self.apply_entry(entry, producer=self.producer)
 
     def close(self) -> None:
         """Shut down this Celery beat scheduler and resign as leader, so that a standby takes over at once.
@@ -148,6 +181,9 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
 
     def _continue_from(self, stored: bytes | None) -> None:
         """Set the schedule's last runs to those that the last leader has stored."""
+        # The unsent tasks are due again, unless the stored runs show that another leader has sent them.
+        self.schedule.update(self._sent_schedule())
+        self._unsent.clear()
         self._written = {name: (count, at) for name, (count, at) in json.loads(stored or b"{}").items()}
         for name, (count, at) in self._written.items():
             entry = self.schedule.get(name)
@@ -157,10 +193,14 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
                 entry.total_run_count = count
         self._heap = None  # Celery builds the heap again from the schedule
 
+    def _sent_schedule(self) -> dict[str, Any]:
+        """Return the schedule without the runs that are still to be sent."""
+        return {name: self._unsent.get(name, entry) for name, entry in self.schedule.items()}
+
     def _write(self) -> None:
         last_runs = {
             name: (entry.total_run_count, entry.last_run_at.astimezone(UTC).isoformat())
-            for name, entry in self.schedule.items()
+            for name, entry in self._sent_schedule().items()
         }
         if last_runs != self._written:
             self._cell.put(json.dumps(last_runs).encode())
