@@ -10,8 +10,12 @@ from typing import Any, Literal, Protocol
 from .._insides.django_atomic import is_of_test_case
 from .._insides.modules import imported
 from .._runtime.threads import drive
+from .._util.messages import get_logger
 from .._util.wrappers import unwrapped
 from ..errors import Misuse, shown
+from .failed_transactions import DjangoStatus, has_session_failed
+
+log = get_logger("holdfast.once")
 
 
 class Waiter(Protocol):
@@ -47,6 +51,13 @@ def transaction_of(given: Any, *, blocks: bool) -> Transaction | None:
         kind = "Session" if blocks else "AsyncSession"
         raise Misuse(f"transaction must be an SQLAlchemy {kind}, False or None, not {shown(given)}")
     return _SqlAlchemy(session, blocks)
+
+
+def _warn_of_failed_commit() -> None:
+    log.warning(
+        "PostgreSQL has rolled a transaction back instead of committing it, because of an earlier error, so its keys "
+        "of once() will run again: put a savepoint around each statement whose error you catch"
+    )
 
 
 # -- Django
@@ -131,7 +142,7 @@ class _Django:
     def add(self, waiter: Waiter) -> Literal["open"]:
         self._waiter = waiter
         for connection in self._connections:
-            DjangoEnd(connection, self)
+            DjangoEnd(connection, _DjangoPart(self, connection))
         return "open"
 
     def end(self, is_committed: bool) -> None:
@@ -141,6 +152,20 @@ class _Django:
         self._uncommitted -= 1
         if not self._uncommitted:
             drive(self._waiter.commit())
+
+
+class _DjangoPart:
+    """The transaction of one database, which passes its true outcome on to ``whole``."""
+
+    def __init__(self, whole: _Django, connection: Any) -> None:
+        self._whole = whole
+        self._status = DjangoStatus.of(connection)
+
+    def end(self, is_committed: bool) -> None:
+        if is_committed and self._status.has_failed:
+            _warn_of_failed_commit()
+            is_committed = False
+        self._whole.end(is_committed)
 
 
 # -- SQLAlchemy
@@ -154,14 +179,25 @@ class _SessionEnds:
         self.commits = 0
         self.rollbacks = 0
         self.inside: dict[Waiter, list[Any]] = {}  # each waiter's savepoints and transaction
+        self.calls = weakref.WeakSet[Transaction]()  # those that are running, or wait for the commit
         self._blocks = blocks
+        self._has_failed = False
         self._has_committed = False
         listen = sys.modules["sqlalchemy.event"].listen
+        listen(session, "before_commit", self._note_failure)
         listen(session, "after_commit", self._note_commit, insert=True)  # another listener may raise
         listen(session, "after_transaction_end", self._on_end)
 
+    def _note_failure(self, session: Any) -> None:
+        # The commit of a failed savepoint raises an error by itself.
+        is_awaited = bool(self.calls) and not session.in_nested_transaction()
+        self._has_failed = is_awaited and has_session_failed(session)
+
     def _note_commit(self, _: object) -> None:
-        self._has_committed = True  # for a savepoint too. The event that follows says which has ended
+        if self._has_failed:
+            _warn_of_failed_commit()
+        else:
+            self._has_committed = True  # for a savepoint too. The event that follows says which has ended
 
     def _on_end(self, _: object, ended: Any) -> None:
         is_committed = self._has_committed
@@ -200,6 +236,7 @@ class _SqlAlchemy:
             ends = session.info[_SessionEnds] = _SessionEnds(session, blocks)
         self._session = session
         self._ends = ends
+        ends.calls.add(self)
         self.waiters = [ends.waiters]
         self._commits = ends.commits
         self._rollbacks = ends.rollbacks
