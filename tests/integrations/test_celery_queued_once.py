@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import subprocess
+import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent import futures
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +18,10 @@ from celery.contrib.testing.worker import start_worker
 from celery.exceptions import TaskRevokedError
 
 import holdfast
+from holdfast import testing
 from holdfast._runtime.threads import drive
 from holdfast.core.once import set_mark
+from holdfast.integrations import celery as integration
 from holdfast.integrations.celery import queued_once
 from holdfast.lab.servers.redis import RedisServer
 
@@ -157,3 +162,89 @@ def test_a_send_that_fails_with_the_engine_frees_its_key(tmp_path: Path, next_se
             assert send(sender, "next") == "next"
         while send(other, "next") != "next":
             time.sleep(0.05)
+
+
+def task_with(client: Any, on_send: Callable[[str], object]) -> Any:
+    """Return a task that calls ``on_send`` with its id, in place of the broker."""
+
+    class Sending(Task):
+        def apply_async(self, args: Any, kwargs: Any, task_id: str, **options: Any) -> Any:
+            on_send(task_id)
+            return self.AsyncResult(task_id)
+
+    shop = Celery("shop", broker="memory://", set_as_current=False)
+    return shop.register_task(type("Sent", (queued_once(client, "key", base=Sending),), {"name": "sent"}))
+
+
+SLOW_ENGINES = ["mysql", "mongodb", "consul", "dynamodb", "minio", "kubernetes"]
+
+
+@pytest.mark.parametrize("is_refused", [True, False])
+@pytest.mark.parametrize(
+    "server", ["sqlite", "redis", "postgres", *(pytest.param(name, marks=pytest.mark.slow) for name in SLOW_ENGINES)]
+)
+@pytest.mark.live
+def test_a_duplicate_during_a_send_gets_a_task_that_was_sent(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, server: str, is_refused: bool
+) -> None:
+    monkeypatch.setattr(integration, "SENDING_S", 600.0)  # longer than any test
+    url = request.getfixturevalue(f"{server}_url")
+    sent: list[str] = []
+    duplicates: list[futures.Future[Any]] = []
+    with futures.ThreadPoolExecutor() as pool, holdfast.connect(url) as sender, holdfast.connect(url) as other:
+
+        def send_slowly(task_id: str) -> None:
+            duplicates.append(pool.submit(task_with(other, sent.append).apply_async, task_id="duplicate"))
+            futures.wait(duplicates, timeout=0.5)
+            if is_refused:
+                raise ConnectionRefusedError
+            sent.append(task_id)
+
+        with contextlib.suppress(ConnectionRefusedError):
+            task_with(sender, send_slowly).apply_async(task_id="first")
+        sender.close()
+        assert [duplicates[0].result(60).id] == sent
+        assert [task_with(other, sent.append).apply_async().id] == sent
+
+
+@pytest.mark.live
+def test_a_sent_task_counts_on_etcd(etcd_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(integration, "SENDING_S", 600.0)  # a duplicate that waited would outlast the test
+    sent: list[str] = []
+    with holdfast.connect(etcd_url) as client:
+        task = task_with(client, sent.append)
+        assert [task.apply_async().id] == [task.apply_async().id] == sent
+
+
+DYING_SENDER = """
+import os, sys, celery, holdfast
+from holdfast.integrations import celery as integration
+
+integration.SENDING_S = 1.0
+celery.signals.before_task_publish.connect(lambda **_: os._exit(9), weak=False)
+
+@celery.Celery(broker="memory://").task(name="sent", base=integration.queued_once(holdfast.connect(sys.argv[1]), "key"))
+def sent(): ...
+
+sent.delay()
+"""
+
+
+@pytest.mark.live
+def test_a_sender_that_dies_before_it_has_sent_costs_no_later_task(redis_url: str) -> None:
+    assert subprocess.run([sys.executable, "-c", DYING_SENDER, redis_url], check=False).returncode == 9
+    sent: list[str] = []
+    with holdfast.connect(redis_url) as client:
+        assert [task_with(client, sent.append).apply_async().id] == sent
+
+
+def test_a_sent_task_counts_for_all_of_keep_s() -> None:
+    sent: list[str] = []
+    with testing.client() as client:
+        task = task_with(client, sent.append)
+        task.apply_async(task_id="first")
+        client.clock.advance(3599)
+        task.apply_async(task_id="duplicate")
+        client.clock.advance(2)
+        task.apply_async(task_id="next")
+    assert sent == ["first", "next"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ...contract import Capabilities
 from ...errors import Unsupported
-from ...model import MARK, ClaimView, Turnstile, check_name
+from ...model import MARK, Claim, ClaimView, Turnstile, check_name
 from ..claim_state import ClaimState
 from ..crowds import questions
 from ..locks import detaching
@@ -59,6 +59,12 @@ async def set_mark(session: Session, name: str, keep_s: float, payload: bytes = 
         await session.undo_after(mark, error)
         raise
     return mark.claim.id
+
+
+async def prolong_mark(session: Session, name: str, claim_id: str, keep_s: float) -> None:
+    """Keep a mark for ``keep_s`` from now on, if it is still there."""
+    (request,) = session.engine.renew([(_turnstile(name), Claim(claim_id, 1, keep_s))])
+    await session.call(request)
 
 
 async def remove_mark(session: Session, name: str, claim_id: str | None = None) -> bool:
