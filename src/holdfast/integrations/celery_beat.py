@@ -94,7 +94,9 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
             if isinstance(trouble, (LeaseLost, StaleToken)):
                 self._leadership = None
             return RETRY_S
-        return min(again_s, RETRY_S) if self._unsent else again_s
+        if self._unsent and again_s > RETRY_S:
+            return RETRY_S
+        return again_s
 
     def setup_schedule(self) -> None:
         self.merge_inplace(self.app.conf.beat_schedule)
