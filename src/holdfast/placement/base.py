@@ -208,7 +208,11 @@ class Placement(PlacementView):
 
     def _checked_nodes(self, nodes: Iterable[str] | Mapping[str, float | Node]) -> dict[str, Node]:
         if isinstance(nodes, str | bytes):
-            raise Misuse(f"nodes must be a list of names, not one name; for a single node, write [{shown(nodes)}]")
+            if "," in str(nodes) or '["' in str(nodes):
+                hint = "to read a list from text, use holdfast.placement.nodes_file.load"
+            else:
+                hint = f"for a single node, write [{shown(nodes)}]"
+            raise Misuse(f"nodes must be a list of names, not one name; {hint}")
         checked: dict[str, Node] = {}
         if isinstance(nodes, Mapping):
             for name, value in cast(Mapping[str, float | Node], nodes).items():

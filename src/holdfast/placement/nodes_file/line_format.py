@@ -22,6 +22,9 @@ _TITLE = re.compile(r"\s*+(?:[^\W\da-z_][^\W\d]*+ [^\W\d][^\n=]*+\n)++[ \t]*+\n"
 _OTHER_FORMAT = re.compile(r"""[<>|;`“”„‘’]|^[{}]|^//|^["']|["':]$|^\[(?!\w*:[\w:.%]*\])""")
 """Signs that a line is in another format, such as a row of a table, or a part of a program."""
 
+_LIST_SYNTAX = re.compile(r"""^[\[({]?\s*\\?["'“„‘]|^\[[^\]]*$|^\([^)]*$|^\{[^}]*$|^\[\[""")
+"""Matches a name that begins with a quote, or with a bracket that it does not close."""
+
 
 def read_names(text: NamedText, *, exact: bool = True) -> DescribedNodes:
     """Parse ``a,b,c`` or ``a=2,b=1``. Unless ``exact``, names that look like mistakes are refused."""
@@ -35,6 +38,11 @@ def read_names(text: NamedText, *, exact: bool = True) -> DescribedNodes:
         start = at + part.index(word)
         if not exact:
             _check_format(text, word, start)
+        if _LIST_SYNTAX.search(word):
+            hint = 'write a,b,c or ["a", "b", "c"]; if the name really has such characters, use a TOML file'
+            text.wrong(start, f"a quote or bracket of the list would become part of a node's name: {hint}")
+        if "\n" in word:
+            text.wrong(start + word.index("\n"), "put a comma at the end of this line, or two names would become one")
         if template := describe_template(word):
             text.wrong(start, f"{shown(word)} {template}")
         if _OPTION.match(word):

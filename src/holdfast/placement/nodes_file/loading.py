@@ -31,6 +31,8 @@ _TOML_NODES = re.compile(r"""(?m)^[ \t]*+(?:\[{1,2}+[ \t]*+["']?nodes["']?[ \t]*
 _TOML_LINE = re.compile(rf"""{KEY}[ \t]*+=(?:\s|["'\[{{])|\[{{1,2}}+[ \t]*+{KEY}[ \t]*+\]{{1,2}}+$""")
 _YAML_LINE = re.compile(r"-(\s|$)|---$|%YAML|.*:(\s|$)|[\[{][^\]]*,")
 _NGINX_LINE = re.compile(r"upstream\s++[^\s{]++\s*+\{|server\s++[^\s;,:=.]++[.:][^;]*+;$")
+_BRACKETED = re.compile(r"""\s*+(?:\{\s*+["']|\[\s*+["'{]|\[[^\]\\,]*+,[^\]\\]*+\]\s*$)""")
+"""Matches a list or a map as JSON, YAML or Python write it, but not an IPv6 address."""
 
 Source = str | os.PathLike[str]
 
@@ -38,8 +40,8 @@ Source = str | os.PathLike[str]
 def load(given: Source | Sequence[Source], **options: Any) -> Placement:
     """Create a `Placement`, such as a hash ring, from a list of servers.
 
-    ``given`` is the path of a file that lists them, or a text such as ``a,b,c``. Pass a sequence of these to combine
-    several lists. Keyword arguments, such as ``algorithm="ring"``, override the options in the file.
+    ``given`` is the path of a file that lists them, or a text such as ``a,b,c`` or a JSON list. Pass a sequence of
+    these to combine several lists. Keyword arguments, such as ``algorithm="ring"``, override the file's options.
 
     Raises `Misuse` if the file cannot be read or is invalid. Raises `Unsupported` if the file asks for a feature that
     the chosen hashing algorithm lacks.
@@ -82,11 +84,16 @@ def _is_named(nodes: Iterable[str], named: frozenset[str]) -> bool:
 def _shown(source: str) -> str:
     if _is_file(source):
         return source
-    return repr(source if len(source) <= SHOWN else f"{source[:SHOWN]}…")
+    if len(source) <= SHOWN:
+        return repr(source)
+    # Errors hide the passwords of URLs, but cannot recognize one that is cut off.
+    start, separator, _ = source[:SHOWN].partition("://")
+    return repr(f"{start}{separator}…")
 
 
 def _is_file(source: str) -> bool:
-    return "," not in source or os.path.exists(source)
+    is_list = "," in source or _BRACKETED.match(source) is not None
+    return not is_list or os.path.exists(source)
 
 
 def _join(found: Sequence[DescribedNodes], sources: Sequence[Source]) -> DescribedNodes:
@@ -122,9 +129,15 @@ def _described(found: DescribedNodes | Placement, wanted: Mapping[str, Any]) -> 
 def _read(source: str) -> DescribedNodes | Placement:
     if not source.strip():
         raise Misuse("the list of nodes is empty, perhaps because a variable is not set")
-    if not _is_file(source):
-        return read_names(NamedText(_shown(source), source))
-    text = read_text(source)
+    if _is_file(source):
+        return _read_any_format(read_text(source))
+    text = NamedText(_shown(source), source)
+    if _BRACKETED.match(source):
+        return _from_data(text, parse_json(text) if _JSON.match(source) else parse_yaml(text))
+    return read_names(text)
+
+
+def _read_any_format(text: NamedText) -> DescribedNodes | Placement:
     if _TOML_NODES.search(text.text):
         return _from_data(text, parse_toml(text), exact=True)
     header = find_header(text)
