@@ -52,12 +52,9 @@ class AsyncStoreBase(StoreLifetime):
             has_waited = True
 
     async def _connect(self) -> None:
-        for by_loop in (self._opened, self._opening):
-            for loop in list(by_loop):
-                if loop.is_closed():
-                    by_loop.pop(loop, None)
+        self._drop_closed_loops()
         running = AsyncRunningStore(await self._first_map(), self._options, self._client)
-        self._own(running)
+        running.disown = self._own(running)
         try:
             await running.begin()
             self._check_open()  # another event loop may have closed the store
@@ -65,6 +62,14 @@ class AsyncStoreBase(StoreLifetime):
             await running.close()
             raise
         self._opened[asyncio.get_running_loop()] = running
+
+    def _drop_closed_loops(self) -> None:
+        for loop in [*self._opened, *self._opening]:
+            if loop.is_closed():
+                self._opening.pop(loop, None)
+                if (running := self._opened.pop(loop, None)) is not None:  # another thread may have been quicker
+                    running.disown()
+                    running.link.close_files()
 
     def _forget_opening(self, opening: asyncio.Task[None]) -> None:
         self._opening.pop(opening.get_loop(), None)
@@ -75,12 +80,14 @@ class AsyncStoreBase(StoreLifetime):
         """Close the connections of all event loops. Only those of the running loop are awaited."""
         forks.check()
         self._closed = True
+        self._drop_closed_loops()
         running = self._opened.pop(asyncio.get_running_loop(), None)
         others, self._opened = self._opened, {}
         if running is not None:
             await running.close()
         for other in others.values():
             other.forget()
+            other.disown()
         if (opening := self._opening.get(asyncio.get_running_loop())) is not None:
             opening.cancel()
             await asyncio.wait([opening])

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Coroutine
+import os
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, TypeVar
 
 from ..._util.clock import monotonic
@@ -32,15 +33,34 @@ class AsyncRunningStore(StoreClientState):
         self.updates = AsyncSingleFlight()
         self._loop = asyncio.get_running_loop()
         self._tasks: list[asyncio.Task[None]] = []
+        self._loop_watch = self._disconnect_with_loop()
+        self.disown: Callable[[], object] = lambda: None
+        """Lets this object be garbage-collected before its store."""
 
     async def begin(self) -> None:
         """Probe the nodes, and start the background tasks. Raise `Misuse` if they are the wrong nodes."""
+        if self.servers.targets:
+            await anext(self._loop_watch)
         await self._check_nodes()
         self._subscribe()
         if self.options.keep:
             self._start_task("maintenance", self._maintain())
         if self._client is not None:
             self._start_task("map", self._follow_map(map_cell.watch(self._client.session, self.map.name)))
+
+    async def _disconnect_with_loop(self) -> AsyncGenerator[None]:
+        """Close the sockets when the loop shuts down its generators, since nothing can close them after the loop.
+
+        A task would not do: applications cancel all tasks, and then still use the store.
+        """
+        pid = os.getpid()
+        try:
+            yield
+        finally:
+            if os.getpid() == pid:  # a forked child must leave the parent's sockets alone
+                if self._subscribers is not None:
+                    await self._subscribers.close()
+                await self.link.disconnect()
 
     def _start_task(self, what: str, run: Coroutine[Any, Any, None]) -> None:
         self._tasks.append(in_empty_context(asyncio.create_task, run, name=f"holdfast-store-{what}"))
@@ -52,12 +72,15 @@ class AsyncRunningStore(StoreClientState):
         await asyncio.sleep(max(0.0, delay_s))
 
     async def close(self) -> None:
+        self.disown()
         self._maintainer.closing = True
         self._cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._subscribers is not None:
             await self._subscribers.close()
         await self.link.close()
+        with contextlib.suppress(RuntimeError):  # the loop is closing the generator just now
+            await self._loop_watch.aclose()
 
     def forget(self) -> None:
         """Cancel the tasks, from any thread: the store was garbage-collected, or closed from another event loop."""

@@ -37,10 +37,15 @@ class StoreLifetime(pickling.OneInProcess):
     async def _first_map(self) -> StoreMap:
         return self._map or await map_cell.load(self._client.session, self._name)
 
-    def _own(self, running: StoreClientState) -> None:
-        """Have ``running`` stopped when this store is garbage-collected, and abandoned in a forked child."""
+    def _own(self, running: StoreClientState) -> Callable[[], object]:
+        """Have ``running`` stopped when this store is garbage-collected, and abandoned in a forked child.
+
+        That keeps ``running`` alive, until the returned function is called.
+        """
         _all.add(running)
-        weakref.finalize(self, _forget, running).atexit = False
+        finalizer = weakref.finalize(self, _forget, running)
+        finalizer.atexit = False
+        return finalizer.detach
 
     def _reduce(self, make: Callable[..., StoreLifetime]) -> tuple[Any, ...]:
         again = partial(make, type(self), self._name, self._map, self._client, self._options)

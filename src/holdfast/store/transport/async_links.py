@@ -249,6 +249,17 @@ class AsyncStoreLink:
         await asyncio.gather(*tasks, return_exceptions=True)
         if self._redis is not None:
             await self._redis.close()
+        self.close_files()
+
+    async def disconnect(self) -> None:
+        """Close the connections to Redis. A later request opens new ones."""
+        redis = self._redis
+        if redis is not None and not self._closed:
+            self._redis = None
+            await redis.close()
+
+    def close_files(self) -> None:
+        """Close the SQLite files, and end their threads. This needs no event loop."""
         self._threads.shutdown(wait=False)
         self._servers.close()
 
