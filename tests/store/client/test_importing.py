@@ -246,8 +246,12 @@ def test_a_deletion_of_all_imported_keys_has_to_be_confirmed(
     assert "lacks 2 of the 3 keys" in run(server.url, answer="n\n").output
     assert store.keys() == [b"a", b"b", b"c"]
     assert (run(server.url).exit_code, store.keys()) == (0, [b"c"]), "a script with a real source needs no terminal"
-    assert (run(mistyped, answer="y\n").exit_code, store.keys()) == (0, [b"other"])
-    assert (run(empty, "--yes").exit_code, store.keys()) == (0, [])
+    assert (run(mistyped, answer="y\n").exit_code, store.keys()) == (0, [b"c", b"other"])
+    assert (run(empty, "--yes").exit_code, store.keys()) == (0, [b"c", b"other"])
+    old.delete("c")
+    assert "lacks 1 of the 1 keys" in str(run(server.url).exception)
+    assert (run(server.url, "--yes").exit_code, store.keys()) == (0, [b"other"])
+    assert (run(empty, "--yes", "--also-from=any").exit_code, store.keys()) == (0, [])
 
 
 @pytest.mark.parametrize(("left", "stops"), [(1, True), (9, True), (10, False)])

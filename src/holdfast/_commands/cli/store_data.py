@@ -22,6 +22,7 @@ from ...store.client import dump
 from ...store.client.admin import StoreAdmin
 from ...store.client.blocking import ShardedStore
 from ...store.client.bulk import Restored
+from ...store.client.import_sources import Origin
 from ...store.data.map import StoreMap
 from ...store.maintenance.status import WITHOUT_MARKER
 from ...sync import Client
@@ -38,6 +39,8 @@ WITHIN_S = 30.0
 
 REDIS = ("redis", "rediss", "unix")
 """The schemes of URLs from which data can be imported."""
+
+ALSO_FROM: dict[str | None, tuple[Origin, ...]] = {None: (), "unknown": ("unknown",), "any": ("unknown", "other")}
 
 FEW = 10
 """Of so few keys, the share that is gone says nothing about the source."""
@@ -134,12 +137,24 @@ def export(store: ShardedStore, prefix: str) -> None:
 )
 @flag_option(
     "--delete",
-    help="When importing from a Redis server, also delete previously imported keys that the server no longer has.",
+    help="When importing from a Redis server, also delete the keys that came from it and that it no longer has.",
+)
+@click.option(
+    "--also-from",
+    type=click.Choice(["unknown", "any"]),
+    help="With --delete, also delete keys that the server lacks if they came from an unknown source, or from any.",
 )
 @flag_option("--yes", help="With --delete, do not ask before most or all imported keys are deleted.")
 @functools.partial(_with_store, creates=True)
 def import_(
-    store: ShardedStore, source: str, replace: bool, dry_run: bool, prefix: str, delete: bool, yes: bool
+    store: ShardedStore,
+    source: str,
+    replace: bool,
+    dry_run: bool,
+    prefix: str,
+    delete: bool,
+    also_from: str | None,
+    yes: bool,
 ) -> None:
     """Import keys, with their values and TTLs, into a store.
 
@@ -152,16 +167,23 @@ def import_(
     copies. Keys of other types are listed but not copied. The exit code is 1 if there are such keys, or if values were
     still changing at the end.
 
-    If --delete would remove most imported keys, as with an empty or mistyped source, the command asks first. Without a
+    To move several shards into one store, import each of them. --delete keeps the keys that came from other servers,
+    databases or files. It also keeps those whose source is unknown, and then exits with 1.
+
+    If the source lacks most of its imported keys, as an empty or mistyped one does, --delete asks first. Without a
     terminal it changes nothing and exits with 2 if that is all of them, or more than 10 and over three quarters.
     """
+    if also_from and not delete:
+        raise Misuse("--also-from says which keys --delete removes: give --delete too, or leave it out")
     if "://" in source or source.startswith(("file:", "env:")):
         url = read_url(source)
         if scheme_of(url) not in REDIS:
             raise Misuse(
                 f"cannot import from {url!r}: the source must be a file, or a Redis server given as redis://host"
             )
-        if not _import_redis(store, url, prefix, replace=replace, dry_run=dry_run, delete=delete, yes=yes):
+        if not _import_redis(
+            store, url, prefix, replace=replace, dry_run=dry_run, delete=delete, also_from=also_from, yes=yes
+        ):
             sys.exit(1)
         return
     if prefix or delete:
@@ -176,7 +198,15 @@ def import_(
 
 
 def _import_redis(
-    store: ShardedStore, url: SecretUrl, prefix: str, *, replace: bool, dry_run: bool, delete: bool, yes: bool
+    store: ShardedStore,
+    url: SecretUrl,
+    prefix: str,
+    *,
+    replace: bool,
+    dry_run: bool,
+    delete: bool,
+    also_from: str | None,
+    yes: bool,
 ) -> bool:
     """Copy all keys of type string from a Redis server into a store. Return whether every key was copied."""
     with needing("redis", "an import from Redis"):
@@ -191,7 +221,14 @@ def _import_redis(
     with closing(RedisSource(url, prefix.encode())) as source:
         confirm = None if yes else functools.partial(_confirm_deletion, url)
         report = import_redis(
-            store, source, replace=replace, delete=delete, dry_run=dry_run, told=tell, confirm=confirm
+            store,
+            source,
+            replace=replace,
+            delete=delete,
+            also_from=ALSO_FROM[also_from],
+            dry_run=dry_run,
+            told=tell,
+            confirm=confirm,
         )
         unread = source.unread()
     say(_as_text(report.first, dry_run))
@@ -199,6 +236,12 @@ def _import_redis(
         say(
             f"left out of the import: {count:,} keys ({kind}), namely "
             f"{', '.join(map(shown, names))}{', …' if count > len(names) else ''}"
+        )
+    if report.clashes:
+        say(
+            f"warning: {report.clashes:,} keys had a different value from another source, which "
+            f"{'would be' if dry_run else 'was'} replaced: {shown(report.first_clash)}"
+            f"{', …' if report.clashes > 1 else ''}. To keep both, import each source into a store of its own"
         )
     for place in unread:
         say(f"not read: {place}")
@@ -208,6 +251,17 @@ def _import_redis(
             f"previously imported keys that the source Redis server no longer has: {report.deleted:,} "
             f"{deleted} from the store"
         )
+    for name, count in report.of_others:
+        say(f"not deleted: {count:,} keys that came from another source, {name}")
+    if len(report.of_others) == 1:
+        say("only if this server has replaced that source entirely, delete them with --also-from any")
+    if report.of_unknown:
+        say(
+            f"not deleted: {report.of_unknown:,} keys that this server lacks, since their source is unknown. First "
+            "import every other server with --delete. If such keys are left after that, and none came from a file, "
+            "delete them with --delete --also-from unknown"
+        )
+        return False
     if dry_run:
         return report.left_out.keys() <= {OWN}
     if report.last.written:
@@ -227,11 +281,11 @@ def _confirm_deletion(url: SecretUrl, gone: int, imported: int) -> bool:
     """Ask whether to delete most imported keys, and return whether the user was asked. Raise to stop the import."""
     lacks = f"the source {url} lacks {gone:,} of the {imported:,} keys that were imported into the store"
     if at_a_terminal():
-        return click.confirm(printable(f"{lacks}. Delete them from the store?"), abort=True, err=True)
+        return click.confirm(printable(f"{lacks}. Go on with --delete?"), abort=True, err=True)
     if gone == imported or gone > max(FEW, imported * 3 // 4):
         raise Misuse(
             f"nothing was deleted, since {lacks}: check the URL and the number of its database, or give --yes to "
-            "delete them"
+            "go on with the deletion"
         )
     return False
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterable, Iterable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeGuard
 
@@ -217,22 +217,10 @@ async def _copy_in(
     return outcomes
 
 
-async def delete_copies(
-    store: StoreClientState, prefix: bytes, gone: Callable[[Sequence[bytes]], Sequence[bytes]], *, dry: bool
-) -> int:
-    """Delete the imported keys under ``prefix`` that their source no longer has, and return their number.
-
-    ``gone`` picks them from a batch of keys. Keys that an application wrote stay. ``dry`` only counts.
-    """
-    scan = KeyScan(store, prefix, copied=True)
-    count = 0
-    while not scan.done:
-        page = await store.execute(scan.next_page())
-        keys = gone([key for _, key in page.keys]) if page.keys else ()
-        deletions = [(key, None, 0) for key in keys]
-        outcomes = await _copy_in(store, deletions, CopyRules(dry=dry))
-        count += outcomes.count(WRITTEN)
-    return count
+async def delete_copies(store: StoreClientState, keys: Sequence[bytes], rules: CopyRules) -> int:
+    """Delete imported keys, and return their number. Those that an application or another source has written stay."""
+    outcomes = await _copy_in(store, [(key, None, 0) for key in keys], rules)
+    return outcomes.count(WRITTEN)
 
 
 def _checked(given: object) -> StoredItem:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 import re
 import time
 from collections.abc import Iterator, Sequence
@@ -14,6 +15,7 @@ from ..._util.clock import wall
 from ..._util.secret_url import hide_variables
 from ...errors import Misuse, OutcomeUnknown, Unavailable
 from ..data.batches import batches
+from ..data.sources import SourceIdentity
 from ..data.validation import MOST_KEY_BYTES, MOST_VALUE_BYTES
 from ..node.packing import literal_pattern
 from .bulk import StoredItem, restorable
@@ -37,6 +39,9 @@ TOO_LARGE = "too large for a store"
 ASSUMED_BYTES = 64 * 1024
 """The size by which values are batched if they cannot be measured."""
 
+ELSEWHERE = ("MOVED ", "ASK ")
+"""How a node of a Redis Cluster answers for a key of another node."""
+
 
 class SourcePage(NamedTuple):
     items: list[StoredItem]
@@ -55,6 +60,32 @@ class RedisSource:
     @property
     def where(self) -> str:
         return self._target.where
+
+    def identity(self) -> SourceIdentity:
+        """Return what a later import can recognize this source by."""
+        try:
+            info = b"".join(self._ask([pack("INFO", "server"), pack("INFO", "replication")])).decode(errors="replace")
+        except Misuse:
+            info = ""  # this user may not run INFO
+            self.size()  # raises if it was the login that was refused
+        assert self._connection is not None
+        addresses = [self.where]
+        is_local = "path" in self._target.options
+        if not is_local:
+            host, port, *_ = self._connection.sock.getpeername()
+            host = "127.0.0.1" if host == "::1" else host
+            addresses.append(f"{host}:{port}")
+            is_local = host.startswith("127.")
+        uptime = re.search(r"^uptime_in_seconds:(\d+)", info, re.MULTILINE)
+        return SourceIdentity(
+            where=self.where,
+            database=int(self._target.options.get("db", 0)),
+            addresses=[f"{platform.node()}:{address}" for address in addresses] if is_local else addresses,
+            # Some hosted servers report an ID of zeros.
+            ids=re.findall(r"^(?:run_id|master_replid):(?!0+\b)(\w+)", info, re.MULTILINE),
+            seen_s=wall(),
+            local_uptime_s=int(uptime[1]) if uptime and is_local else 0,
+        )
 
     def size(self) -> int:
         (count,) = self._ask([pack("DBSIZE")])
@@ -75,9 +106,11 @@ class RedisSource:
                 return
 
     def missing(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Return the keys that no longer exist, or have another type than string."""
-        kinds = self._ask([pack("TYPE", key) for key in keys])
-        return [key for key, kind in zip(keys, kinds, strict=True) if kind != b"string"]
+        """Return the keys that no longer exist, or are no strings. A cluster's node knows only of its own slots."""
+        kinds = self._ask([pack("TYPE", key) for key in keys], expected=ELSEWHERE)
+        return [
+            key for key, kind in zip(keys, kinds, strict=True) if type(kind) is not ErrorReply and kind != b"string"
+        ]
 
     def unread(self) -> list[str]:
         """Return warnings about keys that the import misses: those of other databases, and of a cluster's other
@@ -93,10 +126,7 @@ class RedisSource:
             if int(number) != int(self._target.options.get("db", 0))
         ]
         if "cluster_enabled:1" in info:
-            places.append(
-                "keys on the other primaries of this Redis Cluster. Run the import once for each primary. "
-                "Leave out --delete, or each run would delete the keys that the other runs imported"
-            )
+            places.append("keys on the other primaries of this Redis Cluster. Run the import once for each primary")
         return places
 
     def close(self) -> None:
@@ -141,7 +171,7 @@ class RedisSource:
             page.left_out.extend((key, kind.decode()) for key, kind in zip(others, kinds, strict=True))
         return page
 
-    def _ask(self, commands: Sequence[bytes]) -> list[Any]:
+    def _ask(self, commands: Sequence[bytes], expected: tuple[str, ...] = ("WRONGTYPE",)) -> list[Any]:
         if not commands:
             return []
         tries = 0
@@ -159,6 +189,6 @@ class RedisSource:
                     raise
             time.sleep(PAUSE_S * tries)
         for reply in replies:
-            if type(reply) is ErrorReply and not reply.text.startswith("WRONGTYPE"):
+            if type(reply) is ErrorReply and not reply.text.startswith(expected):
                 raise exception_for(reply.text)
         return replies

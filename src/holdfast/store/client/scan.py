@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 from ...errors import Misuse, Unavailable
 from ..data import marker as markers
 from ..data.floor import NodeFloor, merged, missed_purge
-from ..data.record import Record, RecordKey, newest_of
+from ..data.record import Record, RecordKey, WriteStamp, newest_of
 from ..data.requests import FetchNewMap, NodeRequests, Operation, ReadRecords, RecordsReply, ScanRecords, ScanReply
 from ..maintenance.sending import NoAnswer, checked, send_all
 from ..protocol.background import StoreClient
@@ -36,6 +36,8 @@ class KeyPage(NamedTuple):
     keys: list[RecordKey]
     again: frozenset[int] = frozenset()
     """The partitions whose scan begins anew, so that their keys may come twice."""
+    stamps: Sequence[WriteStamp] = ()
+    """The stamp of each key."""
 
 
 class KeyScan:
@@ -77,12 +79,15 @@ class KeyScan:
         self._cursor = page.cursor
         if not page.cursor:
             self._reads.pop(0)
-        return KeyPage(self._listed(found, later))
+        listed = self._listed(found, later)
+        return KeyPage(list(listed), stamps=list(listed.values()))
 
-    def _listed(self, found: Mapping[RecordKey, Record], later: Mapping[RecordKey, list[Record]]) -> list[RecordKey]:
+    def _listed(
+        self, found: Mapping[RecordKey, Record], later: Mapping[RecordKey, list[Record]]
+    ) -> dict[RecordKey, WriteStamp]:
         """Return the keys to report from this node's records, given those of the nodes still to come."""
         now_ms = self._context.now_ms()
-        keys: list[RecordKey] = []
+        keys: dict[RecordKey, WriteStamp] = {}
         for key, head in found.items():
             newest = head
             if others := later.get(key):
@@ -91,7 +96,7 @@ class KeyScan:
                 newest = newest_of((head, *others))
                 self._decided.add(key)
             if newest.value_at(now_ms) is not None and (not self._copied or newest.stamp.is_copy):
-                keys.append(key)
+                keys[key] = newest.stamp
         return keys
 
     def _plan(self, partitions: Iterable[int]) -> None:

@@ -303,15 +303,16 @@ class ReadBookmark(NamedTuple):
     task: str
 
 
+BOOKMARK_MS = 7 * 24 * 3_600_000
+"""How long a node keeps a bookmark that no program takes up."""
+
+
 class KeepBookmark(NamedTuple):
-    """A request to replace the `Bookmark` of a task for `BOOKMARK_MS`. Empty ``data`` deletes it."""
+    """A request to replace the `Bookmark` of a task. Empty ``data`` deletes it."""
 
     task: str
     data: bytes
-
-
-BOOKMARK_MS = 7 * 24 * 3_600_000
-"""How long a node keeps a bookmark that no program takes up."""
+    lifetime_ms: int = BOOKMARK_MS
 
 
 NodeRequest = (

@@ -344,7 +344,7 @@ class StoreNode:
     def _keep_bookmark(self, request: requests.KeepBookmark) -> bool:
         name = b"bookmark:" + request.task.encode()
         if request.data:
-            self._storage.put(ITSELF, name, request.data, self._now_ms() + requests.BOOKMARK_MS)
+            self._storage.put(ITSELF, name, request.data, self._now_ms() + request.lifetime_ms)
         else:
             self._storage.drop(ITSELF, name)
         return True

@@ -84,9 +84,9 @@ def _pack_maintenance(prefix: bytes, request: NodeRequest) -> PackedRequest:
             return _call(maintenance.RAISE_FLOOR, prefix, [NodeKey.MARKER], [*origin, incarnation, *both], bool)
         case requests.ReadBookmark(task):
             return _call(maintenance.READ_BOOKMARK, prefix, [NodeKey.BOOKMARK + task.encode()], [], bytes)
-        case requests.KeepBookmark(task, data):
+        case requests.KeepBookmark(task, data, lifetime_ms):
             keys = [NodeKey.BOOKMARK + task.encode()]
-            return _call(maintenance.KEEP_BOOKMARK, prefix, keys, [data, requests.BOOKMARK_MS], bool)
+            return _call(maintenance.KEEP_BOOKMARK, prefix, keys, [data, lifetime_ms], bool)
         case _:
             return _pack_pass(prefix, request)
 

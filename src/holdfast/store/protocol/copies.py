@@ -10,12 +10,13 @@ give another value the same stamp, and reads and repairs compare only stamps.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple, Protocol
 
 from ...errors import OutcomeUnknown
 from ..data.record import NONE, Record, RecordKey, WriteStamp, copy_writer, highest_stamp, newest_of
 from ..data.requests import Operation
+from ..data.sources import RESTORED, TAG_DIGITS, ImportTag
 from .operation_run import OperationRun
 
 # The outcomes of importing a key.
@@ -26,8 +27,31 @@ KEPT = "kept"  # the key was left alone
 PAST_MS = 900_000
 """How far in the past the counter of an imported value lies."""
 
+TAG_SLACK_MS = 10_000
+"""How much later a counter may be and still get a tag, since two imports estimate the nodes' time differently."""
+
 SAME_EXPIRY_MS = 2000
 """By how much two expiry times may differ and count as the same. Redis reports only the remaining TTL."""
+
+
+class CopySource(Protocol):
+    """The server that an import reads, as the owner of imported values."""
+
+    def record(self) -> Operation[ImportTag]:
+        """Record the source on the nodes unless that is done, and return the tag for its values."""
+        ...
+
+    def look_up(self, stamps: Iterable[WriteStamp]) -> Operation[None]:
+        """Fetch what `owns` and `may_delete` need to know about these stamps."""
+        ...
+
+    def replaced(self, key: bytes, stamp: WriteStamp) -> None:
+        """Note that the imported value with this stamp gives way to a different one."""
+        ...
+
+    def owns(self, stamp: WriteStamp) -> bool: ...
+
+    def may_delete(self, stamp: WriteStamp) -> bool: ...
 
 
 class CopyRules(NamedTuple):
@@ -39,6 +63,8 @@ class CopyRules(NamedTuple):
     """Keys that were deleted in the store, or have expired there."""
     dry: bool = False
     """Nothing: the import only reports what it would do."""
+    source: CopySource | None = None
+    """The server that the values come from. None stands for a file or a program."""
 
 
 def copy_in(
@@ -47,17 +73,27 @@ def copy_in(
     """Import ``(key, value, expires_ms)`` tuples, and return their outcomes. None deletes an imported value."""
     found = yield from run.read([key for key, _, _ in copies], precedes_write=True)
     now_ms = run.context.wall_ms()
-    writer = copy_writer(run.context.random())
+    tag = ImportTag(RESTORED, copy_writer(run.context.random()))
+    source = rules.source
+    if source is not None:
+        yield from source.look_up(record.stamp for present in found for record in present.values())
     outcomes: list[str] = []
     sent: list[int] = []
     records: list[tuple[RecordKey, Record]] = []
     for index, ((key, value, expires_ms), present) in enumerate(zip(copies, found, strict=True)):
         newest = newest_of(present.values())
         outcomes.append(_decide(newest, value, expires_ms, rules, now_ms))
-        if outcomes[-1] == WRITTEN:
-            highest = highest_stamp(present.values())
+        # A key may have moved here from another shard, whose import would delete it if it kept that shard's tag.
+        is_same_copy = outcomes[-1] == SAME and value is not None and newest.stamp.is_copy
+        changes_source = is_same_copy and source is not None and not source.owns(newest.stamp)
+        is_other_value = value is not None and newest.value_at(now_ms) not in (None, value)
+        if source is not None and is_other_value and newest.stamp.is_copy:
+            source.replaced(key.key, newest.stamp)
+        if outcomes[-1] == WRITTEN or changes_source:
+            if source is not None and not rules.dry:
+                tag = yield from source.record()
             sent.append(index)
-            stamp = WriteStamp(highest.token, max(highest.counter + 1, (now_ms - PAST_MS) * 1000), writer)
+            stamp = _stamp_above(highest_stamp(present.values()), tag, now_ms, replace=rules.replace)
             records.append((key, Record(stamp, value, now_ms if value is None else expires_ms)))
         elif any(record.stamp != newest.stamp for record in present.values()):
             # The replicas differ, so the newest record is written back.
@@ -74,13 +110,24 @@ def copy_in(
     return outcomes
 
 
+def _stamp_above(highest: WriteStamp, tag: ImportTag, now_ms: int, *, replace: bool) -> WriteStamp:
+    counter = max(highest.counter + 1, (now_ms - PAST_MS) * 1000)
+    # After a recent write, a client with a slow clock takes the very next counter, and must win. Then the digits of
+    # the tag are left out, since they would raise the counter above that client's.
+    is_past = counter < (now_ms - PAST_MS + TAG_SLACK_MS) * 1000
+    if is_past or replace:
+        counter += (tag.digits - counter) % TAG_DIGITS
+    return WriteStamp(highest.token, counter, tag.writer)
+
+
 def _decide(newest: Record, value: bytes | None, expires_ms: int, rules: CopyRules, now_ms: int) -> str:
     """Return the outcome of importing ``value`` over ``newest``. By default, only imported values are overwritten."""
     present = newest.value_at(now_ms)
     if value is None and present is None:
         return SAME
     if value is None:
-        return WRITTEN if newest.stamp.is_copy else KEPT
+        is_allowed = rules.source is None or rules.source.may_delete(newest.stamp)
+        return WRITTEN if newest.stamp.is_copy and is_allowed else KEPT
     has_same_expiry = (
         bool(expires_ms) == bool(newest.expires_ms) and abs(expires_ms - newest.expires_ms) <= SAME_EXPIRY_MS
     )
