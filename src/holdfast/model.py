@@ -270,7 +270,10 @@ class Request(Generic[T]):
     """What to send, in the engine's own format. Only the engine's own links look inside, and they name its type."""
     parse: Callable[[Any], T] = _unparsed
     give_up_at: float = 0.0
-    """Until when an engine that needs many round trips may go on past a call's timeout, while its server answers."""
+    """Until when an engine that needs many round trips may go on past a call's timeout, while its server answers.
+
+    It is minus infinity for a caller with ``timeout_s=0``, who waits for a slow server but not for one that refuses.
+    """
 
 
 class Signal(NamedTuple):

@@ -13,7 +13,7 @@ from holdfast._runtime.asyncio_tasks import AsyncioRuntime
 from holdfast.contract import Request
 from holdfast.core.session import Session
 from holdfast.engines.memory import MemoryEngine
-from holdfast.errors import OutcomeUnknown
+from holdfast.errors import OutcomeUnknown, Unavailable
 
 COST_S = 0.01
 PATIENCE_S = 4.0
@@ -60,7 +60,7 @@ class SlowServer:
         async def slow_call_many(requests: Sequence[Request[Any]], timeout_s: float) -> Any:
             try:
                 await self._serve(timeout_s)
-            except OutcomeUnknown as error:
+            except (OutcomeUnknown, Unavailable) as error:
                 return [error] * len(requests)
             return await call_many(requests, timeout_s)
 

@@ -73,16 +73,16 @@ class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
     async def try_acquire(self) -> Leases | None:
         """Acquire all locks if they are free now. Return None if one is taken."""
         try:
-            return await self._acquire(0)
+            return await self._acquire(0, is_try=True)
         except AcquireTimeout:
             return None
 
-    async def _acquire(self, timeout_s: float | None, block: Block | None = None) -> Leases:
+    async def _acquire(self, timeout_s: float | None, block: Block | None = None, *, is_try: bool = False) -> Leases:
         session = self._client.session
         held = session.held_leases
         gathering = several.Gathering(session, self._specs, Lease)
         try:
-            await gathering.run(timeout_s, in_block=block is not None)
+            await gathering.run(timeout_s, in_block=block is not None, is_try=is_try)
             leases = Leases(session, gathering)
             # Each lock is recorded as if it were acquired alone, for reentrant locks and to find waits for oneself.
             for spec, lease in zip(self._specs, gathering.leases, strict=True):

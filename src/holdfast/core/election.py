@@ -26,7 +26,6 @@ from .leadership_record import RESIGNED, LeadershipRecord, first_record
 from .locks import lease as leases
 from .locks.lease import LeaseBase
 from .locks.options import QUEUE, check_payload, deadline, is_number, ttl_of
-from .patience import requests_until
 from .session import Session
 
 OnUnsure = Literal["stop", "keep_until_deadline"]
@@ -133,11 +132,10 @@ class Candidacy:
         """Wait to be elected, and store the leader's record. Raises `LeaseLost` if the lease expires before that."""
         await QUEUE.take(session, claim_state, deadline)
         admitted_at = session.runtime.wall()
-        give_up_at = requests_until(deadline)
-        if await should_step_aside(session, claim_state.turnstile, give_up_at):
+        if await should_step_aside(session, claim_state.turnstile, deadline):
             raise _AnotherIsNamed
         try:
-            await self._announce(session, claim_state, admitted_at, give_up_at)
+            await self._announce(session, claim_state, admitted_at, deadline)
         except OutcomeUnknown as error:
             raise Unavailable(
                 "this candidate could not take over as leader, because the server did not confirm that its "

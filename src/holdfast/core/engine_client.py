@@ -15,12 +15,12 @@ from .._runtime.interface import Mailbox, Runtime
 from .._util import forks
 from .._util.pauses import GrowingPause
 from ..continuity import Continuity
-from ..contract import Engine, Request, Switching, UnfitServer, continuity_of
+from ..contract import Engine, LostRaces, Request, Switching, UnfitServer, continuity_of
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable
 from ..model import NEVER_S, Signal, Turnstile
 from .claim_state import ClaimState
 from .outages import Outages
-from .patience import Patience
+from .patience import LONGEST_PAUSE_S, NO_WAIT, Patience, replies_until
 from .renewal.pacer import Pacer
 from .renewal.renewer import Renewer
 
@@ -123,7 +123,7 @@ class EngineClient:
         ``tracker`` is told. ``address`` tells `Outages` which shard is asked.
         """
         started = self.runtime.now()
-        left_s = min(self.patience_s, give_up_at - started)
+        left_s = self.patience_s if give_up_at == NO_WAIT else min(self.patience_s, give_up_at - started)
         outer = sys.exception()
         attempts = 1
         sent = started
@@ -156,17 +156,22 @@ class EngineClient:
                 now = self.runtime.now()
                 self.patience.note_failure(error, now)
                 self.outages.note_failure(operation, address, error, sent, timeout_s)
-                until = self.patience.ends_at(started, give_up_at)
+                until = self.patience.ends_at(started, replies_until(give_up_at))
                 # The last attempts are short. That one of them ran out of time must not hide what an earlier one found.
                 if now - sent < timeout_s / 2:
                     reason = str(error)
+                    # The first attempt may only have met a dead connection.
+                    if attempts > 1 and not isinstance(error, Switching | LostRaces):
+                        self.patience.refused_at = now
+                        if give_up_at == NO_WAIT:
+                            until = now
                 if now >= until or self.outages.ends_retries(address):
                     earlier = f"; before that: {reason}" if reason and reason != str(error) else ""
                     tried = f"tried {'once' if attempts == 1 else f'{attempts} times'} in {now - started:.1f} s"
                     failed = f"the {operation} request to {self.engine.capabilities.engine} failed"
                     raise _outage(f"{failed} (the client {tried}): {error}{earlier}", outer) from error
                 is_switching = isinstance(error, Switching) and now - started < SWITCH_S
-            longest_s = SWITCH_PAUSE_S if is_switching else 1.0
+            longest_s = SWITCH_PAUSE_S if is_switching else LONGEST_PAUSE_S
             pause_s = GrowingPause(0.01, longest_s).jittered_s(attempts, self.runtime.random())
             await self.runtime.sleep(min(pause_s, until - now))
             sent = self.runtime.now()

@@ -21,6 +21,10 @@ class ClaimObserver(Protocol):
         """Learn that another client waits."""
         return
 
+    def on_refused(self, retry_at: float) -> None:
+        """Learn that the lock is taken, and that the claim waits outside the engine's queue until ``retry_at``."""
+        return
+
     def may_release(self, claim_state: Any) -> bool:
         """Return whether the renewer may now release a lease that was kept for reuse."""
         return False

@@ -8,13 +8,20 @@ from ..model import NEVER_S
 
 PATIENCE_S = 5.0
 
+LONGEST_PAUSE_S = 1.0
+"""The longest pause between two attempts of a request."""
+
 NO_WAIT = -NEVER_S
-"""The deadline of a caller with ``timeout_s=0``. It does not wait for the lock, but it does wait for the engine."""
+"""The deadline of a caller with ``timeout_s=0``, and of its requests.
+
+Such a caller waits for a slow reply, and replaces a dead connection. It waits neither for a lock, nor for a server that
+refuses it.
+"""
 
 
-def requests_until(deadline: float) -> float:
-    """Return the deadline for a caller's requests, given its ``deadline`` for the lock."""
-    return NEVER_S if deadline == NO_WAIT else deadline
+def replies_until(give_up_at: float) -> float:
+    """Return the time at which a caller's timeout ends its wait for a slow server."""
+    return NEVER_S if give_up_at == NO_WAIT else give_up_at
 
 
 class Patience:
@@ -25,14 +32,22 @@ class Patience:
         self.continuity = continuity
         self._is_given = given_s is not None
         self._resolving_at = -NEVER_S  # when an attempt last ended while the server's name was being looked up
+        self.refused_at = -NEVER_S
+        """When a server last refused a request that was already being retried."""
 
     def note_failure(self, error: Exception, now: float) -> None:
         """Learn why an attempt has failed."""
         if NAME_UNANSWERED in str(error):
             self._resolving_at = now
 
+    def is_refused(self, since: float) -> bool:
+        """Return whether a caller that has waited ``since`` then may be behind requests that a server refuses."""
+        return self.refused_at > max(self.continuity.heard_at, since - LONGEST_PAUSE_S)
+
     def ends_at(self, since: float, give_up_at: float) -> float:
         """Return when a caller gives up that has had no answer ``since`` then, and whose timeout is ``give_up_at``."""
+        if give_up_at == NO_WAIT:
+            return since if self.is_refused(since) else since + self.seconds
         if self._is_given or give_up_at == NEVER_S:
             return min(since + self.seconds, give_up_at)
         # Until some server has answered, the address may be wrong, and nobody wants to wait a minute to learn that.

@@ -57,16 +57,16 @@ class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
     def try_acquire(self) -> Leases | None:
         """Acquire all locks if they are free now. Return None if one is taken."""
         try:
-            return self._acquire(0)
+            return self._acquire(0, is_try=True)
         except AcquireTimeout:
             return None
 
-    def _acquire(self, timeout_s: float | None, block: Block | None = None) -> Leases:
+    def _acquire(self, timeout_s: float | None, block: Block | None = None, *, is_try: bool = False) -> Leases:
         session = self._client.session
         held = session.held_leases
         gathering = several.Gathering(session, self._specs, Lease)
         try:
-            drive(gathering.run(timeout_s, in_block=block is not None))
+            drive(gathering.run(timeout_s, in_block=block is not None, is_try=is_try))
             leases = Leases(session, gathering)
             # Each lock is recorded as if it were acquired alone, for reentrant locks and to find waits for oneself.
             for spec, lease in zip(self._specs, gathering.leases, strict=True):

@@ -101,7 +101,9 @@ class KeptLease:
     ``user`` is the thread or task whose turn it is, and the others wait in ``queue``.
     """
 
-    __slots__ = ("_forget", "_has_asked", "_session", "claim_state", "key", "queue", "spec", "user", "yield_at")
+    __slots__ = (
+        "_forget", "_has_asked", "_session", "busy_until", "claim_state", "key", "queue", "spec", "user", "yield_at",
+    )  # fmt: skip
 
     def __init__(self, session: Session, spec: LockSpec, forget: Callable[[KeptLease], None]) -> None:
         """``forget`` discards this object. It is called once there is no lease, and nobody uses the lock."""
@@ -118,6 +120,14 @@ class KeptLease:
         """When the lease has to be given up. This is never, until another client waits."""
         self._has_asked = False
         """Whether an early renewal has asked the engine if others wait for this lease."""
+        self.busy_until = -NEVER_S
+        """The lock was busy during each call that began before this time, as the engine's answers to users show."""
+
+    @property
+    def is_taken(self) -> bool:
+        """Whether the engine has admitted or queued the current claim."""
+        claim_state = self.claim_state
+        return claim_state is not None and (claim_state.admitted or claim_state.footprint.waited)
 
     def keep(self, claim_state: ClaimState) -> None:
         """Make ``claim_state`` the kept lease."""
@@ -136,6 +146,11 @@ class KeptLease:
 
     def drop(self) -> None:
         """Forget the kept lease. If it is still held, the caller must release it."""
+        claim_state = self.claim_state
+        if self.queue and claim_state is not None:
+            # The claim has kept the queue out until now, unless it has expired, or its next try was due before.
+            stands_until = claim_state.validity.deadline if self.is_taken else self.busy_until
+            self.busy_until = min(stands_until, self._session.runtime.now())
         self.claim_state = None
         self.yield_at = NEVER_S
         self._has_asked = False
@@ -147,6 +162,15 @@ class KeptLease:
                 self.yield_at = min(self.yield_at, self._session.runtime.now() + (self.spec.batch_s or 0.0))
                 if self.user is None:
                     self.schedule_release(claim_state)
+
+    def on_refused(self, retry_at: float) -> None:
+        """Count a user that polls as a waiter, whom nobody in this client may overtake."""
+        self.busy_until = retry_at
+
+    def share_refusal(self, asked_at: float) -> None:
+        """Let a user's refusal count for the calls that began before its request, so that they need not all ask."""
+        with self._session.mutex:
+            self.busy_until = max(self.busy_until, asked_at)
 
     def may_release(self, claim_state: ClaimState) -> bool:
         """Return whether the lease is unused and due. If so, forget it: the caller must release it."""

@@ -14,7 +14,6 @@ from ..crowds import guests
 from ..crowds.questions import try_enter
 from ..held_leases import HeldLease
 from ..listeners import nudge
-from ..patience import requests_until
 from ..session import Session
 from .claimants import report_wait
 from .foreign_calls import ForeignLeaseCalls
@@ -61,7 +60,7 @@ async def acquire(
         while not session.stands(claim_state):
             # The claim was admitted, but has ended since or soon will: the caller was paused, or its strategy was slow.
             # A renewal either saves the lease, or shows that the claim has to queue again.
-            if (await session.renew_one(claim_state, requests_until(give_up_at))).state is State.ADMITTED:
+            if (await session.renew_one(claim_state, give_up_at)).state is State.ADMITTED:
                 break
             if session.runtime.now() >= give_up_at:
                 if claim_state.footprint.waited:
@@ -161,7 +160,7 @@ class _ReadAgain(NamedTuple):
     may_wait: Callable[[], bool]
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        status = await session.enter(claim_state, nowait=True, give_up_at=requests_until(deadline))
+        status = await session.enter(claim_state, nowait=True, give_up_at=deadline)
         if status.state is State.ADMITTED:
             return
         if status.state is State.BUSY and not self.may_wait():

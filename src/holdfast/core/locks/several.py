@@ -17,7 +17,6 @@ from ...errors import AcquireTimeout, LeaseLost, Misuse, Unavailable, add_wait, 
 from ...model import State, check_name
 from ..claim_state import ClaimState, lost_message
 from ..engine_client import REQUESTS_AT_ONCE
-from ..patience import NO_WAIT
 from ..session import Session
 from . import lease as leases
 from .claimants import REPORT_AFTER_S
@@ -57,8 +56,11 @@ class Gathering(Generic[L]):
         self.leases: list[L] = []
         self._claim_states: list[ClaimState] = []
 
-    async def run(self, timeout_s: float | None, *, in_block: bool) -> None:
-        """Acquire all locks. Raises `AcquireTimeout`, `Unavailable` or `Misuse`; the caller must then `give_up`."""
+    async def run(self, timeout_s: float | None, *, in_block: bool, is_try: bool = False) -> None:
+        """Acquire all locks. Raises `AcquireTimeout`, `Unavailable` or `Misuse`; the caller must then `give_up`.
+
+        With ``is_try``, failed requests are retried for the client's patience, as in any ``try_acquire``.
+        """
         session = self._session
         specs = self._specs
         asked_at = session.runtime.now()
@@ -69,7 +71,8 @@ class Gathering(Generic[L]):
                 # The locks are acquired in batches, up to the first busy one.
                 were_free = True
                 while were_free and len(self.leases) < len(specs):
-                    were_free = await session.outages.new_call("", self._take_free_batch, give_up_at)
+                    until = session.runtime.now() + session.patience_s if is_try else give_up_at
+                    were_free = await session.outages.new_call("", self._take_free_batch, until)
                 if timeout_s == 0 and not were_free:
                     busy = specs[len(self.leases)]
                     raise refusal_of(session, busy.turnstile, busy.ttl_s)
@@ -109,8 +112,6 @@ class Gathering(Generic[L]):
 
     async def _take_free_batch(self, give_up_at: float) -> bool:
         """Ask for the next batch of locks, and keep those before the first busy one. Return whether all were free."""
-        if give_up_at == NO_WAIT:  # the batch and its retries share one patience
-            give_up_at = self._session.runtime.now() + self._session.patience_s
         start = len(self.leases)
         batch = [self._add(spec) for spec in self._specs[start : start + REQUESTS_AT_ONCE]]
         statuses = await self._session.enter_many(batch, nowait=True, give_up_at=give_up_at)

@@ -18,8 +18,9 @@ from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, Unavaila
 from ...hooks.event import EventKind
 from ...model import NEVER_S, Claim, State
 from ..claim_state import ClaimState, trusted_s
+from ..crowds import questions
 from ..crowds.guests import GRACE_S, POLL_S
-from ..patience import NO_WAIT, requests_until
+from ..patience import NO_WAIT
 from ..session import Session
 from . import lease as leases
 from .kept_lease import KeptLease, StickyUse
@@ -85,24 +86,30 @@ class StickyLeases:
         use.life = self.session.new_life()
         try:
             has_turn = self._join(use, spec, waits)
-            if not has_turn and not _is_taken(use.kept_lease):
+            if not has_turn and not use.kept_lease.is_taken:
                 # The user ahead is asking the engine. If that hangs, all threads would pile up behind it.
                 self.session.outages.refuse_if_open(spec.turnstile.address)
             if waits and not has_turn:
                 await self._wait(use, spec, until)
                 has_turn = True
-            asked_at = self.now()
-            while not has_turn and not await self._is_busy(use, spec, asked_at + self.session.patience_s):
-                has_turn = self._join(use, spec, waits)
+            elif not has_turn:
+                has_turn = await self._try_behind(use, spec)
             is_held = has_turn and await self._take_kept(use, spec, until)
             if has_turn and not is_held:
                 claim_state = await self._new_claim_state(use, spec, until)
+                asked_at = self.now()
                 if waits:
                     left_s = timeout_until(self.session.runtime, until)
-                    await leases.acquire(self.session, claim_state, spec.strategy, left_s, is_job=is_job)
+                    try:
+                        await leases.acquire(self.session, claim_state, spec.strategy, left_s, is_job=is_job)
+                    except AcquireTimeout:
+                        use.kept_lease.share_refusal(asked_at)
+                        raise
                     is_held = True
                 else:
                     is_held = await leases.try_acquire(self.session, claim_state, is_job=is_job)
+                    if not is_held:
+                        use.kept_lease.share_refusal(asked_at)
         except BaseException as error:
             if use.life is not None:
                 use.life.note_failure(error)
@@ -130,32 +137,57 @@ class StickyLeases:
 
     async def _wait(self, use: StickyUse, spec: LockSpec, until: float) -> None:
         """Wait behind this client's other threads or tasks. Raises `AcquireTimeout` at ``until``."""
+        called_at = self.now()
         self._report(use, spec, "waiting")
         while not self._is_user(use):
-            if await self.session.own_waits.wait_signal(spec.turnstile, spec.weight, use.mailbox, until) is None:
-                grace_s = self.session.patience_s if until == NO_WAIT else GRACE_S
-                if not await self._is_busy(use, spec, self.now() + grace_s):
-                    continue
-                raise AcquireTimeout(
-                    f"{spec.turnstile.address} was not free in time: another thread or task of this client holds it"
-                )
+            signal = await self.session.own_waits.wait_signal(spec.turnstile, spec.weight, use.mailbox, until)
+            if signal is None and not await self._turn_comes(use, spec, called_at, until):
+                raise _timeout(spec)
+        # A turn that comes after the timeout leaves too little time to ask a distant engine.
+        is_late = until != NO_WAIT and self.now() >= until
+        if is_late and use.kept_lease.claim_state is None and self._was_busy(use, called_at):
+            raise _timeout(spec)
 
-    async def _is_busy(self, use: StickyUse, spec: LockSpec, give_up_at: float) -> bool:
-        """Return True once the engine has answered the user ahead, or False once none is ahead. Raises `Unavailable`.
+    async def _try_behind(self, use: StickyUse, spec: LockSpec) -> bool:
+        """Return whether a try gets the turn after all. It queues only while the engine has not answered."""
+        called_at = self.now()
+        if self._was_busy(use, called_at):
+            return False
+        return self._join(use, spec, waits=True) or await self._turn_comes(use, spec, called_at, NEVER_S)
 
-        A user that is still asking for the lock does not make it busy.
+    async def _turn_comes(self, use: StickyUse, spec: LockSpec, called_at: float, until: float) -> bool:
+        """Wait for the engine's answer to the users ahead. Return True with the turn, or False if the lock is busy.
+
+        A user that is still asking for the lock does not make it busy. Raises `Unavailable` if no answer comes.
         """
-        kept = use.kept_lease
-        strand = self.session.runtime.strand()
-        while (ahead := kept.user) is not None and ahead is not use:
-            # A signal handler cannot wait for the code that it has interrupted.
-            if _is_taken(kept) or strand in ahead.users:
-                return True
+        session = self.session
+        began = self.now()
+        give_up_at = began + (session.patience_s if until in (NO_WAIT, NEVER_S) else GRACE_S)
+        while not self._is_user(use):
+            if self._was_busy(use, called_at):
+                return False
             if self.now() >= give_up_at:
-                engine = self.session.engine.capabilities.engine
+                engine = session.engine.capabilities.engine
                 raise Unavailable(f"{engine} has answered no request for {spec.turnstile.address} in time")
-            await self.session.runtime.sleep(POLL_S)
-        return False
+            if until == NO_WAIT and session.patience.is_refused(called_at):
+                # The user ahead may retry for long. This raises at once, unless the refusal was another server's.
+                await questions.look(session, spec.turnstile, NO_WAIT)
+            # The pauses double, so that a crowd does not take the processor from the user that asks.
+            now = self.now()
+            await session.runtime.wait_signal(use.mailbox, min(now + max(POLL_S, now - began), give_up_at))
+        return True
+
+    def _was_busy(self, use: StickyUse, called_at: float) -> bool:
+        """Return whether the lock is known to have been busy during the call of ``use``."""
+        kept = use.kept_lease
+        ahead = kept.user
+        if ahead is not None and ahead is not use:
+            # A signal handler cannot wait for the code that it has interrupted.
+            is_interrupted = self.session.runtime.strand() in ahead.users
+            if kept.is_taken or is_interrupted:
+                return True
+        # An old answer must not hide an outage that has begun since.
+        return kept.busy_until > max(called_at, self.now() - self.session.patience_s)
 
     def _is_user(self, use: StickyUse) -> bool:
         # The last user wakes this one first, and sets `user` afterwards, both under the mutex.
@@ -184,7 +216,7 @@ class StickyLeases:
         if not is_usable and not must_go:
             # The lease is only near its end, and a renewal may save it.
             with contextlib.suppress(HoldfastError):
-                status = await self.session.renew_one(claim_state, requests_until(until))
+                status = await self.session.renew_one(claim_state, until)
                 is_usable = status.state is State.ADMITTED and not claim_state.ended
                 if is_usable:
                     kept.yield_at = yield_at  # otherwise each renewal would begin a new batch, and others never get in
@@ -212,7 +244,7 @@ class StickyLeases:
         """Make a new claim for ``use``, whose turn it is, and keep that claim. Its enter is not sent yet."""
         if not self.session.listening:
             # Only a signal tells that another client wants the lock.
-            await self.session.outages.new_call(spec.turnstile.address, self.session.listen, requests_until(until))
+            await self.session.outages.new_call(spec.turnstile.address, self.session.listen, until)
         claim_state = leases.new_claim_state(self.session, spec)
         use.claim_state = claim_state
         claim_state.life = use.life
@@ -244,10 +276,10 @@ class StickyLeases:
         self._kept.pop(kept.key, None)
 
 
-def _is_taken(kept: KeptLease) -> bool:
-    """Return whether the engine has said that this client or another holds the lock."""
-    claim_state = kept.claim_state
-    return claim_state is not None and (claim_state.admitted or claim_state.footprint.waited)
+def _timeout(spec: LockSpec) -> AcquireTimeout:
+    return AcquireTimeout(
+        f"{spec.turnstile.address} was not free in time: another thread or task of this client holds it or is ahead"
+    )
 
 
 def _lasts(claim_state: ClaimState, now: float) -> bool:

@@ -15,7 +15,7 @@ from typing import TypeVar
 from ... import model
 from ..._runtime.interface import Mailbox, Runtime
 from ...model import NEVER_S, Signal
-from ..patience import Patience
+from ..patience import NO_WAIT, Patience
 
 T = TypeVar("T")
 
@@ -120,7 +120,7 @@ class Pacer:
         if not self._is_held_back and not self._has_lost_patience:
             # A slow backend answers the steps of the requests ahead long before it has finished any of them.
             silent_since = max(silent_since, self._patience.continuity.progress_at)
-        return self._patience.ends_at(silent_since, min(wanted, latest))
+        return self._patience.ends_at(silent_since, NO_WAIT if give_up_at == NO_WAIT else min(wanted, latest))
 
     def give_back(self, key: object, answered: bool) -> None:
         """End the turn under ``key``, if there is one. ``answered`` says whether the engine answered the request."""

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from ..._util.messages import get_logger
 from ...contract import Deliver, LostRacesUnsure, LostRacesUnwritten, Request
+from ...core.patience import NO_WAIT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import NEVER_S, Turnstile
 from . import blocking_inbox
@@ -61,7 +62,7 @@ class LinkOperations:
         if self.is_closed:
             raise Misuse("this client is closed")
         client = self.client
-        until = Deadline(self._clock, timeout_s, request.give_up_at)
+        until = Deadline(self._clock, timeout_s, NEVER_S if request.give_up_at == NO_WAIT else request.give_up_at)
         if request.op == "renew" and not request.give_up_at:
             # The renewer must hear of silence in time, but a write that begins after a conflict needs its time too.
             until = Deadline(self._clock, timeout_s, self._clock() + 2 * timeout_s)

@@ -55,6 +55,7 @@ class QuorumSubscription(NodeSubscription[int]):
         self._channel = f"{CHANNELS}{inbox}"
         self._on_change = on_change
         self._subscribed: set[int] = set()
+        self._may_confirm = set(range(size))  # the nodes whose last attempt has not failed
         self._majority = majority(size)
         self._has_begun = False
 
@@ -63,7 +64,7 @@ class QuorumSubscription(NodeSubscription[int]):
         return len(self._subscribed) >= self._majority
 
     def is_decided(self) -> bool:
-        return self.is_ready or self.refusal is not None
+        return self.is_ready or self.refusal is not None or len(self._may_confirm) < self._majority
 
     def begin(self) -> bool:
         """Raise unless a majority has confirmed the subscription. Return True the first time."""
@@ -82,6 +83,7 @@ class QuorumSubscription(NodeSubscription[int]):
 
     def started(self, node: int) -> None:
         self._subscribed.add(node)
+        self._may_confirm.add(node)
         self._on_change()
         self.resync()
 
@@ -91,6 +93,10 @@ class QuorumSubscription(NodeSubscription[int]):
             self._on_change()
         elif SERVER_FULL in str(error) and not self.is_ready:
             self.make_room()  # for the next attempt
+        else:
+            self._may_confirm.discard(node)
+            if len(self._may_confirm) < self._majority:
+                self._on_change()
 
     def receive(self, node: int, message: Any) -> None:
         for signal in parse_signals(message[2], ""):

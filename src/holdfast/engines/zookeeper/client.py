@@ -63,6 +63,7 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
     queue_impl: ClassVar[Any] = _ImmediateQueue
     thread: threading.Thread | None = None
     last_error = ""  # why the last attempt to connect to ZooKeeper failed
+    refusals = 0  # how many attempts to connect were refused in a row
     other_addresses: Sequence[str] = ()  # of the host that is tried next; they race with the one that kazoo has chosen
     host = ""  # the name that was tried last
     address = ""  # the winner of the last race
@@ -88,10 +89,12 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
         try:
             chosen, port = address
             sock, self.address = dialing.connect_to_any([chosen, *self.other_addresses], port, CONNECT_S)
+            self.refusals = 0
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if use_ssl:
                 return self._shake_hands(sock, hostname, options)
         except OSError as error:
+            self.refusals = self.refusals + 1 if isinstance(error, ConnectionRefusedError) else 0
             self.last_error = HUNG_UP if isinstance(error, (BrokenPipeError, ConnectionResetError)) else reason(error)
             raise
         return BufferedSocket(sock) if _HAS_POLL else sock

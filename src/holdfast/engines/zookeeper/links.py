@@ -23,6 +23,7 @@ from ..._util.clock import SHORTEST_TIMEOUT_S, monotonic
 from ..._util.contexts import BackgroundThread
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
+from ...core.patience import NO_WAIT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from ..common.own_thread import in_own_thread
@@ -35,6 +36,9 @@ from .turnstile import TurnstileOperations
 from .watcher import ClaimWatcher
 
 T = TypeVar("T")
+
+REFUSAL_S = 0.125
+"""How long an attempt with ``timeout_s=0`` waits for servers that refuse connections."""
 
 
 @dataclass(slots=True)
@@ -127,7 +131,7 @@ class ZooKeeperLinkBase:
         until = monotonic() + timeout_s
         wrote = False
         if not self.session.ready.is_set():
-            await self._connect(timeout_s)
+            await self._connect([request], timeout_s)
 
         async def exchange(requests: Sequence[Any]) -> list[Any]:
             nonlocal wrote
@@ -162,7 +166,7 @@ class ZooKeeperLinkBase:
         until = monotonic() + timeout_s
         try:
             if not self.session.ready.is_set():
-                await self._connect(timeout_s)
+                await self._connect(requests, timeout_s)
         except HoldfastError as error:
             raise_interruption(error)
             return [error] * len(requests)
@@ -176,8 +180,15 @@ class ZooKeeperLinkBase:
                 operations.receive(replies)
         return operations.results
 
-    async def _connect(self, timeout_s: float) -> None:
-        await self._open_session(timeout_s)
+    async def _connect(self, requests: Sequence[Request[Any]], timeout_s: float) -> None:
+        until = monotonic() + timeout_s
+        if any(request.give_up_at == NO_WAIT for request in requests):
+            # kazoo retries refused connections by itself, so only its count tells them from a slow server.
+            await self._open_session(min(timeout_s, REFUSAL_S))
+            client = self.session.client
+            if client is not None and client.handler.refusals >= len(client.hosts):
+                raise self.session.connect_error(REFUSAL_S)
+        await self._open_session(max(0.0, until - monotonic()))
         if not self.session.ready.is_set():
             self.session.on_timeout()
             raise self.session.connect_error(timeout_s)

@@ -10,6 +10,7 @@ import math
 import re
 import socket
 import threading
+import time
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from datetime import UTC
@@ -62,6 +63,9 @@ It keeps its pool after a timeout, so idle connections have to go before a firew
 
 GRACE_S = 0.25
 """How long after a call's timeout PyMongo may take to report its own error, which says more."""
+
+REFUSAL_S = 0.25
+"""How long a call waits for servers that all refuse connections. PyMongo would wait for the whole timeout."""
 
 CONNECT_S = 10.0
 """How long the opening of a connection in the background may take."""
@@ -126,6 +130,7 @@ class MongoStore(ServerStore):
         # Reads go on while a server cannot write, so they say nothing about writes.
         self._reads = Gate(refusal)
         self._writes = Gate(refusal)
+        self._may_be_down = True
         self._connecting = threading.Lock()
         self._connected_at = -math.inf  # when `_connect_slowly` last succeeded
 
@@ -219,6 +224,8 @@ class MongoStore(ServerStore):
         gate = self._writes if writes else self._reads
         used = SecretUrl(self._url)
         try:
+            if self._may_be_down:
+                self._fail_if_refused(min(began + REFUSAL_S, (began + until) / 2))
             with pymongo.timeout(gate.wait(timeout_until(until, monotonic()))):
                 result = work(self._documents())
         except PyMongoError as error:
@@ -228,6 +235,7 @@ class MongoStore(ServerStore):
                 self.continuity.is_reached = True  # members answer, though none may be the primary
             failure = _converted(error, writes)
             if isinstance(error, ServerSelectionTimeoutError) and (why := self._why_unreachable()):
+                self._may_be_down = True
                 failure = Unavailable(why)
             if isinstance(failure, Misuse) and self._renew_login(used):
                 # PyMongo repeats a write by itself, so the refusal may have come after the write was executed.
@@ -237,11 +245,30 @@ class MongoStore(ServerStore):
         gate.answered()
         return result
 
+    def _fail_if_refused(self, until: float) -> None:
+        """Wait for PyMongo's monitors to find a server. Raises `Unavailable` if all servers refuse at ``until``."""
+        client = self._documents().database.client
+        while not (topology := client.topology_description).has_known_servers:
+            # PyMongo keeps only the text of a socket's error.
+            errors = [str(server.error) for server in topology.server_descriptions().values()]
+            is_refused = bool(errors) and all("refused" in error for error in errors)
+            if is_refused and not self._connecting.locked():
+                self._connect_in_background()  # the monitors look more often while something waits for a server
+            if monotonic() >= until:
+                if is_refused and (why := self._why_unreachable()):
+                    raise Unavailable(why)
+                return
+            time.sleep(0.005)
+        self._may_be_down = False
+
     def _timed_out(self, began: float, writes: bool) -> None:
         (self._writes if writes else self._reads).timed_out()
         if self._connected_at >= began:
             # `_connect_slowly` succeeded during this call. A second run would borrow the connection from the retry.
             return
+        self._connect_in_background()
+
+    def _connect_in_background(self) -> None:
         with contextlib.suppress(RuntimeError):  # no thread can be started while Python exits
             BackgroundThread(target=self._connect_slowly, name="holdfast-mongodb-connect", daemon=True).start()
 
