@@ -118,11 +118,13 @@ def layout(node: NodeFacts) -> Finding | None:
 
 
 def synchronous(node: NodeFacts) -> Finding:
+    if node.says.get("synchronous") == "full":
+        return fine("SQLite syncs each write to the disk, for the clients that have synchronous=full in their URL")
     return note(
         "SQLite does not sync each write to the disk (holdfast sets this for speed)",
         (
-            "after a power failure, the last writes to cells may be missing. Locks are not affected, "
-            "since a restart ends them anyway"
+            "after a power failure, the last writes to cells and the last records of once may be missing. "
+            "Locks are not affected, since a restart ends them anyway"
         ),
-        "if that matters, use Redis with appendfsync always, or PostgreSQL",
+        "if that matters, add ?synchronous=full to the URL of every client",
     )

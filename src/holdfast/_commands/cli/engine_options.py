@@ -98,10 +98,10 @@ def lacks_file(engine: Any) -> bool:
 
 def name_engine(url: str, scope: str) -> str:
     """Tell the user which engine is in use, and its scope. Return that text, which has no password."""
-    if url == "sqlite://":
+    if url.partition("?")[0] == "sqlite://":
         from ...engines.sqlite.engine import default_scope, default_url
 
-        url = default_url()
+        url = default_url() + url.removeprefix("sqlite://")
         scope = default_scope()
     name = f"{SecretUrl(url)} ({SCOPE_TEXTS.get(scope, f'this {scope}')})"
     say(name)

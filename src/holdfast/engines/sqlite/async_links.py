@@ -28,10 +28,11 @@ class AsyncSqliteLink:
     """The link for the tasks of an event loop.
 
     Transactions that take microseconds run on the event loop. Longer transactions, and those that have to wait, run in
-    a thread.
+    a thread. With ``syncs`` all do, since a commit waits for the disk.
     """
 
-    def __init__(self, process: SqliteProcess) -> None:
+    def __init__(self, process: SqliteProcess, *, syncs: bool = False) -> None:
+        self._syncs = syncs
         self._process = process
         self.inbox = process.inbox
         self._threads = ThreadPool(THREADS, "holdfast-sqlite")
@@ -71,7 +72,7 @@ class AsyncSqliteLink:
 
     async def _on_loop(self, request: Request[T]) -> T:
         """Run a request without a thread. Raises `FileBusy` if it would block the event loop."""
-        if not self._process.is_open or isinstance(request.body, SlowBody):
+        if self._syncs or not self._process.is_open or isinstance(request.body, SlowBody):
             raise FileBusy("the request needs a thread")
         if self._calls_left <= 0:
             await asyncio.sleep(0)

@@ -21,7 +21,7 @@ from ..._insides.rlocks import is_owned
 from ..._util.clock import monotonic
 from ..._util.contexts import BackgroundThread
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
-from .file import LOG_BYTES, create_file, is_missing, open_empty, open_file
+from .file import LOG_BYTES, create_file, is_missing, open_empty, open_file, open_synced_file
 from .file_locks import CHECKPOINT, NO_FILE, TRANSACTION, FileBusy, file_at, while_busy
 from .forking import ProcessConnection
 
@@ -56,12 +56,13 @@ class SqliteFile(ProcessConnection):
     """A SQLite database file on which all threads of a process run their transactions. The first transaction opens it.
 
     If the file does not exist, it is created. With ``creates=False``, it is instead treated as an
-    empty database until it exists.
+    empty database until it exists. With ``syncs``, each commit waits for the disk.
     """
 
-    def __init__(self, path: Path, creates: bool = True) -> None:
+    def __init__(self, path: Path, creates: bool = True, *, syncs: bool = False) -> None:
         super().__init__(path)
         self._creates = creates
+        self._syncs = syncs
         self.file = NO_FILE
         self._check_at = 0.0
         self._log_check_at = 0.0
@@ -257,7 +258,7 @@ class SqliteFile(ProcessConnection):
 
     def _open(self) -> sqlite3.Connection:
         if self._creates or not is_missing(self.path):
-            connection = self._connect(create_file, open_file)
+            connection = self._connect(create_file, open_synced_file if self._syncs else open_file)
             self.file = file_at(self.path)
         else:
             connection = open_empty()

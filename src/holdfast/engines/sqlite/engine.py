@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote, unquote
 
-from ..._transport.urls import warn_if_relative
+from ..._transport.urls import split_options, warn_if_relative
 from ..._util import forks
 from ..._util.clock import wall
 from ...continuity import Continuity
 from ...contract import Request, with_all_features
-from ...errors import Misuse, Unsupported
+from ...errors import Misuse, Unsupported, shown
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from ..common.cell_change import PutArguments
 from . import cells, clock
@@ -103,12 +103,12 @@ class SqliteEngine:
     """The engine for a SQLite file.
 
     The file is created when it is first used. Clients with different namespaces can share it without seeing each
-    other's names.
+    other's names. With ``syncs``, each commit waits for the disk.
     """
 
     capabilities = CAPABILITIES
 
-    def __init__(self, path: Path | str, namespace: str = "") -> None:
+    def __init__(self, path: Path | str, namespace: str = "", *, syncs: bool = False) -> None:
         self.path = Path(os.path.abspath(path))
         self.namespace = namespace
         self.prefix = f"{len(namespace)}:{namespace}:"
@@ -117,7 +117,7 @@ class SqliteEngine:
         treated as an empty database.
         """
         self.continuity = Continuity(lambda: self.clock())  # noqa: PLW0108  # tests replace the clock
-        self.system = OperatingSystem(self.path)
+        self.system = OperatingSystem(self.path, syncs=syncs)
         self.clock: Callable[[], float] = clock.now
         self.tokens_us: Callable[[], float] = lambda: wall() * 1e6
 
@@ -127,17 +127,22 @@ class SqliteEngine:
 
         A bare ``sqlite://`` means `default_path`.
         """
-        rest = url.removeprefix("sqlite://")
+        address, options = split_options(url, ("synchronous",))
+        level = options.get("synchronous", "normal")
+        if level.lower() not in ("normal", "full"):
+            raise Misuse(f"the URL option synchronous= must be normal or full, not {shown(level)}")
+        syncs = level.lower() == "full"
+        rest = address.removeprefix("sqlite://")
         if rest == "":
-            return cls(default_path(), namespace)
+            return cls(default_path(), namespace, syncs=syncs)
         if sys.platform == "win32" and rest[1:3] in (":\\", ":/"):
             rest = f"/{rest}"  # so that f"sqlite://{path}" works on every system
         if rest == "/:memory:":
             raise Misuse("sqlite:///:memory: is not supported: to keep locks in memory, connect to memory:// instead")
         if not rest.startswith("/") or rest.endswith("/") or "?" in rest:
             raise Misuse(
-                f"{url!r} is not a valid SQLite URL: sqlite:// takes the absolute path of a file and no "
-                "options, as in sqlite:///path/to/file.db"
+                f"{url!r} is not a valid SQLite URL: sqlite:// takes the absolute path of a file, as in "
+                "sqlite:///path/to/file.db; known options: synchronous"
             )
         if rest.lstrip("/")[:1] in ("~", "$"):
             # A leading ~ or $VAR was not expanded, as happens in a crontab. Taken literally, it would name a different
@@ -151,7 +156,7 @@ class SqliteEngine:
         if "\0" in rest:
             raise Misuse(f"{url!r}: a path cannot contain a NUL byte")
         warn_if_relative(rest)
-        return cls(rest[1:] if sys.platform == "win32" else "/" + rest.lstrip("/"), namespace)
+        return cls(rest[1:] if sys.platform == "win32" else "/" + rest.lstrip("/"), namespace, syncs=syncs)
 
     @property
     def identity(self) -> str:
@@ -164,7 +169,7 @@ class SqliteEngine:
         with forks.importing():
             from .async_links import AsyncSqliteLink  # a blocking client loads no asyncio
 
-        return AsyncSqliteLink(self.process())
+        return AsyncSqliteLink(self.process(), syncs=self.system.syncs)
 
     def process(self) -> SqliteProcess:
         """Return a new client of the file, for one link."""

@@ -178,6 +178,31 @@ def open_file(path: Path) -> sqlite3.Connection:
     return connection
 
 
+def open_synced_file(path: Path) -> sqlite3.Connection:
+    """Do what `open_file` does, for a connection whose commits survive a power failure."""
+    connection = open_file(path)
+    try:
+        sync_commits(connection, path)
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+def sync_commits(connection: sqlite3.Connection, path: Path) -> None:
+    """Make each commit of a connection to the file at ``path`` wait for the disk."""
+    connection.execute("PRAGMA synchronous = FULL")
+    connection.execute("PRAGMA fullfsync = ON")  # on macOS, a plain fsync leaves the data in the drive's cache
+    # SQLite syncs the file's own folder. But that folder may be new too, and so may those above it.
+    for folder in Path(os.path.realpath(path)).parent.parents:
+        with contextlib.suppress(OSError):  # Windows opens no folder, and one that we cannot read is not of our making
+            descriptor = os.open(folder, os.O_RDONLY)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
+
+
 def prepare_tables(
     connection: sqlite3.Connection, path: Path, boot: str, now: Callable[[], float], is_in_use: Callable[[], bool]
 ) -> None:

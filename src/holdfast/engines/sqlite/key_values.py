@@ -10,7 +10,7 @@ from pathlib import Path
 from ..._util.clock import wall
 from ..._util.private_files import make_file, make_folder
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
-from .file import first_transaction, refuse_network, use_log
+from .file import first_transaction, refuse_network, sync_commits, use_log
 from .file_locks import TRANSACTION, FileBusy, while_busy
 from .forking import ProcessConnection
 
@@ -175,9 +175,7 @@ def _create_file(path: Path) -> None:
 def _open_file(path: Path) -> sqlite3.Connection:
     connection = sqlite3.Connection(path, timeout=BUSY_S, isolation_level=None, check_same_thread=False)
     try:
-        # With the value FULL, data survives a power failure.
-        connection.execute("PRAGMA synchronous = FULL")
-        connection.execute("PRAGMA fullfsync = ON")  # on macOS, a plain fsync leaves the data in the drive's cache
+        sync_commits(connection, path)
         with first_transaction(connection, path, SCHEMA, APPLICATION_ID, LAYOUT):
             return connection
     except BaseException:

@@ -22,10 +22,11 @@ T = TypeVar("T")
 
 
 class OperatingSystem:
-    """The operating system's side of the SQLite file at ``path``."""
+    """The operating system's side of the SQLite file at ``path``. With ``syncs``, commits wait for the disk."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, syncs: bool = False) -> None:
         self.path = path
+        self.syncs = syncs
         self.folder = live_folder(path)
         signals.prepare(self.folder)
 
@@ -39,7 +40,7 @@ class OperatingSystem:
 
     def database(self, creates: bool) -> SqliteFile:
         """Return a new connection, which opens the file at its first transaction."""
-        return SqliteFile(self.path, creates)
+        return SqliteFile(self.path, creates, syncs=self.syncs)
 
     def has_folder(self) -> bool:
         """Return whether the folder for lock files and sockets exists."""
