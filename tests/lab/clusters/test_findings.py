@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from holdfast.lab.clusters import aims
-from holdfast.lab.clusters.asking import GRANTED, HELD_BACK, LATE
+from holdfast.lab.clusters.asking import ARRIVED, GRANTED, HELD_BACK, LATE, RECORDED
 from holdfast.lab.clusters.catalog import CLUSTERS, scenarios
 from holdfast.lab.clusters.clients import TURN
 from holdfast.lab.clusters.events import EVENTS
@@ -33,6 +33,17 @@ def judged(event: str, **figures: Any) -> list[str]:
 def test_newcomers_are_told_apart_from_other_second_holders() -> None:
     found = measured(held("near-0", "x", 0, 9), held("far-newcomer", "x", 2, 3), held("far-2", "x", 4, 5))
     assert (found.second_holders, found.second_holders_without_newcomers) == (2, 1)
+
+
+@pytest.mark.parametrize(("recorded_at", "failures"), [(2, ["second holders: 1"]), (3.5, []), (4.5, []), (0.5, [])])
+def test_a_newcomer_is_excused_only_if_it_came_before_the_record(recorded_at: float, failures: list[str]) -> None:
+    notes: list[Event] = [{"at": at, "what": "note", "who": "far-newcomer", "text": ARRIVED} for at in (1.5, 3, 6)]
+    notes.append({"at": recorded_at, "what": "note", "who": "far", "text": RECORDED})
+    found = measured(notes, held("near-0", "x", 0, 9), held("far-newcomer", "x", 4, 5))
+    found.event = "empty"
+    found.pause_s = 1.0
+    assert found.second_holders == 1
+    assert aims.failures(found) == failures
 
 
 @pytest.mark.parametrize(("was_cut", "expected"), [(False, (2, 6)), (True, (1, 3))])

@@ -55,7 +55,8 @@ EXCUSES = (
         tuple(CLUSTERS),
         ("empty", "restore", "move"),
         (NEW_SECOND,),
-        "A client that never saw the earlier data cannot tell that any is missing. `recovery_s` makes it wait.",
+        "Until another client has recorded the loss, a new client cannot tell that data is missing. "
+        "`recovery_s` makes it wait.",
     ),
     Excuse(
         ("sentinel", "redis-cluster"),
@@ -95,9 +96,10 @@ def shortfalls(found: ClusterFindings) -> dict[str, float]:
     """Return how often or for how long each aim was missed, whether or not that is excused."""
     held_back_s = found.held_back_s or 0.0
     is_back_in_time = found.away_s is not None and found.away_s <= BACK_WITHIN * found.ttl_s
+    avoidable = found.second_holders_without_newcomers + found.second_holders_after_record
     counts: dict[str, float] = {
-        SECOND: found.second_holders_without_newcomers,
-        NEW_SECOND: found.second_holders - found.second_holders_without_newcomers,
+        SECOND: avoidable,
+        NEW_SECOND: found.second_holders - avoidable,
         LOST: found.lost_writes,
         DEPOSED: found.deposed if is_back_in_time else 0,
         PAUSED: _needless_pause_s(found),

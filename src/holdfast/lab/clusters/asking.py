@@ -22,6 +22,12 @@ DEFAULT_TTL_S = 15.0
 NEWCOMER = "newcomer"
 """Ends the name of each client that has never seen the deployment before."""
 
+ARRIVED = "arrived"
+"""The text of the note before a newcomer's first call."""
+
+RECORDED = "recorded"
+"""The text of the note that a busy client was refused a free lock. It records a loss before it answers so."""
+
 HELD_BACK = "held back"
 GRANTED = "granted"
 """The texts of the notes that begin and end a wait for a free lock."""
@@ -124,6 +130,16 @@ class Asker:
         if (lease := client.lock(name, ttl_s=ttl_s).try_acquire()) is not None:
             with self.sightings.holding(who, lease):
                 time.sleep(max(2 * PACE_S, keep_until - now()))
+
+    def note_arrival(self, who: str) -> None:
+        self.recorder.write("note", who=who, text=ARRIVED)
+
+    def look_for_pause(self, busy: Client) -> None:
+        """Try a free lock, and note if it is held back."""
+        if (lease := busy.lock(self._unused_name(), ttl_s=self._setup.ttl_s).try_acquire()) is None:
+            self.recorder.write("note", text=RECORDED)
+        else:
+            lease.release()
 
     def take_free_lock(self, who: str, client: Client, ttl_s: float) -> None:
         """Acquire and release a lock that nobody has used. Record the wait, if the first try fails."""

@@ -144,8 +144,10 @@ class Side:
         self.asker.intrude(f"{self.name}-2", self.clients[2], self.other)
 
     def arrive(self) -> None:
+        who = f"{self.name}-{NEWCOMER}"
+        self.asker.note_arrival(who)
         with connect(self.urls[next(self._arrivals) % CLIENTS]) as client:
-            self.asker.intrude(f"{self.name}-{NEWCOMER}", client, self.other)
+            self.asker.intrude(who, client, self.other)
 
     def steps(self) -> Generator[str]:
         """Do one step for each ``next``, and yield its name."""
@@ -171,6 +173,7 @@ class Side:
         self.repeat(5 * PACE_S, self.arrive)
         if self.name == "far":
             self.repeat(5 * PACE_S, self.take_long_turn)
+            self.repeat(2 * PACE_S, self.asker.look_for_pause, self.clients[0])
         yield "contending"
         self.turned.clear()
         self.turned.wait(3 * self.ttl_s)

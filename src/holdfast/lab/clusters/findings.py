@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from ..checkers import admission, writes
 from ..history import Event
-from .asking import GRANTED, HELD_BACK, LATE, NEWCOMER
+from .asking import ARRIVED, GRANTED, HELD_BACK, LATE, NEWCOMER, RECORDED
 from .clients import CLIENTS, SIDES, TURN
 
 OUTAGE_S = 1.0
@@ -55,6 +55,8 @@ class ClusterFindings:
     """How often an idle, forked or new client tried a free lock after the longest wait had to be over."""
     late_refusals: list[str] = field(default_factory=list[str])
     """The client and the TTL of each such try that failed."""
+    second_holders_after_record: int = 0
+    """The second holders that are due to newcomers which came after a busy client had recorded the loss."""
 
     def measure(self, events: Sequence[Event], began: float, ended: float, *, was_cut: bool) -> None:
         """Fill in what the clients' history shows. The event came at ``began``, and was watched until ``ended``."""
@@ -63,6 +65,8 @@ class ClusterFindings:
         self.second_holders = verdict.counts.total()
         lasting = (event for event in events if not event.get("who", "").endswith(NEWCOMER))
         self.second_holders_without_newcomers = admission.check(lasting).counts.total()
+        avoidable = admission.check(_without_early_newcomers(events, began)).counts.total()
+        self.second_holders_after_record = avoidable - self.second_holders_without_newcomers
 
         verdict = writes.check(events)
         self.writes = sum(event["what"] == "done" for event in events)
@@ -98,6 +102,23 @@ class ClusterFindings:
         tries = [note for note in notes if note["text"] == LATE and note["at"] > began and _had_a_chance(note, outages)]
         self.late_tries = len(tries)
         self.late_refusals = [f"{note['who']}, ttl_s={note['ttl_s']:g}" for note in tries if not note["is_granted"]]
+
+
+def _without_early_newcomers(events: Iterable[Event], began: float) -> Iterator[Event]:
+    """Leave out the leases of the newcomers that came before a loss was recorded. ``events`` are in order."""
+    is_recorded = False
+    informed: set[str] = set()  # newcomers of one name come one after the other
+    early_leases: set[str] = set()
+    for event in events:
+        who = event.get("who", "")
+        if event.get("text") == RECORDED and event["at"] > began:
+            is_recorded = True
+        elif event.get("text") == ARRIVED and is_recorded:
+            informed.add(who)
+        elif event["what"] in ("ask", "own") and who.endswith(NEWCOMER) and who not in informed:
+            early_leases.add(event["id"])
+        if event.get("id") not in early_leases:
+            yield event
 
 
 def _had_a_chance(late_try: Event, outages: Sequence[Span]) -> bool:

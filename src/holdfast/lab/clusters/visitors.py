@@ -92,7 +92,9 @@ class Parent:
                 self._run(visit, asker, FORKED, self._client)
             else:
                 urls = self._setup.urls
-                self._run(visit, asker, f"{self._kind}-{NEWCOMER}", connect(urls[number % len(urls)]))
+                who = f"{self._kind}-{NEWCOMER}"
+                asker.note_arrival(who)
+                self._run(visit, asker, who, connect(urls[number % len(urls)]))
         finally:
             os._exit(0)
 
