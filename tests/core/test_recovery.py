@@ -70,6 +70,40 @@ def test_a_client_joins_only_a_binding_pause_that_it_has_not_kept_yet(stage, age
     assert pause_ends_at(stage) == ends_at
 
 
+@pytest.mark.parametrize(("by_clock_s", "ends_at"), [(31, 14), (45, None), (86_400, None)])
+def test_an_old_mark_whose_ttl_has_begun_anew_starts_no_pause(stage, by_clock_s, ends_at):
+    stage.answers["look"] = [done, mark(LIFE + b"! why", (by_clock_s, 1))]
+    stage.run(recovery.share(stage.renewer))
+    assert pause_ends_at(stage) == ends_at
+
+
+@pytest.mark.parametrize(("age_s", "ending"), [(3, b"! why"), (15, b" why")])
+def test_a_mark_that_replaces_one_in_force_binds_too(stage, age_s, ending):
+    stage.continuity.lost("why", life="life")
+    stage.answers["look"] = [done, mark(b"00000000! another", (age_s, age_s))]
+    stage.run(recovery.share(stage.renewer))
+    assert [view.payload for view in stage.queue(recovery.LOSS)] == [LIFE + ending]
+
+
+@pytest.mark.parametrize(("silent_s", "is_replaced"), [(0.5, False), (0.125, True)])
+def test_a_fresh_mark_is_not_replaced_for_its_rounding_and_shortens_no_pause(stage, silent_s, is_replaced):
+    stage.continuity.heard_at = START_S - silent_s
+    stage.continuity.lost("why", life="life", binds=True)
+    stage.answers["look"] = [done, mark(LIFE + b"! why", (0.25, 1))]
+    stage.run(recovery.share(stage.renewer))
+    assert len(stage.sent("leave")) == is_replaced
+    assert pause_ends_at(stage) == 15
+
+
+def test_a_busy_client_makes_an_idle_clients_mark_binding_and_keeps_its_time(stage):
+    stage.continuity.heard_at = START_S - 9
+    stage.continuity.lost("why", life="life", binds=True)
+    stage.answers["look"] = [done, mark(LIFE + b" why", (3, 3))]
+    stage.run(recovery.share(stage.renewer))
+    assert [view.payload for view in stage.queue(recovery.LOSS)] == [LIFE + b"+3000! why"]
+    assert pause_ends_at(stage) == 12
+
+
 @AGES
 @pytest.mark.parametrize(("lost_s", "ends_at"), [(4.25, None), (3.75, 11.25)])
 def test_an_operator_ends_only_the_losses_that_certainly_came_before(stage, ages, lost_s, ends_at):

@@ -19,8 +19,9 @@ pytestmark = [pytest.mark.live, pytest.mark.slow]
 
 
 class Deployment(NamedTuple):
-    connect: Callable[[], Any]
+    connect: Callable[..., Any]
     lose_data: Callable[[], None]
+    url: str
 
 
 def on_etcd(request: pytest.FixtureRequest) -> tuple[str, Callable[[], None]]:
@@ -75,13 +76,16 @@ def deployment(request: pytest.FixtureRequest) -> Iterator[Deployment]:
     url, lose_data = request.param(request)
     clients: list[Any] = []
 
-    def connect() -> Any:
+    def connect(*, takes_lock: bool = True) -> Any:
         """Return a client that has used the server, and is idle."""
         clients.append(client := holdfast.connect(url, patience_s=60))
-        client.lock(f"used-{len(clients)}").acquire().release()
+        if takes_lock:
+            client.lock(f"used-{len(clients)}").acquire().release()
+        else:
+            client.ping()
         return client
 
-    yield Deployment(connect, lose_data)
+    yield Deployment(connect, lose_data, url)
     for client in clients:
         client.close()
 
@@ -142,7 +146,7 @@ def test_an_operator_sees_the_pause_and_ends_it_for_all(deployment: Deployment) 
     with pytest.raises(holdfast.AcquireTimeout):
         first.lock("x").acquire(timeout_s=3)
 
-    operator = deployment.connect()
+    operator = deployment.connect(takes_lock=False)
     operator.session.engine.continuity.recovery_s = 3600.0
     assert drive(recovery.current_pause(operator.session.renewer)) is not None
     drive(recovery.end_pause(operator.session.renewer))
@@ -151,3 +155,30 @@ def test_an_operator_sees_the_pause_and_ends_it_for_all(deployment: Deployment) 
         client.lock(name).acquire(timeout_s=60).release()
         assert client.session.engine.continuity.noticed_at > 0
         assert client.session.engine.continuity.pause() is None
+
+
+def is_newcomer_let_in(url: str) -> bool:
+    with holdfast.connect(url, patience_s=60) as newcomer:
+        lease = newcomer.lock("new").try_acquire()
+        if lease is not None:
+            lease.release()
+        return lease is not None
+
+
+@pytest.mark.parametrize("deployment", [on_etcd, on_zookeeper], indirect=True)
+def test_a_new_client_keeps_a_recorded_pause_until_it_is_ended(deployment: Deployment) -> None:
+    busy = deployment.connect()
+    deployment.lose_data()
+    assert busy.lock("x").try_acquire() is None
+    assert not is_newcomer_let_in(deployment.url)
+    time.sleep(2)  # etcd rounds ages to seconds, and an end that may be older than the loss is ignored
+    drive(recovery.end_pause(busy.session.renewer))
+    assert is_newcomer_let_in(deployment.url)
+
+
+@pytest.mark.parametrize("deployment", [on_mysql, on_mongodb], indirect=True)
+def test_a_client_that_outlives_a_dropped_table_stops_no_new_one(deployment: Deployment) -> None:
+    left_over = deployment.connect()
+    deployment.lose_data()
+    assert left_over.lock("x").try_acquire() is None
+    assert is_newcomer_let_in(deployment.url)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from holdfast.continuity import Continuity
+from holdfast.core.recovery import LOSS
 from holdfast.engines.etcd.cluster import JoinedCluster
 from holdfast.engines.etcd.errors import EtcdLeaseExpired
 from holdfast.engines.etcd.replies import KeyValue, LeaseResponse, RangeResponse, ResponseHeader, TxnResponse, fields
@@ -106,11 +107,13 @@ class Etcd:
             self.labels = labels
 
     def _label(self, request: EtcdRequest) -> str:
+        if request.reads and LOSS.address.encode() in request.messages[0]:
+            return "mark"
         return _LABELS.get(request.path.rpartition(b"/")[2], "read" if request.reads else "write")
 
     def do(self, request: EtcdRequest) -> Any:
         label = self._label(request)
-        if label in ("read", "write"):
+        if label in ("read", "write", "mark"):
             try:
                 reply = self._transact(request.messages[0])
             except EtcdLeaseExpired as error:

@@ -2,7 +2,7 @@
 
 A client that was idle, or is the forked child of an idle parent, notices a loss long after the others. It must not wait
 anew. So the first client that notices a loss leaves a mark in the engine, and the later ones count from that. An engine
-may have a `LossBoard` of its own instead. Nothing here is sent unless the client has noticed a loss, or is asked.
+may have a `LossBoard` of its own instead. Nothing here is sent unless the client suspects a loss, or is asked.
 """
 
 from __future__ import annotations
@@ -32,6 +32,12 @@ ENDED_KEPT_S = 60.0
 
 LOSS_KEPT_S = 30 * 86_400.0
 """A client that was idle for longer than this takes a loss for a new one."""
+
+FRESH_S = 2.0
+"""The age that etcd, which rounds, may give for a mark of the last second or two."""
+
+CLOCKS_APART_S = 30.0
+"""By how much a new client's clock may be ahead of that of a mark's writer, without shortening the pause."""
 
 CALL_S = 2.0
 """The timeout of one request. A client that gets no answer keeps its own, longer pause."""
@@ -82,8 +88,7 @@ async def current_pause(caller: Caller) -> Pause | None:
     pauses = [continuity.pause()]
     age_s = math.inf if mark is None else _most_age_s(mark, LOSS_KEPT_S) + _delay_s(mark)
     if mark is not None and age_s < min(continuity.longest_pause_s, ended_s):
-        why = mark.payload.partition(b" ")[2].decode(errors="replace")
-        pauses.append(Pause(continuity.longest_pause_s - age_s, why))
+        pauses.append(Pause(continuity.longest_pause_s - age_s, _why(mark)))
     return max(filter(None, pauses), default=None)
 
 
@@ -120,31 +125,67 @@ async def _join_pause(caller: Caller) -> None:
     if mark.id == caller.continuity.noticed_mark_id:
         # This client has kept that pause already. It counted from when it noticed the loss, which can precede the mark.
         return
-    life, _, why = mark.payload.partition(b" ")
-    if life.endswith(b"!"):
-        caller.continuity.lost(why.decode(errors="replace"), _least_age_s(mark), name=mark.id)
+    if _binds(mark):
+        caller.continuity.lost(_why(mark), _joining_age_s(mark), name=mark.id)
 
 
 async def _date(caller: Caller, loss: Loss) -> None:
     """Count ``loss`` from when another client has noticed it, or else leave a mark for the others."""
-    life = b"%08x" % zlib.crc32(loss.life.encode())
+    continuity = caller.continuity
     sent = caller.runtime.now()
     mark = await _find(caller, LOSS)
-    if mark is not None and mark.payload.startswith(life) and loss.heard_at is not None:
-        # A mark from before this client last heard from the server is that of an earlier loss.
-        is_same_loss = sent - _most_age_s(mark, LOSS_KEPT_S) - _delay_s(mark) >= loss.heard_at
-        if is_same_loss:
-            caller.continuity.noticed_mark_id = mark.id
-            caller.continuity.date(loss, _least_age_s(mark))
-            return
-    delay = b"+%d" % math.floor(1000 * loss.least_age_s) if loss.least_age_s else b""
-    payload = life + delay + (b"! " if loss.binds else b" ") + loss.why.encode()[:200]
-    await _replace(caller, LOSS, mark, LOSS_KEPT_S, payload)
-    caller.continuity.date(loss, loss.least_age_s)
+    age_s = loss.least_age_s
+    if mark is not None and _is_about(mark, loss, sent):
+        age_s = _least_age_s(mark)
+    elif mark is None or not _was_just_left_for(mark, loss, sent):
+        # New clients must go on waiting for the loss whose mark is replaced.
+        is_in_force = mark is not None and _binds(mark) and _joining_age_s(mark) < continuity.longest_pause_s
+        recorded = loss._replace(binds=loss.binds or is_in_force)
+        mark = await _leave_mark(caller, recorded, age_s, in_place_of=mark)
+    if mark is not None and loss.binds and not _binds(mark):
+        # An idle client was first. It could not tell that the loss is recent, but this one can.
+        mark = await _leave_mark(caller, loss, age_s, in_place_of=mark)
+    if mark is not None:
+        continuity.noticed_mark_id = mark.id
+    continuity.date(loss, age_s)
+
+
+async def _leave_mark(caller: Caller, loss: Loss, age_s: float, *, in_place_of: ClaimView | None) -> ClaimView | None:
+    """Record a loss that is ``age_s`` old, and return the mark that then stands for it."""
+    delay = b"+%d" % math.floor(1000 * age_s) if age_s else b""
+    payload = _digest(loss) + delay + (b"! " if loss.binds else b" ") + loss.why.encode()[:200]
+    await _replace(caller, LOSS, in_place_of, LOSS_KEPT_S, payload)
     # Clients often notice a loss at the same time, so the mark that stands now may be another's.
     mark = await _find(caller, LOSS)
-    if mark is not None and mark.payload.startswith(life):
-        caller.continuity.noticed_mark_id = mark.id
+    return mark if mark is not None and mark.payload.startswith(_digest(loss)) else None
+
+
+def _is_about(loss_mark: ClaimView, loss: Loss, read_at: float) -> bool:
+    """Return whether a mark is that of ``loss``. One from before the client last heard from the server is older."""
+    earliest = read_at - _most_age_s(loss_mark, LOSS_KEPT_S) - _delay_s(loss_mark)
+    return loss_mark.payload.startswith(_digest(loss)) and loss.heard_at is not None and earliest >= loss.heard_at
+
+
+def _was_just_left_for(loss_mark: ClaimView, loss: Loss, read_at: float) -> bool:
+    """Return whether only the rounding of its age keeps a fresh mark from counting as that of ``loss``.
+
+    Such a mark stays, since a new client finds none while it is being replaced.
+    """
+    is_fresh = _most_age_s(loss_mark, LOSS_KEPT_S) <= FRESH_S
+    is_later = loss.heard_at is not None and read_at - _least_age_s(loss_mark) >= loss.heard_at
+    return is_fresh and is_later and loss_mark.payload.startswith(_digest(loss))
+
+
+def _digest(loss: Loss) -> bytes:
+    return b"%08x" % zlib.crc32(loss.life.encode())
+
+
+def _binds(loss_mark: ClaimView) -> bool:
+    return loss_mark.payload.partition(b" ")[0].endswith(b"!")
+
+
+def _why(loss_mark: ClaimView) -> str:
+    return loss_mark.payload.partition(b" ")[2].decode(errors="replace")
 
 
 # An engine gives a mark's age twice: as such, and by what is left of its TTL. On some engines the first depends on the
@@ -153,6 +194,11 @@ async def _date(caller: Caller, loss: Loss) -> None:
 
 def _least_age_s(loss_mark: ClaimView) -> float:
     return max(0.0, min(loss_mark.age_s, LOSS_KEPT_S - loss_mark.remaining_s)) + _delay_s(loss_mark)
+
+
+def _joining_age_s(loss_mark: ClaimView) -> float:
+    # etcd gives a mark its whole TTL again at each election. By the least age alone, new clients would pause anew.
+    return max(_least_age_s(loss_mark), loss_mark.age_s - CLOCKS_APART_S)
 
 
 def _most_age_s(mark: ClaimView, kept_s: float) -> float:

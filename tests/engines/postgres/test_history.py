@@ -104,6 +104,18 @@ def test_a_schema_that_another_client_has_made_anew_lets_nobody_in(
         server.sql("DROP SCHEMA holdfast CASCADE")
         assert is_let_in(connect(server.url)), "a new client cannot know"
         assert not is_let_in(client)
+        assert is_let_in(connect(url), "new"), "a client that a test suite has left over stops no new one"
+
+
+def test_a_new_client_keeps_the_pause_after_a_restart_without_data(server: LivePostgres, connect: Connect) -> None:
+    busy = connect(server.url, patience_s=30.0)
+    assert is_let_in(busy)
+    server.kill()
+    server.new_data()
+    server.start()
+    assert not is_let_in(busy)
+    assert not is_let_in(connect(server.url), "new")
+    assert is_let_in(connect(f"{server.url}?recovery_s=0"), "hasty")
 
 
 @pytest.mark.slow

@@ -80,8 +80,6 @@ class EtcdEngine:
         """Let the first link of a forked child notice a loss that its parent would have noticed."""
         if self._newest is not None and self._pid != os.getpid():
             cluster.latest = self._newest.latest
-            # After a loss, others may have raised the revision beyond the parent's. But they have left a mark.
-            self.continuity.suspect()
         self._newest = cluster
         self._pid = os.getpid()
 

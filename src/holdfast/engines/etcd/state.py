@@ -24,14 +24,15 @@ from ..._insides.interruptions import raise_interruption
 from ..._util.clock import now as now
 from ...contract import TOMBSTONE_S
 from ...core.claim_state import DRIFT_SHARE
+from ...core.recovery import LOSS
 from ...errors import HoldfastError, Unavailable
 from ...model import CHECK, GONE, ClaimStatus, Signal, Turnstile
 from .cluster import JoinedCluster
-from .errors import EtcdLeaseExpired
+from .errors import EtcdLeaseExpired, PermissionDenied
 from .history import Witness, has_stray_claim, was_revoked
 from .queue import QueuedClaim, TurnstileKeys, quoted, slot_of
-from .replies import checked
-from .requests import EtcdRequest, KeyRange, created_at, delete, grant, keepalive, on_lease, txn
+from .replies import KeyValue, checked
+from .requests import EtcdRequest, KeyRange, created_at, delete, get, grant, keepalive, on_lease, txn
 
 T = TypeVar("T")
 Operation = Generator[Sequence[EtcdRequest], list[Any], T]
@@ -102,6 +103,11 @@ class EtcdLease:
         return [claim for claim in claims if claim.expired and claim.end < at]
 
 
+def _lease_in(grant_reply: Any, sent: float) -> EtcdLease:
+    granted = checked(grant_reply)
+    return EtcdLease(granted.id, granted.ttl_s, sent, granted.header.term)
+
+
 class LastWait(NamedTuple):
     """The status of a waiter when its queue was last read, and the watcher that the link had then."""
 
@@ -168,6 +174,7 @@ class LinkState:
         self._current: dict[float, EtcdLease] = {}
         self.vanished: set[EtcdLease] = set()
         """The etcd leases that have ended early. Nobody is admitted until they are explained."""
+        self._loss_marks: Sequence[KeyValue] = ()
         self._keys: dict[Turnstile, TurnstileKeys] = {}
         self.stop_watching: Callable[[OwnClaim], None] = lambda claim: None
         self.deliver: Callable[[Signal], None] = lambda signal: None
@@ -219,13 +226,28 @@ class LinkState:
             yield from self.extend([lease])
             if lease.id in self.leases:
                 return lease
-        granted = yield from self.grant(max(1, math.ceil(1.25 * ttl_s)))
+        # A new, forked or idle client may see no sign of a loss. But it needs an etcd lease for its first claim, and
+        # reads in the same round trip whether another client has left a mark.
+        sent = now()
+        read_mark = txn([], [get(self.keys_of(LOSS).claims, keys_only=True)], reads=True)
+        grant_reply, mark_reply = yield [grant(max(1, math.ceil(1.25 * ttl_s))), read_mark]
+        granted = _lease_in(grant_reply, sent)
+        self._heed_loss_mark(mark_reply)
         lease = self._current.get(ttl_s)  # another thread or task may have got a new one meanwhile
         if lease is None or lease.end - now() < ttl_s:
             granted.for_ttl_s = ttl_s
             lease = self._current[ttl_s] = granted
             self.leases[lease.id] = lease
         return lease
+
+    def _heed_loss_mark(self, reply: Any) -> None:
+        """Have the client find out about the pause, if ``reply`` shows a mark that is new to this link."""
+        if isinstance(reply, PermissionDenied):  # the role may use only certain locks
+            return
+        marks = checked(reply).responses[0].kvs
+        if marks and marks != self._loss_marks:
+            self.cluster.continuity.suspect()
+            self._loss_marks = marks  # only now, or another thread could be admitted before the suspicion
 
     def tombstone_lease(self) -> Operation[EtcdLease]:
         lease = self._current.get(_TOMBSTONE_LEASE_KEY)
@@ -237,8 +259,7 @@ class LinkState:
         """Create a new etcd lease. etcd may make it longer than ``length_s``."""
         sent = now()
         (reply,) = yield [grant(length_s)]
-        granted = checked(reply)
-        return EtcdLease(granted.id, granted.ttl_s, sent, granted.header.term)
+        return _lease_in(reply, sent)
 
     def extend(self, leases: Sequence[EtcdLease], reads: Sequence[EtcdRequest] = ()) -> Operation[list[Any]]:
         """Renew the etcd leases with one request. Send ``reads`` with it, and return their replies.

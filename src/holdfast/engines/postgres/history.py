@@ -70,6 +70,12 @@ def schema_in(state: list[bytes]) -> bytes:
     return schema
 
 
+def _start_in(life: bytes) -> bytes:
+    """Return the part of a life that says when the server was started."""
+    _, _, started = life.partition(b" ")
+    return started
+
+
 def _differ(new: bytes, last: bytes) -> bool:
     return bool(new and last) and new != last
 
@@ -138,8 +144,10 @@ class ServerHistory:
         # Clients share the time of a loss if they give it the same name, whichever sign of it each has seen.
         branch = (new.system, new.schema, new.timeline)
         if _is_replaced(new, last):
-            # A test suite does this, and then makes new clients. A client that is left over must not stop those.
-            self._lost("its database or schema was replaced", *branch, binds=False)
+            # A test suite drops its database on a running server, and then makes new clients. A client that is left
+            # over must not stop those. The system identifier would miss a new disk that was made from an image.
+            is_other_run = _start_in(life) != _start_in(self.life)
+            self._lost("its database or schema was replaced", *branch, binds=is_other_run)
         elif has_earlier_timeline and new.place != last.place:
             raise Unavailable(
                 f"PostgreSQL at {':'.join(new.place)} is a former primary, which {':'.join(last.place)} has "

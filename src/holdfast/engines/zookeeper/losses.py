@@ -14,15 +14,19 @@ from __future__ import annotations
 import math
 import zlib
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from ..._util.clock import now
 from ...continuity import Continuity, Loss
 from ...contract import Request
 from ...core.recovery import ENDED_KEPT_S
-from .links import ZooKeeperLinkBase
 from .requests import Create2, GetData, NoAuthError, NodeExistsError, NoNodeError, SetData
 from .state import Operation, SessionState
+
+
+class _Link(Protocol):
+    @property
+    def state(self) -> SessionState: ...
 
 
 class Notice(NamedTuple):
@@ -65,14 +69,34 @@ class ZooKeeperLossBoard:
             else:
                 yield from _post(state, "loss", b"%b %b" % (_digest(loss), loss.why.encode()[:200]))
                 continuity.date(loss, 0.0)
-        if posted is not None and (ended is None or ended.at_ms < posted.at_ms):  # no operator has ended its pause
-            why = posted.data.partition(b" ")[2].decode(errors="replace")
-            continuity.lost(why, _age_s(posted, server_ms), name=posted)
+        _heed(continuity, posted, ended, server_ms)
         self._heeded = notices
 
 
+def ask_for_loss(state: SessionState) -> Any:
+    """Build the request whose reply `join_pause` takes."""
+    return GetData(f"{state.space}/l/loss", None)
+
+
+def join_pause(state: SessionState, continuity: Continuity, loss_reply: Any) -> Operation[None]:
+    """Keep the pause that another client has posted. A client does this as it connects, before any claim."""
+    if _notice(state, loss_reply) is None:
+        return
+    posted, ended = yield from _read(state)
+    server_ms = yield from _read_clock(state)
+    if server_ms is not None:
+        _heed(continuity, posted, ended, server_ms)
+
+
+def _heed(continuity: Continuity, posted: Notice | None, ended: Notice | None, server_ms: int) -> None:
+    """Report the posted loss, unless an operator has ended its pause."""
+    if posted is not None and (ended is None or ended.at_ms < posted.at_ms):
+        why = posted.data.partition(b" ")[2].decode(errors="replace")
+        continuity.lost(why, _age_s(posted, server_ms), name=posted)
+
+
 def _request(op: str, operation: Callable[[SessionState], Operation[None]]) -> Request[None]:
-    def start(link: ZooKeeperLinkBase) -> Operation[None]:
+    def start(link: _Link) -> Operation[None]:
         return operation(link.state)
 
     return Request(op, start)
@@ -93,7 +117,7 @@ def _is_about(notice: Notice, loss: Loss, posted_at: float) -> bool:
 
 def _read(state: SessionState) -> Operation[tuple[Notice | None, Notice | None]]:
     """Return the notices of the last loss and of the last end."""
-    synced, loss, ended = yield [state.sync, *(GetData(f"{state.space}/l/{name}", None) for name in ("loss", "ended"))]
+    synced, loss, ended = yield [state.sync, ask_for_loss(state), GetData(f"{state.space}/l/ended", None)]
     state.checked(synced, wrote=False)
     return _notice(state, loss), _notice(state, ended)
 

@@ -19,6 +19,7 @@ from ..._util.contexts import BackgroundThread
 from ..._util.messages import get_logger
 from ...continuity import Continuity
 from ...errors import HoldfastError, Misuse, Unavailable
+from . import losses
 from .client import new_client
 from .connection import abandon, all_hosts_name_one_server, break_connection, shun_server
 from .errors import exceptions, refused
@@ -190,7 +191,12 @@ class ZooKeeperSession:
         """Check the server, create holdfast's parent znodes if needed, and report if claims may have been lost."""
         state = self.state
         cells = f"{state.space}/c"
-        confirmed, config, stat = yield [state.confirm, GetData("/zookeeper/config", None), Exists(cells, None)]
+        confirmed, config, stat, loss_notice = yield [
+            state.confirm,
+            GetData("/zookeeper/config", None),
+            Exists(cells, None),
+            losses.ask_for_loss(state),
+        ]
         state.check_confirmed(confirmed)
         _refuse_stray_server(client, config)
         if state.checked(stat, wrote=False) is None:
@@ -201,6 +207,7 @@ class ZooKeeperSession:
         self._check_server(client, life)
         self.continuity.saw(life)
         yield from self._look_for_a_restore(client.last_zxid, repr(life))
+        yield from losses.join_pause(state, self.continuity, loss_notice)
 
     def _check_server(self, client: Any, life: object) -> None:
         """Raise `Unavailable` if a remembered address has led to an ensemble with another ``life``."""

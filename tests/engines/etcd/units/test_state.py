@@ -8,14 +8,16 @@ import pytest
 
 from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.etcd import state
-from holdfast.engines.etcd.errors import RevisionMissing
+from holdfast.engines.etcd.errors import PermissionDenied, RevisionMissing
 from holdfast.engines.etcd.replies import KeyValue, LeaseResponse, RangeResponse, ResponseHeader, TxnResponse
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import CHECK, GONE, Signal, State
 from tests.support.etcd_rig import LOCK, PAIR, PARTY, TTL_S, Etcd, EtcdClient
 
 
-@pytest.mark.parametrize(("age_s", "labels", "end"), [(2, [], 110), (3, ["keepalive"], 113), (10, ["grant"], 120)])
+@pytest.mark.parametrize(
+    ("age_s", "labels", "end"), [(2, [], 110), (3, ["keepalive"], 113), (10, ["grant", "mark"], 120)]
+)
 def test_a_new_claim_gets_a_lease_with_its_whole_ttl_left_from_the_request(
     etcd: Etcd, me: EtcdClient, age_s: float, labels: list[str], end: float
 ) -> None:
@@ -126,7 +128,7 @@ def test_a_lease_without_a_witness_cannot_be_explained_and_others_stay(etcd: Etc
     lease = etcd.run(me.state.lease(TTL_S))
     etcd.revoke(lease.id)
     me.enter("a")
-    assert etcd.labels == ["write", "grant", "write"]
+    assert etcd.labels == ["write", "grant", "mark", "write"]
     assert me.continuity.pause()
     me.state.forget_lease(lease)
     me.enter("longer", ttl_s=80.0)
@@ -199,3 +201,11 @@ def test_the_cache_of_keys_is_bounded(me: EtcdClient, monkeypatch: pytest.Monkey
     for another, is_kept in [(PAIR, True), (PARTY, False)]:
         me.state.keys_of(another)
         assert (me.state.keys_of(LOCK) is first) == is_kept
+
+
+def test_no_claim_enters_before_the_mark_of_a_loss_is_read_or_forbidden(etcd: Etcd, me: EtcdClient) -> None:
+    etcd.on("mark", Unavailable("no leader"), PermissionDenied("not this key"))
+    with pytest.raises(Unavailable):
+        me.enter("a")
+    assert me.enter("a").state is State.ADMITTED
+    assert etcd.labels == ["grant", "mark", "write"]

@@ -136,7 +136,7 @@ def test_an_enter_reads_the_tail_of_the_queue_and_all_of_it_only_if_that_proves_
     other.enter("r", weight=0)
     etcd.before("read", lambda: other.leave("a"))
     assert me.enter("a")[:2] == (State.WAITING, etcd.claims[-1].created)
-    assert etcd.labels == ["grant", "write", "read", "write", "read"]
+    assert etcd.labels == ["grant", "mark", "write", "read", "write", "read"]
 
 
 @pytest.mark.parametrize(("error", "is_held"), [(Unavailable("refused"), True), (SILENCE, False)])
@@ -320,7 +320,7 @@ def test_a_renewal_without_news_keeps_the_witness_ahead_of_compaction(etcd: Etcd
     assert me.own("a").lease.witness == (me.own("a").key, etcd.header.revision)
 
 
-@pytest.mark.parametrize(("ttl_s", "labels"), [(8, ["read"]), (4, ["read", "grant", "write"])])
+@pytest.mark.parametrize(("ttl_s", "labels"), [(8, ["read"]), (4, ["read", "grant", "mark", "write"])])
 def test_a_claim_that_is_found_on_its_clients_lease_moves_only_if_that_is_too_long(
     etcd: Etcd, me: EtcdClient, ttl_s: float, labels: list[str]
 ) -> None:
