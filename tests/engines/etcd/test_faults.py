@@ -88,7 +88,7 @@ def test_many_claims_enter_and_leave_in_few_exchanges_on_one_lease(
     enters = [session.engine.enter(*pair, False) for pair in zip(turnstiles, claims, strict=True)]
     statuses = run(session.runtime.call_many(enters, 40.0))
     assert [status.state for status in statuses] == [State.ADMITTED] * 300
-    assert sum(asked) == 301  # one lease for all, and each claim once
+    assert sum(asked) == 302  # one lease for all, one read of the mark of a loss, and each claim once
     assert len(asked) <= 6
     leaves = [
         session.engine.leave(turnstile, claim.id, False) for turnstile, claim in zip(turnstiles, claims, strict=True)
