@@ -50,6 +50,8 @@ def test_a_queue_that_has_gone_back_lets_nobody_in() -> None:
         assert is_let_in(client)
         store._documents.update(backup)
         assert not is_let_in(client)
+        with connect(store) as newcomer:
+            assert not is_let_in(newcomer)
 
 
 def test_a_held_queue_that_is_missing_from_a_backup_lets_nobody_in() -> None:
@@ -68,7 +70,7 @@ def test_a_second_loss_is_noticed_like_the_first(monkeypatch: pytest.MonkeyPatch
     store, losses = MemoryStore(), list[str]()
     with connect(store) as client:
         client.ping()
-        monkeypatch.setattr(client._engine.continuity, "lost", losses.append)
+        monkeypatch.setattr(client._engine.continuity, "lost", lambda why, **_: losses.append(why))
         for name in "ab":
             store._documents.clear()
             client.lock(name).acquire().release()

@@ -166,7 +166,7 @@ class DocumentClient:
         self._clock = environment.clock
         self._random = environment.random
         self._namespace = namespace
-        self._documents = Documents(environment, inbox)
+        self._documents = Documents(environment, inbox, namespace)
         self.observed = ObservedQueues(environment, inbox, nudge)
         self._queues = QueueCache(self.observed.is_watched)
         self._prefix = f"queue.{space(namespace)}."
@@ -278,7 +278,7 @@ class DocumentClient:
         earlier_token = _progress(earlier)[0]
         later_token = _progress(later)[0]
         if 0 < later_token < earlier_token:
-            self._documents.continuity.lost("it has gone back to an earlier state")
+            self._documents.continuity.lost("it has gone back to an earlier state", binds=True)
             return
         queue = _queue_in(earlier)
         # Only a queue that has vanished with a live claim is suspect. An idle one may have been deleted by the backend

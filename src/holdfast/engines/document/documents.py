@@ -12,11 +12,13 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from ..._util.pauses import FULL, GrowingPause
 from ...continuity import Continuity
+from ...core.recovery import LOSS
 from ...errors import Misuse, OutcomeUnknown, Unavailable
 from ...model import Signal
 from .blocking_inbox import send
 from .contents import RECENT, Format, Known, from_text, to_text
 from .hand_over_locks import Conflict
+from .names import key_of
 from .requests import Deadline, Requests
 from .server_check import NO_CHECK, ServerCheck
 from .steps import LEAST_CALL_S, Sleep, Steps
@@ -137,7 +139,7 @@ def sleep(pause: Sleep) -> Steps[None]:
 class Documents:
     """One client's reads and updates of documents of any kind."""
 
-    def __init__(self, environment: Environment, inbox: str) -> None:
+    def __init__(self, environment: Environment, inbox: str, namespace: str = "") -> None:
         self.timing = Timing(environment.clock, environment.wall, environment.machine)
         self.continuity = environment.continuity or Continuity(environment.clock)
         self.floor = TokenFloor(environment.new_id, environment.wall, self.continuity, environment.server)
@@ -149,6 +151,7 @@ class Documents:
         self._clock = environment.clock
         self._random = environment.random
         self._inbox = inbox
+        self._loss_key = key_of("queue", namespace, LOSS.address)
         self._is_ready = False
 
     def prepare(self, until: Deadline, *, only_reads: bool = False) -> Steps[None]:
@@ -159,6 +162,10 @@ class Documents:
         if not self._is_ready:
             layout = yield from self.floor.read(functools.partial(self.ask, until), creates=not only_reads)
             yield from self.read_clock(until)
+            # With a rough time, a new client could not date the mark of a loss, and would wait long after the others.
+            can_join_pause = layout is not None and self.timing.is_exact
+            if can_join_pause and (yield from self.ask(until, "read", self._loss_key)) is not None:
+                self.continuity.suspect()
             if layout is not None or not only_reads:
                 self._is_ready = True
         elif self.timing.is_stale:

@@ -78,7 +78,9 @@ class TokenFloor:
         if not before:
             self._continuity.saw(None, max(0.0, self._wall() - created))
         elif is_other or floor < gone:
-            self._continuity.lost("it has lost its data, or has gone back to an earlier state")
+            # A test suite deletes documents, and then makes new clients. Only a restore is to stop those.
+            is_restored = is_other and created == before.get("created")
+            self._continuity.lost("it has lost its data, or has gone back to an earlier state", binds=is_restored)
         self.token = max(self.token, floor)
         self._fields = fields or before
         if self.gone == gone:

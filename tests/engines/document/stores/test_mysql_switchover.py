@@ -99,6 +99,8 @@ def test_only_a_switchover_that_provably_lost_nothing_holds_nobody_back(flaw: st
             pair.old.kill()
         eventually(is_on_new_primary)
         assert (client.lock("y").try_acquire() is None) == bool(flaw)
+        with holdfast.connect(pair.url(user)) as newcomer:
+            assert (newcomer.lock("z").try_acquire() is None) == bool(flaw)
 
 
 @pytest.mark.live

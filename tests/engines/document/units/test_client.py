@@ -86,6 +86,7 @@ def test_a_write_rests_on_the_cache_unless_that_is_probably_outdated_or_unfair(
     if "shared" in facts:
         other.enter("o")
     rig.takes_s = {"read": 0.001, "write": 0.25}
+    me.client._documents.requests.read_s = 0.001  # the reads of the start took no time, and have lowered the average
     me.enter("a")
     if "unanswered" in facts:
         rig.on(WRITE, OutcomeUnknown("reset"))

@@ -197,7 +197,7 @@ def test_a_backend_is_checked_once_and_not_by_a_reader() -> None:
     assert rig.keys("") == []
     rig.run(writer.prepare(rig.until()))
     assert rig.keys("") == [LAYOUT_KEY]
-    for passed_s, labels in [(0, ["read holdfast", "time"]), (0, []), (REFRESH_S, ["time"])]:
+    for passed_s, labels in [(0, ["read holdfast", "time", "read queue"]), (0, []), (REFRESH_S, ["time"])]:
         rig.now += passed_s
         rig.run(reader.prepare(rig.until(), only_reads=True))
         assert rig.labels == labels

@@ -56,7 +56,7 @@ class Primaries:
             last = self._last
             # Even semi-synchronous replication turns asynchronous after a timeout.
             if last is not None and last.server != primary.server and not self._has_all_writes(primary, timeout_s):
-                self._continuity.lost("another server has become the primary")
+                self._continuity.lost("another server has become the primary", binds=True)
             self._last = primary
             self.close()
 
