@@ -260,3 +260,23 @@ def test_a_sticky_lease_may_be_released_by_another_thread() -> None:
             assert again.is_held
 
     Api("sync").run(scenario)
+
+
+def test_a_client_closes_while_a_thread_waits_for_its_turn_in_another_client(sqlite_url: str) -> None:
+    def use() -> None:
+        with lock:
+            pass
+
+    with sync.connect(sqlite_url) as client, sync.connect(sqlite_url) as closing:
+        lock = client.lock("x", sticky=True)
+        waiter = threading.Thread(target=use)
+        with lock:
+            waiter.start()
+            (kept,) = client.session.sticky_leases._kept.values()
+            while not kept.queue:
+                waiter.join(0.01)
+            lease = closing.lock("y").acquire()
+            lease.on_lost(lambda: None)  # this makes `close` look at the leases of all threads
+            closing.close()
+        waiter.join()
+        assert not client.lock("y").holders()

@@ -82,7 +82,8 @@ class StickyUse:
     @property
     def on_lost(self) -> list[Callable[[], object]]:
         """The claim's callbacks. After this use, they are the next user's, and a new callback is dropped."""
-        return [] if self.why_over else self.claim_state.on_lost
+        # A closing client reads this from the leases of all threads, also of one that still waits for its turn.
+        return [] if self.why_over or not hasattr(self, "claim_state") else self.claim_state.on_lost
 
     def is_over(self, now: float) -> bool:
         return self.claim_state.is_over(now)
