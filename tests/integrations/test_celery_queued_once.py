@@ -8,7 +8,6 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from concurrent import futures
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +22,7 @@ from holdfast._runtime.threads import drive
 from holdfast.core.once import set_mark
 from holdfast.integrations import celery as integration
 from holdfast.integrations.celery import queued_once
+from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 
 hf = holdfast.connect("memory://test_celery_queued_once")
@@ -176,44 +176,33 @@ def task_with(client: Any, on_send: Callable[[str], object]) -> Any:
     return shop.register_task(type("Sent", (queued_once(client, "key", base=Sending),), {"name": "sent"}))
 
 
-SLOW_ENGINES = ["mysql", "mongodb", "consul", "dynamodb", "minio", "kubernetes"]
+def test_a_duplicate_during_a_send_neither_waits_nor_is_sent() -> None:
+    ids: list[str] = []
+    with holdfast.connect("memory://duplicate_during_a_send") as client:
+        duplicate = task_with(client, ids.append)
+        task_with(client, lambda _: ids.append(duplicate.apply_async().id)).apply_async(task_id="first")
+    assert ids == ["first"]
 
 
-@pytest.mark.parametrize("is_refused", [True, False])
 @pytest.mark.parametrize(
-    "server", ["sqlite", "redis", "postgres", *(pytest.param(name, marks=pytest.mark.slow) for name in SLOW_ENGINES)]
+    "server", ["sqlite", "redis", "postgres", "etcd", "mysql", "mongodb", "consul", "dynamodb", "minio", "kubernetes"]
 )
 @pytest.mark.live
-def test_a_duplicate_during_a_send_gets_a_task_that_was_sent(
-    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, server: str, is_refused: bool
+@pytest.mark.slow
+def test_a_task_counts_during_and_after_a_slow_send(
+    request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, server: str
 ) -> None:
-    monkeypatch.setattr(integration, "SENDING_S", 600.0)  # longer than any test
+    monkeypatch.setattr(integration, "SENDING_S", 5.0)
     url = request.getfixturevalue(f"{server}_url")
-    sent: list[str] = []
-    duplicates: list[futures.Future[Any]] = []
-    with futures.ThreadPoolExecutor() as pool, holdfast.connect(url) as sender, holdfast.connect(url) as other:
+    with holdfast.connect(url) as sender, holdfast.connect(url) as other:
 
-        def send_slowly(task_id: str) -> None:
-            duplicates.append(pool.submit(task_with(other, sent.append).apply_async, task_id="duplicate"))
-            futures.wait(duplicates, timeout=0.5)
-            if is_refused:
-                raise ConnectionRefusedError
-            sent.append(task_id)
+        def send_late_duplicate(first_id: str) -> None:
+            time.sleep(integration.SENDING_S + 3)
+            assert task_with(other, lambda _: None).apply_async().id == first_id
 
-        with contextlib.suppress(ConnectionRefusedError):
-            task_with(sender, send_slowly).apply_async(task_id="first")
+        first = task_with(sender, send_late_duplicate).apply_async()
         sender.close()
-        assert [duplicates[0].result(60).id] == sent
-        assert [task_with(other, sent.append).apply_async().id] == sent
-
-
-@pytest.mark.live
-def test_a_sent_task_counts_on_etcd(etcd_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(integration, "SENDING_S", 600.0)  # a duplicate that waited would outlast the test
-    sent: list[str] = []
-    with holdfast.connect(etcd_url) as client:
-        task = task_with(client, sent.append)
-        assert [task.apply_async().id] == [task.apply_async().id] == sent
+        send_late_duplicate(first.id)
 
 
 DYING_SENDER = """
@@ -231,11 +220,14 @@ sent.delay()
 
 
 @pytest.mark.live
-def test_a_sender_that_dies_before_it_has_sent_costs_no_later_task(redis_url: str) -> None:
-    assert subprocess.run([sys.executable, "-c", DYING_SENDER, redis_url], check=False).returncode == 9
+@pytest.mark.parametrize("server", ["redis", pytest.param("etcd", marks=pytest.mark.slow)])
+def test_a_sender_that_dies_before_it_has_sent_frees_its_key(request: pytest.FixtureRequest, server: str) -> None:
+    url = request.getfixturevalue(f"{server}_url")
+    assert subprocess.run([sys.executable, "-c", DYING_SENDER, url], check=False).returncode == 9
     sent: list[str] = []
-    with holdfast.connect(redis_url) as client:
-        assert [task_with(client, sent.append).apply_async().id] == sent
+    with holdfast.connect(url) as client:
+        task = task_with(client, sent.append)
+        eventually(lambda: [task.apply_async().id] == sent)
 
 
 def test_a_sent_task_counts_for_all_of_keep_s() -> None:

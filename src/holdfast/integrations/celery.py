@@ -6,8 +6,9 @@ import contextlib
 import functools
 import hashlib
 import inspect
+import threading
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from contextvars import ContextVar
 from datetime import timedelta
 from importlib import import_module
@@ -19,7 +20,6 @@ from .._runtime.blocks import Block
 from .._runtime.threads import drive
 from .._util.clock import in_seconds
 from .._util.messages import get_logger
-from .._util.pauses import GrowingPause
 from ..core.locks import options as lock_options
 from ..core.locks.names import call_namer, check_result
 from ..core.locks.options import LockOptions
@@ -267,9 +267,7 @@ _AWAITED = ("link", "link_error", "chain", "chord", "group_id", "reply_to")
 """The options of a retry or of a part of a workflow. Something waits for that very message, so it is always sent."""
 
 SENDING_S = 10.0
-"""How long a task's mark lasts until the broker has taken the task. Only then is the mark prolonged to ``keep_s``."""
-
-_SENDING_PAUSE = GrowingPause(0.002, 0.25)
+"""The TTL of a task's mark until the broker has the task, so that a sender that dies does not leave the key taken."""
 
 
 def queued_once(client: Client, name: str, *, keep_s: float | timedelta = 3600.0, base: Any = _celery.Task) -> Any:
@@ -277,7 +275,7 @@ def queued_once(client: Client, name: str, *, keep_s: float | timedelta = 3600.0
 
     ``{argument}`` in ``name`` is that argument's value, and each task has its own keys. For a duplicate, ``delay`` and
     ``apply_async`` return the ``AsyncResult`` of the waiting task. It stops counting when it starts or is revoked, if
-    its send fails, or after ``keep_s`` seconds. A duplicate that comes during the send waits for its outcome.
+    its send fails, or after ``keep_s`` seconds.
     """
     keep_s = in_seconds(keep_s)
     check_marks(client.capabilities, keep_s)
@@ -291,49 +289,59 @@ def queued_once(client: Client, name: str, *, keep_s: float | timedelta = 3600.0
         send = functools.partial(base.apply_async, self, args, kwargs, task_id)
         is_awaited = any(map(options.get, _AWAITED))
         try:
-            mark_name, mark = _mark(self, session, key, keep_s, task_id, waits=not is_awaited)
+            mark_name, mark = _mark(self, session, key, min(SENDING_S, keep_s), task_id)
         except Unavailable:
             if not is_awaited:
                 raise
             return send(**options)
         if isinstance(mark, ClaimView):  # that of a task that waits
-            if is_awaited or _is_sending(session, mark, keep_s):
+            if is_awaited:
                 return send(**options)
             return _freeing_on_revoke(self, self.AsyncResult(mark.payload.decode()), mark_name, mark.id)
         options["headers"] = {**(options.get("headers") or {}), _HEADER: [mark_name, mark]}
         try:
-            result = send(**options)
+            with _keeping_mark(session, mark_name, mark, keep_s):
+                return _freeing_on_revoke(self, send(**options), mark_name, mark)
         except BaseException:
             _free(self, mark_name, mark)
             raise
-        if _first_ttl_s(session, keep_s) < keep_s:
-            # The task is sent, so the caller must get no error. At worst, a duplicate is sent too.
-            with contextlib.suppress(HoldfastError):
-                drive(prolong_mark(session, mark_name, mark, keep_s))
-        return _freeing_on_revoke(self, result, mark_name, mark)
 
     return type("QueuedOnce", (base,), {"apply_async": apply_async, "_holdfast": (client, keep_s)})
 
 
-def _first_ttl_s(session: Session, keep_s: float) -> float:
-    """Return the TTL of a mark during its send. It is short only if duplicates can tell that from a prolonged one."""
-    differs_clearly = keep_s >= 3 * SENDING_S  # engines round times
-    shows_longer_ttl = session.engine.capabilities.engine != "etcd"  # which lists a claim with its first TTL at most
-    return SENDING_S if differs_clearly and shows_longer_ttl else keep_s
+@contextlib.contextmanager
+def _keeping_mark(session: Session, mark_name: str, mark_id: str, keep_s: float) -> Generator[None]:
+    """Renew a mark during a send, and prolong it to ``keep_s`` if the send succeeds.
 
-
-def _is_sending(session: Session, mark: ClaimView, keep_s: float) -> bool:
-    """Return whether ``mark`` still has its short first TTL, so that its task may never reach the broker."""
-    return _first_ttl_s(session, keep_s) < keep_s and mark.age_s + mark.remaining_s < 2 * SENDING_S
-
-
-def _mark(
-    task: Any, session: Session, key: str, keep_s: float, task_id: str, *, waits: bool
-) -> tuple[str, str | ClaimView]:
-    """Set the mark of ``task`` for ``key``. Return its name, and its id or else the mark of another task.
-
-    If that task is being sent and the caller ``waits``, try again for up to `SENDING_S`.
+    The mark is not held as a lease, because a worker may remove it before the send returns, which is no loss.
     """
+    if keep_s <= SENDING_S:
+        yield
+        return
+    has_ended = threading.Event()
+
+    def prolong(ttl_s: float) -> None:
+        with contextlib.suppress(HoldfastError):  # at worst, a duplicate is sent too
+            drive(prolong_mark(session, mark_name, mark_id, ttl_s))
+
+    def renew() -> None:
+        while not has_ended.wait(SENDING_S / 3):
+            prolong(SENDING_S)
+
+    renewer = threading.Thread(target=renew, name="holdfast-sending", daemon=True)
+    with contextlib.suppress(RuntimeError):  # Python starts no thread while it exits
+        renewer.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+    if renewer.is_alive():
+        renewer.join()  # a renewal that arrived last would shorten the mark again
+    prolong(keep_s)
+
+
+def _mark(task: Any, session: Session, key: str, keep_s: float, task_id: str) -> tuple[str, str | ClaimView]:
+    """Set the mark of ``task`` for ``key``. Return its name, and its id or else the mark of the task that waits."""
     # Earlier releases left out the task's name, and their messages may still wait.
     former_name = check_name(QUEUED + key)
     for found in drive(session.call(session.engine.look(Turnstile(MARK, former_name, 1)))).admitted:
@@ -342,18 +350,10 @@ def _mark(
     mark_name = f"queued({task.name}):{key}"
     if len(mark_name.encode()) > MAX_NAME_BYTES:
         mark_name = f"queued#{hashlib.sha256(mark_name.encode()).hexdigest()}"
-    try_to_set = functools.partial(set_mark, session, mark_name, _first_ttl_s(session, keep_s), task_id.encode())
-    mark = drive(try_to_set())
+    mark = drive(set_mark(session, mark_name, keep_s, task_id.encode()))
     if isinstance(mark, ClaimView) and _is_void(task, session, mark):
         drive(remove_mark(session, mark_name, mark.id))
-        mark = drive(try_to_set())
-    runtime = session.runtime
-    give_up_at = runtime.now() + (SENDING_S if waits else 0.0)
-    pauses = 0
-    while isinstance(mark, ClaimView) and _is_sending(session, mark, keep_s) and runtime.now() < give_up_at:
-        drive(runtime.sleep(_SENDING_PAUSE.plain_s(pauses)))
-        pauses += 1
-        mark = drive(try_to_set())
+        mark = drive(set_mark(session, mark_name, keep_s, task_id.encode()))
     return mark_name, mark
 
 
