@@ -23,6 +23,7 @@ from typing import Any, Protocol
 
 from ._util.autocommit import has_committed
 from ._util.lua_files import LuaArgument, LuaKey, read_lua
+from ._util.stored_tokens import note_token
 from ._util.unawaited import log, must_await
 from ._util.wrappers import class_names, unwrapped
 from .errors import Misuse, StaleToken, shown
@@ -155,6 +156,7 @@ def row(
     key = dict(key)
     driver = _AsyncpgConnection(cursor) if is_asyncpg else _Pep249Cursor(cursor, mark)
     update, parameters = sql(table, key, number, column=column, mark=driver.placeholder)
+    note_token(cursor if is_asyncpg else getattr(cursor, "connection", None), table, number)
     sent = driver.execute(update, parameters)
     is_awaited = inspect.isawaitable(sent)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -429,3 +430,45 @@ def test_a_session_remembers_the_tokens_of_its_latest_rows(engine: Engine, monke
             session.add(Parcel(fence=token))
             session.commit()
         assert [*own_tokens.tokens_of(session).of_rows.values()] == [11, 12]
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("has_new_lease", [True, False])
+@pytest.mark.parametrize("is_released", [True, False])
+def test_a_change_in_a_savepoint_is_judged_at_the_commit(
+    postgres_url: str, is_released: bool, has_new_lease: bool
+) -> None:
+    engine = create_engine("postgresql+psycopg://" + postgres_url.partition("://")[2].partition("?")[0])
+    Base.metadata.create_all(engine)
+    try:
+        with Session(engine) as session:
+            session.add(invoice := Invoice(id=1, paid=100, fence=6))
+            session.commit()
+            with Session(engine) as other, other.begin():
+                other.get_one(Invoice, 1).fence = 7
+            with nullcontext() if has_new_lease else pytest.raises(StaleToken), session.begin():
+                savepoint = session.begin_nested()
+                invoice.paid = 0
+                if is_released:
+                    savepoint.commit()
+                if has_new_lease:
+                    invoice.fence = 8
+        assert stored(engine) == [(0, 8) if has_new_lease else (100, 7)]
+    finally:
+        Base.metadata.drop_all(engine)
+        engine.dispose()
+
+
+@pytest.mark.parametrize("is_flushed", [True, False])
+def test_a_savepoint_of_sqlite_commits_no_late_write(engine: Engine, is_flushed: bool) -> None:
+    with Session(engine) as session:
+        invoice = session.get_one(Invoice, 1)
+        invoice.fence = 6
+        session.rollback()
+        savepoint = session.begin_nested()
+        invoice.paid = 0
+        if is_flushed:
+            session.flush()
+        with pytest.raises(StaleToken):
+            savepoint.commit()
+    assert stored(engine)[0] == (100, 7)

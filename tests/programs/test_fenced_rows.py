@@ -9,7 +9,7 @@ from sqlalchemy import create_engine, orm, select, text, update
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
-from holdfast import StaleToken
+from holdfast import StaleToken, fence
 
 pytestmark = pytest.mark.since("0.1.0")
 accepted_by_releases = pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0")
@@ -56,6 +56,7 @@ def session(engine):
 
 def pay_as_second_holder(engine):
     with engine.begin() as connection:
+        fence.row(connection.connection.cursor(), "invoice", {"id": 1}, SECOND, mark="?")
         connection.execute(text(f"UPDATE invoice SET state = 'paid', fence = {SECOND}"))
 
 
@@ -168,7 +169,18 @@ def test_a_token_that_a_refresh_has_discarded_is_stored_with_the_next_change(ses
     assert stored(session.bind) == ("paid", SECOND)
 
 
-@pytest.mark.parametrize("steps", ["token change", "change query token", "statement change", "change statement"])
+@pytest.mark.parametrize(
+    "steps",
+    [
+        "token change",
+        "change query token",
+        "statement change",
+        "change statement",
+        "cursor change",
+        "connection change",
+        "change savepoint token",
+    ],
+)
 def test_a_long_lived_session_writes_under_its_next_lease(session, model, steps):
     from holdfast.integrations.sqlalchemy import execute_fenced
 
@@ -178,6 +190,9 @@ def test_a_long_lived_session_writes_under_its_next_lease(session, model, steps)
         "change": lambda: setattr(invoice, "state", "refunding"),
         "query": lambda: session.scalars(select(model)).all(),
         "statement": lambda: execute_fenced(session, update(model).filter_by(id=1), THIRD),
+        "connection": lambda: execute_fenced(session.connection(), update(model).filter_by(id=1), THIRD),
+        "cursor": lambda: fence.row(session.connection().connection.cursor(), "invoice", {"id": 1}, THIRD, mark="?"),
+        "savepoint": lambda: session.begin_nested().commit(),
     }
     for step in steps.split():
         actions[step]()

@@ -13,6 +13,7 @@ from sqlalchemy import ColumnElement, Connection, event, select
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction
 
 from ..._util.autocommit import has_committed
+from ..._util.stored_tokens import StoredTokens
 from ..._util.unawaited import log
 from ...errors import StaleToken
 from .own_tokens import NO_TOKEN, own_token, remember, tokens_of
@@ -30,6 +31,14 @@ class LateWrite(NamedTuple):
 # Kept for each transaction and savepoint, so that a rollback takes its changes out of the judgement.
 _late_writes: WeakKeyDictionary[SessionTransaction, list[LateWrite]] = WeakKeyDictionary()
 _committing: WeakSet[SessionTransaction] = WeakSet()
+_releasing: WeakSet[SessionTransaction] = WeakSet()
+_stored_tokens: WeakKeyDictionary[SessionTransaction, StoredTokens] = WeakKeyDictionary()
+
+
+@event.listens_for(Session, "after_begin")
+def _watch_connection(session: Session, transaction: SessionTransaction, connection: Connection) -> None:
+    if not transaction.nested:
+        _stored_tokens.setdefault(transaction, StoredTokens()).watch(connection.connection.driver_connection)
 
 
 def require_token(session: Session, write: LateWrite) -> None:
@@ -40,9 +49,15 @@ def require_token(session: Session, write: LateWrite) -> None:
     transaction = _innermost_transaction(session)
     connection = write.connection
     commits_unseen = session.bind is connection or has_committed(connection.connection.driver_connection)
+    if transaction in _releasing and _may_commit_at_release(write):
+        commits_unseen = True
     if transaction is None or transaction in _committing or commits_unseen:
         _judge(session, write)
-        return
+    else:
+        _defer(session, transaction, write)
+
+
+def _defer(session: Session, transaction: SessionTransaction, write: LateWrite) -> None:
     writes = _late_writes.setdefault(transaction, [])
     # One write without a token is enough for the warning, and a batch job may have millions.
     if not writes or own_token(write.state, session) != NO_TOKEN:
@@ -51,14 +66,31 @@ def require_token(session: Session, write: LateWrite) -> None:
 
 @event.listens_for(Session, "before_commit")
 def _judge_flushed_changes(session: Session) -> None:
-    # The event does not say whether a savepoint ends or the whole transaction, so all levels are judged.
     transaction = _innermost_transaction(session)
-    if transaction is not None:
-        _committing.add(transaction)  # the commit's own flush comes after this event
+    # The event does not say which level ends. A second one for the same savepoint shows that an outer level does.
+    if transaction is not None and transaction.nested and transaction not in _releasing:
+        _releasing.add(transaction)
+        for write in filter(_may_commit_at_release, _late_writes.get(transaction, [])):
+            _judge(session, write)
+        return
     while transaction is not None:
+        _committing.add(transaction)  # the commit's own flush comes after this event
         for write in _late_writes.get(transaction, []):
             _judge(session, write)
         transaction = transaction.parent
+
+
+@event.listens_for(Session, "after_commit", insert=True)  # another listener may raise
+def _pass_changes_to_parent(session: Session) -> None:
+    savepoint = session.get_nested_transaction()
+    if savepoint is not None and savepoint.parent is not None and savepoint in _late_writes:
+        for write in _late_writes.pop(savepoint):
+            _defer(session, savepoint.parent, write)
+
+
+def _may_commit_at_release(write: LateWrite) -> bool:
+    """Return whether releasing a savepoint may commit ``write``. sqlite3 sends no BEGIN before a savepoint."""
+    return write.connection.dialect.name == "sqlite"
 
 
 def _innermost_transaction(session: Session) -> SessionTransaction | None:
@@ -83,9 +115,12 @@ def _judge(session: Session, write: LateWrite) -> None:
 
 
 def _token_of_statement(session: Session, write: LateWrite) -> int:
-    """Return the token of the session's last `execute_fenced` if the row has that token, or else `NO_TOKEN`."""
+    """Return the token of the session's last `execute_fenced` or `fence.row` if the row has it, or else `NO_TOKEN`."""
     fence = write.state.mapper.columns["fence"]
     token = tokens_of(session).of_statements.get(fence.table, NO_TOKEN)
+    transaction = session.get_transaction()
+    if transaction is not None and transaction in _stored_tokens:
+        token = max(token, _stored_tokens[transaction].by_table.get(fence.table.name.lower(), NO_TOKEN))
     stored = write.needed_token
     if token > stored:  # the statement may have run after the flush
         stored = write.connection.scalar(select(fence).where(*write.where))

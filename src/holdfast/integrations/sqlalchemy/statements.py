@@ -9,6 +9,7 @@ from sqlalchemy import ColumnElement, Connection, CursorResult, Delete, Update, 
 from sqlalchemy.orm import Session, scoped_session
 
 from ..._util.autocommit import has_committed
+from ..._util.stored_tokens import note_token
 from ..._util.unawaited import must_await
 from ..._util.wrappers import class_names, unwrapped
 from ...errors import Misuse, StaleToken
@@ -119,4 +120,6 @@ def _execute(
         )
     if isinstance(connection, Session):
         tokens_of(connection).of_statements[fence.table] = number
+    elif isinstance(cast(object, connection), Connection):
+        note_token(connection.connection.driver_connection, fence.table.name, number)
     return cast("CursorResult[Any]", done)
