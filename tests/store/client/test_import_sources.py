@@ -110,6 +110,16 @@ def test_a_restarted_server_is_recognized_under_another_spelling(move: Move) -> 
     assert move.run(f"redis://localhost:{move.servers[0].port}/0", "--delete") == 98
 
 
+def test_a_key_keeps_its_source_if_it_changes_soon_after_an_applications_write(move: Move) -> None:
+    move.store.set("a1", b"of the application")
+    move.run(move.urls[0], "--replace")
+    move.shards[0].set("a1", b"changed")
+    assert [move.run(url) for url in move.urls] == [100, 200]
+    move.shards[0].delete("a1")
+    assert move.run(move.urls[1], "--delete") == 200
+    assert move.run(move.urls[0], "--delete") == 199
+
+
 def test_keys_whose_source_is_forgotten_are_deleted_only_on_request(
     move: Move, monkeypatch: pytest.MonkeyPatch
 ) -> None:

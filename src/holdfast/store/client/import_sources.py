@@ -69,20 +69,25 @@ class ImportSources:
         return self.origin(stamp) in self._deleted
 
     def look_up(self, stamps: Iterable[WriteStamp]) -> Operation[None]:
-        tags = {tag_of(stamp) for stamp in stamps if stamp.is_copy}
-        yield from self._read([tag for tag in tags if tag.digits in FROM_SERVER and tag not in self._known])
+        yield from self._read({tag_of(stamp) for stamp in stamps if stamp.is_copy})
 
     def record(self) -> Operation[ImportTag]:
         while self._tag is None:
             tag = ImportTag(secrets.choice(FROM_SERVER), secrets.randbelow(COPY_WRITERS))
-            yield from self._read([tag])
-            if self._known[tag] is None:
-                yield from self._ask_nodes([KeepBookmark(tag.bookmark, self._own.pack(), REMEMBERED_MS)])
-                self._known[tag] = self._own
+            if (yield from self.claim(tag)):
                 self._tag = tag
         return self._tag
 
-    def _read(self, tags: list[ImportTag]) -> Operation[None]:
+    def claim(self, tag: ImportTag) -> Operation[bool]:
+        yield from self._read([tag])
+        if not tag.can_have_bookmark or self._known[tag] is not None:
+            return False
+        yield from self._ask_nodes([KeepBookmark(tag.bookmark, self._own.pack(), REMEMBERED_MS)])
+        self._known[tag] = self._own
+        return True
+
+    def _read(self, wanted: Iterable[ImportTag]) -> Operation[None]:
+        tags = [tag for tag in wanted if tag.can_have_bookmark and tag not in self._known]
         if not tags:
             return
         answers = yield from self._ask_nodes([ReadBookmark(tag.bookmark) for tag in tags])

@@ -8,7 +8,7 @@ they form the `ImportTag`, which travels with each replica, and means nothing to
 | `UNRECORDED` | a release that records no sources |
 | `RESTORED` | a file, or a call of ``restore`` |
 | `FROM_SERVER` | one run of an import from Redis. The nodes keep its `SourceIdentity` in a bookmark |
-| any other | an unknown source: the counter had to follow that of a recent write |
+| any other | an import whose counter had to follow that of a recent write. Without a bookmark, it is unknown |
 """
 
 from __future__ import annotations
@@ -35,6 +35,10 @@ class ImportTag(NamedTuple):
 
     digits: int
     writer: int
+
+    @property
+    def can_have_bookmark(self) -> bool:
+        return self.digits not in (UNRECORDED, RESTORED)
 
     @property
     def bookmark(self) -> str:

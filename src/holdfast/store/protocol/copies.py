@@ -16,7 +16,7 @@ from typing import NamedTuple, Protocol
 from ...errors import OutcomeUnknown
 from ..data.record import NONE, Record, RecordKey, WriteStamp, copy_writer, highest_stamp, newest_of
 from ..data.requests import Operation
-from ..data.sources import RESTORED, TAG_DIGITS, ImportTag
+from ..data.sources import RESTORED, TAG_DIGITS, ImportTag, tag_of
 from .operation_run import OperationRun
 
 # The outcomes of importing a key.
@@ -39,6 +39,10 @@ class CopySource(Protocol):
 
     def record(self) -> Operation[ImportTag]:
         """Record the source on the nodes unless that is done, and return the tag for its values."""
+        ...
+
+    def claim(self, tag: ImportTag) -> Operation[bool]:
+        """Record the source under this tag if the tag is free, and return whether it was."""
         ...
 
     def look_up(self, stamps: Iterable[WriteStamp]) -> Operation[None]:
@@ -94,6 +98,8 @@ def copy_in(
                 tag = yield from source.record()
             sent.append(index)
             stamp = _stamp_above(highest_stamp(present.values()), tag, now_ms, replace=rules.replace)
+            if source is not None and not rules.dry and tag_of(stamp) != tag:
+                yield from source.claim(tag_of(stamp))
             records.append((key, Record(stamp, value, now_ms if value is None else expires_ms)))
         elif any(record.stamp != newest.stamp for record in present.values()):
             # The replicas differ, so the newest record is written back.
