@@ -361,6 +361,12 @@ class SharedRedisConnection(WholeReads):
             self.transport.close()
             self._close_timer = in_empty_context(self._loop.call_later, CLOSE_S, self._cut_off, math.inf)
 
+    def abort(self) -> None:
+        """Close the connection without waiting for the server. What the socket does not take at once is dropped."""
+        if not self.closed:
+            self.close()
+            self.transport.abort()
+
     def _cut_off(self, unsent_before: float) -> None:
         """End a close that hangs. asyncio waits until all is written, and with TLS for the server's farewell too."""
         unsent = self.unsent_bytes()

@@ -59,6 +59,7 @@ class AsyncRunningStore(StoreClientState):
         finally:
             if os.getpid() == pid:  # a forked child must leave the parent's sockets alone
                 if self._subscribers is not None:
+                    self._subscribers.abort()
                     await self._subscribers.close()
                 await self.link.disconnect()
 

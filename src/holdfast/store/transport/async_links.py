@@ -252,10 +252,11 @@ class AsyncStoreLink:
         self.close_files()
 
     async def disconnect(self) -> None:
-        """Close the connections to Redis. A later request opens new ones."""
+        """Close the connections to Redis, without waiting for a server. A later request opens new ones."""
         redis = self._redis
         if redis is not None and not self._closed:
             self._redis = None
+            redis.abort()
             await redis.close()
 
     def close_files(self) -> None:

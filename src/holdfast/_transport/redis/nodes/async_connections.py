@@ -181,6 +181,11 @@ class AsyncNodeConnections(Generic[K]):
         if refusal is not None:
             raise refusal
 
+    def abort(self) -> None:
+        """Cut the open connections, so that `close` does not wait for their servers."""
+        for opened in self._open.values():
+            opened.connection.abort()
+
     async def close(self) -> None:
         connecting = list(self.connecting.values())
         for task in connecting:

@@ -174,6 +174,12 @@ class AsyncNodeSubscribers(Generic[K]):
         for subscriber in self._subscribers.values():
             subscriber.stop()
 
+    def abort(self) -> None:
+        """Cut the open connections, so that `close` does not wait for their servers."""
+        for subscriber in self._subscribers.values():
+            if subscriber.connection is not None:
+                subscriber.connection.abort()
+
     async def close(self) -> None:
         self.cancel()
         for subscriber in list(self._subscribers.values()):
