@@ -76,7 +76,7 @@ def run(scene: Scene) -> Result:
     return result
 
 
-def _plan_of(scene: Scene) -> Plan:
+def plan_of(scene: Scene) -> Plan:
     """Return a plan without faults, with a host for each client and two for the stuck and the slow holder."""
     hosts = max(len(stream.shares) for stream in scene.streams) + 2
     return Plan(
@@ -90,7 +90,7 @@ def _plan_of(scene: Scene) -> Plan:
 class _Run:
     def __init__(self, scene: Scene) -> None:
         self._scene = scene
-        self._environment = environment = Environment(_plan_of(scene), one_connection=False)
+        self._environment = environment = Environment(plan_of(scene), one_connection=False)
         self._scheduler = environment.scheduler
         self._server = Server(environment)
         self._hosts = [Host(environment, self._server, *numbered) for numbered in enumerate(environment.host_clocks)]

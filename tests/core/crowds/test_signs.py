@@ -93,3 +93,20 @@ def test_a_recent_cancellation_stands_for_a_timeout_but_is_no_overload(waited_s,
     signs.note_cancellation(START_S, waited_s)
     signs.set_most_waiters(START_S + at, NEVER_S, room=1)
     assert (signs.most_waiters, signs.until) == (longest, -NEVER_S)
+
+
+@pytest.mark.parametrize(
+    ("look_s", "answers_s", "longest"),
+    [
+        pytest.param(0, [], 201, id="nothing is known"),
+        pytest.param(1 / 32, [], 33, id="no write gets through"),
+        pytest.param(1 / 64, [1 / 32] * 8, 65, id="writes wait for each other"),
+        pytest.param(3, [1 / 64], 65, id="a look has stalled"),
+    ],
+)
+def test_each_trip_of_a_hand_over_counts_like_the_quickest_request(look_s, answers_s, longest):
+    signs = overload.Overload(500, hand_over_trips=4)
+    signs.look_s = look_s
+    signs.round_trips_s.extend(answers_s)
+    signs.set_most_waiters(START_S, 4, room=1)
+    assert signs.most_waiters == longest

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 from ...model import NEVER_S, ClaimView
 
-HAND_OVER_S = 0.005
-"""A hand-over is taken to last this long, or one round trip if that is longer."""
+LEAST_TRIP_S = 0.005
+"""Each round trip of a hand-over is taken to last at least this long, with the work at its two ends."""
 
 SHORT_QUEUE = 24
 """No timeout makes a queue of this length count as long."""
@@ -35,10 +35,13 @@ _PLACE_ID = re.compile(r"(?P<client>.*)\.[0-9a-f]*1[0-9a-f]{8}")
 class Overload:
     """Until when one lock has more callers than the engine should see."""
 
-    def __init__(self, long_queue: int) -> None:
+    def __init__(self, long_queue: int, hand_over_trips: int = 1) -> None:
         self._long_queue = long_queue
+        self.hand_over_trips = hand_over_trips
         self.most_waiters = float(long_queue)
-        self.round_trips_s = deque([0.0], maxlen=ROUND_TRIPS)
+        self.round_trips_s: deque[float] = deque(maxlen=ROUND_TRIPS)
+        self.look_s = 0.0
+        """How long a look at the queue takes."""
         self.until = -NEVER_S
         self.cancelled_after_s = NEVER_S
         self._cancelled_at = -NEVER_S
@@ -52,11 +55,19 @@ class Overload:
         """Set the limit by the newest caller's timeout. ``room`` of its kind can hold together, for ``held_s``."""
         if now < self._cancelled_at + LASTS_S:
             timeout_s = min(timeout_s, max(self.cancelled_after_s, LEAST_CANCELLED_S))
-        round_trip_s = min(self.round_trips_s.copy())  # a copy, since other threads change it
-        hand_over_s = max(HAND_OVER_S, round_trip_s, held_s)
+        hand_over_s = max(self.hand_over_s(), held_s)
         # In a longer queue each claim would be admitted just after its caller has left, and nobody would be served.
         served_in_time = room * (1 + timeout_s / hand_over_s)
         self.most_waiters = min(self._long_queue, max(SHORT_QUEUE, served_in_time))
+
+    def hand_over_s(self) -> float:
+        """Return about how long the engine needs to pass the lock on."""
+        round_trips_s = self.round_trips_s.copy()  # other threads change it
+        answer_s = min(round_trips_s) if len(round_trips_s) == ROUND_TRIPS else 0.0
+        # The answers may have waited for other writes, and the last look may be from a stall. A multiple of either
+        # alone would make an ordinary queue count as long.
+        bare_trip_s = max(LEAST_TRIP_S, min([self.look_s, *round_trips_s]))
+        return max(answer_s, self.hand_over_trips * bare_trip_s)
 
     def note_length(self, now: float, length: int) -> None:
         """Take in how long the queue would be if each caller had a claim."""
