@@ -117,12 +117,12 @@ class Capabilities:
     # The next fields only steer a connected client. An earlier release would refuse a pickle that has them.
     long_queue: int = local_field(64)
     """About how many waiters in one queue halve the rate of its hand-overs. Further callers wait in their process."""
-    hand_over_trips: int = local_field(1)
-    """About how many round trips a hand-over takes, if clients carry it out by writes that can conflict."""
     connections: int | None = local_field(None)
     """How many requests of one client the engine carries at a time, if that is few."""
     shows_all_claims: bool = local_field(True)
     """Whether a lease is certainly lost if a look at its lock does not show it."""
+    hand_over_trips: int = local_field(1)
+    """About how many round trips a hand-over takes, if clients carry it out by writes that can conflict."""
 
 
 with_all_features = partial(Capabilities, fair=True, weighted=True, signals=True, cells=True, groups=True)

@@ -73,25 +73,35 @@ def postgres_url():
     return urlsplit(url)._replace(path=f"/{database}").geturl()
 
 
-SERVE_CONSUL = """
-import pathlib, sys
-from holdfast.lab.servers.consul import ConsulServer
+SERVE = """
+import pathlib, pkgutil, sys
 
-with ConsulServer(pathlib.Path(sys.argv[1])) as server:
+with pkgutil.resolve_name(sys.argv[1])(pathlib.Path(sys.argv[2])) as server:
     print(server.url, flush=True)
     sys.stdin.read()
 """
 
 
-@pytest.fixture
-def consul_url(tmp_path_factory):
-    """An empty Consul. Few programs need one, so a process with today's code starts it for each."""
-    command = [sys.executable, "-c", SERVE_CONSUL, str(tmp_path_factory.mktemp("consul"))]
+def _serve(server_class, folder):
+    """Yield the URL of a server that few programs need. A process with today's code starts it for each."""
+    command = [sys.executable, "-c", SERVE, f"holdfast.lab.servers.{server_class}", str(folder)]
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "src")}
     with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
         url = server.stdout.readline().strip()
-        assert url, "Consul did not start"
+        assert url, f"{server_class} did not start"
         yield url
+
+
+@pytest.fixture
+def consul_url(tmp_path_factory):
+    """An empty Consul."""
+    yield from _serve("consul:ConsulServer", tmp_path_factory.mktemp("consul"))
+
+
+@pytest.fixture
+def mongodb_url(tmp_path_factory):
+    """An empty MongoDB."""
+    yield from _serve("mongodb:MongoServer", tmp_path_factory.mktemp("mongodb"))
 
 
 if __name__ == "__main__":

@@ -510,3 +510,21 @@ def test_an_event_loop_that_ends_amid_a_crowd_leaves_no_claim(long_queue, queued
         asyncio.run(join(40, queued))
         assert holder.lock("x").waiters() == []
     asyncio.run(client.aclose())
+
+
+def test_newcomers_learn_of_an_outage_after_two_seconds_however_costly_checks_are():
+    async def scenario(server, client):
+        server.engine.capabilities = dataclasses.replace(server.engine.capabilities, hand_over_trips=1000)
+        async with server.connect() as other, other.lock("x", ttl_s=600):
+            waits = start(lambda _: client.lock("x", ttl_s=600).acquire(), 2 * LONG_QUEUE)
+            await asyncio.sleep(1)
+            server.hangs = 1000
+            # Whoever comes before the first unanswered check counts as queued, and waits on.
+            waits += start(lambda _: client.lock("x", ttl_s=600).acquire(), 1)
+            await asyncio.sleep(2)
+            with pytest.raises(Unavailable):
+                await asyncio.wait_for(client.lock("x", ttl_s=600).acquire(), PATIENCE_S + 2)
+            server.hangs = 0
+            await cancel(waits)
+
+    run(scenario)
