@@ -103,3 +103,19 @@ def test_with_recovery_s_a_new_client_waits_on_a_young_store(recovery_s: float, 
         first.ping()
         second._engine.continuity.recovery_s = recovery_s
         assert is_let_in(second) is not is_young
+
+
+@pytest.mark.parametrize("is_exact", [True, False])
+def test_a_restore_binds_others_only_if_they_can_date_it(is_exact: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    if not is_exact:
+        monkeypatch.setattr(MemoryStore, "time", lambda self, timeout_s: None)
+    store = MemoryStore()
+    reports: list[bool] = []
+    with connect(store) as client:
+        assert is_let_in(client)
+        backup = dict(store._documents)
+        assert is_let_in(client)
+        store._documents.update(backup)
+        monkeypatch.setattr(client._engine.continuity, "lost", lambda why, binds: reports.append(binds))
+        is_let_in(client)
+    assert set(reports) == {is_exact}

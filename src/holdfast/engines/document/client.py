@@ -278,7 +278,9 @@ class DocumentClient:
         earlier_token = _progress(earlier)[0]
         later_token = _progress(later)[0]
         if 0 < later_token < earlier_token:
-            self._documents.continuity.lost("it has gone back to an earlier state", binds=True)
+            self._documents.continuity.lost(
+                "it has gone back to an earlier state", binds=self._documents.timing.is_exact
+            )
             return
         queue = _queue_in(earlier)
         # Only a queue that has vanished with a live claim is suspect. An idle one may have been deleted by the backend

@@ -142,7 +142,13 @@ class Documents:
     def __init__(self, environment: Environment, inbox: str, namespace: str = "") -> None:
         self.timing = Timing(environment.clock, environment.wall, environment.machine)
         self.continuity = environment.continuity or Continuity(environment.clock)
-        self.floor = TokenFloor(environment.new_id, environment.wall, self.continuity, environment.server)
+        self.floor = TokenFloor(
+            environment.new_id,
+            environment.wall,
+            self.continuity,
+            environment.server,
+            has_exact_time=lambda: self.timing.is_exact,
+        )
         self.requests = Requests(
             environment.clock, environment.random, environment.write_every_s, environment.note_progress
         )

@@ -34,6 +34,8 @@ class TokenFloor:
         wall: Callable[[], float],
         continuity: Continuity,
         server: ServerCheck = NO_CHECK,
+        *,
+        has_exact_time: Callable[[], bool] = lambda: False,
     ) -> None:
         self.token = 0
         self.gone = 0
@@ -41,6 +43,7 @@ class TokenFloor:
         self.server = server
         self._new_id = new_id
         self._wall = wall
+        self._has_exact_time = has_exact_time
         self._continuity = continuity
         self._fields: dict[str, Any] = {}
 
@@ -80,7 +83,9 @@ class TokenFloor:
         elif is_other or floor < gone:
             # A test suite deletes documents, and then makes new clients. Only a restore is to stop those.
             is_restored = is_other and created == before.get("created")
-            self._continuity.lost("it has lost its data, or has gone back to an earlier state", binds=is_restored)
+            # With a rough time, each client would take the others' marks for new losses, and pause again.
+            binds = is_restored and self._has_exact_time()
+            self._continuity.lost("it has lost its data, or has gone back to an earlier state", binds=binds)
         self.token = max(self.token, floor)
         self._fields = fields or before
         if self.gone == gone:
