@@ -143,6 +143,12 @@ def test_accepting_holds_for_later_runs_but_not_for_later_lists(fleet: Fleet) ->
     assert fleet.member().run().status == "incomplete"
 
 
+def test_accepting_a_list_that_was_cut_before_its_first_item_waits_for_no_items(fleet: Fleet) -> None:
+    cut_file(fleet, lines(3))
+    assert fleet.member(accept_incomplete=True, wait_s=3600).run().status == "nothing to do"
+    assert fleet.member([b"other"]).run().status == "finished"
+
+
 def test_a_rerun_from_scratch_forgets_the_list_that_was_cut_short(fleet: Fleet) -> None:
     cut_pipe(fleet, lines(2))
     assert fleet.member().run().status == "incomplete"

@@ -87,7 +87,9 @@ class JobCheck:
         if self._summary.signal:
             return False
         is_idle = self._is_idle()
-        if is_idle and (self._summary.status == "nothing to do" or self._settings.wait_finished):
+        accepts_cut_list = self._has_open_lists and self._settings.accept_incomplete
+        expects_items = self._summary.status == "nothing to do" and not accepts_cut_list
+        if is_idle and (expects_items or self._settings.wait_finished):
             is_idle = not self._wait()
         if self._has_open_lists and not self._summary.signal:
             is_idle = False  # A member finds out whether those lists lack anything.
