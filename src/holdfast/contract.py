@@ -129,6 +129,10 @@ with_all_features = partial(Capabilities, fair=True, weighted=True, signals=True
 """Makes the `Capabilities` of an engine that lacks no feature. What it survives, and its limits, are still to give."""
 
 
+EXCLUDED = "are excluded from the quorum"
+"""In an error's message, this says that servers have answered but do not count yet. New ones count a moment later."""
+
+
 class Switching(OutcomeUnknown):
     """A server has replied, but is being replaced. Its successor is about to serve, so the retry comes soon."""
 

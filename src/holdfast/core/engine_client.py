@@ -15,7 +15,7 @@ from .._runtime.interface import Mailbox, Runtime
 from .._util import forks
 from .._util.pauses import GrowingPause
 from ..continuity import Continuity
-from ..contract import Engine, LostRaces, Request, Switching, UnfitServer, continuity_of
+from ..contract import EXCLUDED, Engine, LostRaces, Request, Switching, UnfitServer, continuity_of
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable
 from ..model import NEVER_S, Signal, Turnstile
 from .claim_state import ClaimState
@@ -160,8 +160,9 @@ class EngineClient:
                 # The last attempts are short. That one of them ran out of time must not hide what an earlier one found.
                 if now - sent < timeout_s / 2:
                     reason = str(error)
+                    is_passing = isinstance(error, Switching | LostRaces) or EXCLUDED in reason
                     # The first attempt may only have met a dead connection.
-                    if attempts > 1 and not isinstance(error, Switching | LostRaces):
+                    if attempts > 1 and not is_passing:
                         self.patience.refused_at = now
                         if give_up_at == NO_WAIT:
                             until = now

@@ -6,6 +6,7 @@ import pytest
 
 from holdfast import AcquireTimeout, Adaptive, Backoff, OutcomeUnknown, Poll, Queue, Spin, Unavailable
 from holdfast.contract import LostRacesUnwritten, Switching
+from holdfast.engines.quorum.rounds import SITTING_OUT, majority_error
 from tests.support import slow_server
 
 
@@ -171,4 +172,32 @@ def test_one_slow_reply_does_not_lengthen_the_next_short_timeout(monkeypatch):
         assert now() - began < 1
 
     monkeypatch.setattr(slow_server, "COST_S", 1.5)
+    slow_server.run(scenario)
+
+
+def test_an_earlier_refusal_does_not_shorten_a_crowds_wait_for_slow_replies():
+    async def serve_from_afar(timeout_s):
+        await asyncio.sleep(min(timeout_s, 0.3))
+        if timeout_s < 0.3:
+            raise OutcomeUnknown("no reply")
+
+    async def scenario(server, client):
+        server._serve = serve_from_afar
+        fail_next(server, [Unavailable("refused")] * 2)
+        with pytest.raises(Unavailable):
+            await client.lock("x").acquire(0)
+        calls = [client.lock(f"free-{number}").acquire(0) for number in range(100)]
+        calls += [client.lock("shared").acquire(0) for _ in range(100)]
+        outcomes = await asyncio.gather(*calls, return_exceptions=True)
+        assert Unavailable not in map(type, outcomes)
+
+    slow_server.run(scenario)
+
+
+@pytest.mark.parametrize("third_reply", [SITTING_OUT, None])
+def test_a_timeout_of_zero_outlasts_the_first_use_of_a_quorum(third_reply):
+    async def scenario(server, client):
+        fail_next(server, [majority_error("enter", [SITTING_OUT, SITTING_OUT, third_reply])] * 3)
+        assert await client.lock("x").acquire(0)
+
     slow_server.run(scenario)

@@ -13,7 +13,7 @@ from typing import Generic, NamedTuple, TypeVar
 from ..._runtime.interface import Runtime
 from ...errors import Unavailable
 from ...model import NEVER_S
-from ..patience import Patience
+from ..patience import Patience, replies_until
 from ..renewal.pacer import TURN_S, Pacer
 
 T = TypeVar("T")
@@ -73,7 +73,7 @@ class SharedAnswers(Generic[T]):
         async def share_or_send(give_up_at: float) -> T:
             answer = question.answer
             sent = now()
-            is_late = sent >= give_up_at
+            is_late = sent >= replies_until(give_up_at)
             if answer and answer.request_number > call_number and (sent <= answer.shared_until or is_late):
                 return answer.value
             silent_since = max(called_at, question.answered_at)

@@ -142,7 +142,7 @@ class Pacer:
         answered = False
         try:
             if not self.try_take(key) and not await self.take(key, give_up_at):
-                give_up_at = self._runtime.now()
+                give_up_at = self._patience.without_turn(self._runtime.now(), give_up_at)
             result = await call(give_up_at)
             answered = True
             return result

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
-from ...contract import UnfitServer
+from ...contract import EXCLUDED, UnfitServer
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from ...model import NEVER_S
 from .node_layout import QuorumReply
@@ -88,9 +88,7 @@ def majority_error(what: str, replies: Replies) -> HoldfastError:
         return refusals[0]
     reasons = list(dict.fromkeys(str(reply) for reply in replies if isinstance(reply, Exception)))
     if sitting_out := sum(reply == SITTING_OUT for reply in replies):
-        reasons.append(
-            f"{sitting_out} lost their data and are excluded from the quorum until all earlier leases have expired"
-        )
+        reasons.append(f"{sitting_out} lost their data and {EXCLUDED} until all earlier leases have expired")
     if silent := sum(reply is None for reply in replies):
         reasons.append(f"{silent} did not answer in time")
     kind = OutcomeUnknown if silent or any(isinstance(reply, OutcomeUnknown) for reply in replies) else Unavailable
