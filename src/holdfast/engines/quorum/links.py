@@ -104,7 +104,8 @@ class QuorumLink(QuorumLinkBase):
     def _run(self, start: Callable[[QuorumNodes], Operation[T]], until: float, waits: bool) -> T:
         def operate(connections: NodeConnections[int]) -> T:
             self._connect(connections, until)
-            if len(connections.open) < self._nodes.majority:
+            had_majority = len(connections.open) >= self._nodes.majority
+            if not had_majority:
                 self._share_if_full(connections)
             operation = self._nodes.with_readmission(start, lambda: monotonic() >= until)
             try:
@@ -113,6 +114,8 @@ class QuorumLink(QuorumLinkBase):
                 # Not sooner, since what undoes a failed request has to follow it on its connection.
                 if connections.is_reusable and monotonic() >= until:
                     self._close_dead(connections)
+                elif had_majority and len(connections.open) < self._nodes.majority:
+                    self._pool.discard_idle()  # they are likely dead too, and the retry may get one of them
 
         outcome = self._pool.lend(operate, until - monotonic(), waits)
         self._nodes.has_served = True
