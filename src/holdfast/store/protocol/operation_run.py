@@ -373,8 +373,10 @@ class OperationRun:
         # The caller looks only at `settled`, which may rest on a reply that no longer counts.
         tally.begin(map)
 
-    def _hedge(self, tally: QuorumTally, _: Answers) -> NodeRequests:
-        requests = tally.hedge(self._health) if self._health.may_retry() else NO_REQUESTS
+    def _hedge(self, tally: QuorumTally, answers: Answers) -> NodeRequests:
+        lacking = tally.lacking
+        may_hedge = self._health.may_hedge(lacking - tally.asked, has_failed=not lacking.isdisjoint(answers))
+        requests = tally.hedge(self._health) if may_hedge else NO_REQUESTS
         if self.left_s > 0:
             tally.asked.update(requests)
         return requests

@@ -141,6 +141,14 @@ class NodeHealth:
         self._saved_retries -= 1
         return True
 
+    def may_hedge(self, spares: Collection[str], *, has_failed: bool) -> bool:
+        """Take a retry from the budget to ask one of ``spares`` as well. Return False if none is to be asked.
+
+        A slow spare would hardly answer first, and would get slower. It is asked only if another server has failed.
+        """
+        are_all_slow = bool(spares) and all(map(self.is_slow, spares))
+        return (has_failed or not are_all_slow) and self.may_retry()
+
     def answered(self, name: str, took_s: float) -> None:
         vitals = self._all.get(name)
         if vitals is None:
