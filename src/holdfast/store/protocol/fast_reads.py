@@ -1,16 +1,17 @@
 """The fast reads of a cache: each key is read from one node, in one round.
 
 A key falls back on `RegisterProtocol` if its node does not answer, has lost its data, lags or has another epoch, if
-the reply would be too large, or while data is moving.
+the reply would be too large, or while data is moving. Nothing is read again once the call's time is over.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from ...errors import Unavailable
 from ...placement.hashing import xxh64
 from ..data.batches import most_reply_bytes
 from ..data.map import StoreMap
@@ -38,13 +39,16 @@ class FastReads:
 
     @property
     def available(self) -> bool:
-        """Whether fast reads can be used, which they cannot while data is moving."""
+        """Whether fast reads can be used, which they cannot while data is moving or ``fail_fast`` has given up nodes.
+
+        Only a regular read knows how long to wait then, and it would have to repeat each fast read that was slow.
+        """
         map = self._registers.map
         if map is not self._map:
             self._map = map
             self._available = not map.moving
             self._first = _FirstNodes(map)
-        return self._available
+        return self._available and not self._registers.given_up
 
     def get(self, until: float, key: bytes, now_ms: int) -> Operation[Any]:
         """Return the value, None if there is none, or `MISSED` if no node gave a usable reply."""
@@ -57,18 +61,18 @@ class FastReads:
             if not health.is_current(names[0]):
                 return MISSED
         first = names[0]
-        if first in self._registers.given_up:
-            return MISSED
         health.count_request()
         requests = (ReadValues(((partition, key),)),)
         unasked = list(names[1:])
 
-        def hedge(_: Answers) -> NodeRequests:
-            return {unasked.pop(0): requests} if unasked and health.may_retry() else {}
+        def hedge(errors: Answers) -> NodeRequests:
+            if unasked and health.may_hedge(unasked[:1], has_failed=bool(errors)):
+                return {unasked.pop(0): requests}
+            return {}
 
         def overtime(delay: Delay) -> NodeRequests | None:
-            if delay.answers and delay.is_overdue:
-                return None  # a regular read asks the node that has failed again
+            if delay.answers and delay.is_overdue and health.may_retry():
+                return None  # a regular read asks both the slow node and the failed one again
             spares = health.choose_spares(unasked, is_overdue=delay.is_overdue)
             if not spares:
                 return {}
@@ -77,13 +81,12 @@ class FastReads:
 
         usual_s = health.usual_s(first)
         within_s = min(health.timeout_s(usual_s), until - health.now())
-        answers = yield Round(
-            {first: requests}, _any_succeeded, within_s, hedge, usual_s, overtime, self._overtime_until(until)
-        )
+        answers = yield Round({first: requests}, _any_succeeded, within_s, hedge, usual_s, overtime, until)
         for name, answer in answers.items():
             reply = self._valid(map, name, answer)
             if reply is not None:
                 return unpack_value(reply.records[0], now_ms)
+        self._check_time(until, set(names).difference(unasked), answers)
         return MISSED
 
     def get_many(
@@ -105,11 +108,10 @@ class FastReads:
             group, record_keys = groups[name]
             group.append(key)
             record_keys.append((partition, data))
-        given_up = self._registers.given_up
         requests = {
             name: (ReadValues(group[1], most_reply_bytes(len(group[1]))),)
             for name, group in groups.items()
-            if health.is_current(name) and name not in given_up
+            if health.is_current(name)
         }
         if not requests:
             return dict(keys)
@@ -117,8 +119,10 @@ class FastReads:
 
         def overtime(delay: Delay) -> NodeRequests | None:
             lacking = {partition for name in delay.pending for partition, _ in groups[name][1]}
-            others = {name for partition in lacking for name in map.sets(partition)[0]} - delay.pending
-            if not health.choose_spares(others, is_overdue=delay.is_overdue):
+            others = {frozenset(map.sets(partition)[0]) - delay.pending for partition in lacking}
+            # The regular read asks for all these keys again, so the key with the worst spares decides.
+            worst = min(others, key=lambda spares: (not all(health.is_slow(name) for name in spares), len(spares)))
+            if not health.choose_spares(worst, is_overdue=delay.is_overdue):
                 return {}
             for name in delay.pending:
                 health.avoid(name)
@@ -126,7 +130,7 @@ class FastReads:
 
         within_s = min(health.try_s(requests), until - health.now())
         enough = partial(all_answered, len(requests))
-        answers = yield Round(requests, enough, within_s, overtime=overtime, until=self._overtime_until(until))
+        answers = yield Round(requests, enough, within_s, overtime=overtime, until=until)
         for name, answer in answers.items():
             reply = self._valid(map, name, answer)
             if reply is not None:
@@ -134,11 +138,19 @@ class FastReads:
                     value = unpack_value(record, now_ms)
                     if value is not None:
                         found[key] = value
+        if groups:
+            self._check_time(until, requests, answers)
         return {key: keys[key] for group, _ in groups.values() for key in group}
 
-    def _overtime_until(self, until: float) -> float:
-        """Return the end of overtime. While ``fail_fast`` has given up nodes, only a regular read may wait."""
-        return 0.0 if self._registers.given_up else until
+    def _check_time(self, until: float, asked: Collection[str], answers: Answers) -> None:
+        """Raise `Unavailable` if silent nodes have used up the time. A regular read would only add to their queues."""
+        silent = sorted(name for name in asked if name not in answers)
+        if not silent or self._health.now() < until:
+            return
+        self._registers.give_up()
+        reasons = [f"node {name} did not answer in time" for name in silent]
+        reasons += [str(answer) for answer in answers.values() if isinstance(answer, Exception)]
+        raise Unavailable(f"store {self._registers.map.name!r}: too few nodes answered: {'; '.join(reasons)}")
 
     def _valid(self, map: StoreMap, name: str, answer: Any) -> ValuesReply | None:
         """Return the reply if the node has this epoch and is up to date. It may have missed a write during the read."""
