@@ -52,6 +52,7 @@ from .workloads.sticky_locks import Sticky
 from .workloads.store_caches import StoreCache
 from .workloads.store_counters import ReliableNodes, StoreCounter, StrictCounter
 from .workloads.store_days import StoreDays, StoreHours
+from .workloads.store_edits import EditedNodes, StoreEdits
 from .workloads.store_fills import StoreFills
 from .workloads.store_progress import StoreProgress
 from .workloads.store_restores import StoreRestores
@@ -118,6 +119,7 @@ BACKENDS: tuple[type[Backend], ...] = (
 STORES = (
     Kind(Store, StoreNodes),
     Kind(StoreCache, CacheNodes),
+    Kind(StoreEdits, EditedNodes),
     Kind(StoreList, ListedNodes),
     Kind(StoreCounter, ReliableNodes),
     Kind(StrictCounter, StoreNodes),

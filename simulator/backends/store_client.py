@@ -7,6 +7,7 @@ holdfast's production code.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from copy import copy
 from functools import partial
 from random import Random
 from typing import Any, TypeVar
@@ -91,11 +92,20 @@ class StoreClient:
         self.known = known
         self._unanswered_since: dict[str, float] = {}  # maps a node to the time of the oldest request without an answer
         self._heard_at: dict[str, float] = {}
-        map = cell.map
-        self.health = NodeHealth(map.servers, now=self.now, random=random.random)
-        self._time = NodeTime(clock.wall, clock.now)
-        self.registers = RegisterProtocol(map, self.health, wall_ms=self._time.now_ms, random=random.random)
+        self._start(cell.map)
+
+    def _start(self, map: StoreMap) -> None:
+        self.health = NodeHealth(map.servers, now=self.now, random=self.random)
+        self._time = NodeTime(self._clock.wall, self._clock.now)
+        self.registers = RegisterProtocol(map, self.health, wall_ms=self._time.now_ms, random=self.random)
         self.maintainer = StoreMaintainer(self)
+
+    def restarted(self, map: StoreMap) -> StoreClient:
+        """End this client's maintenance, and return a client that knows nothing but ``map``."""
+        self.maintainer.closing = True
+        client = copy(self)
+        client._start(map)
+        return client
 
     # -- running reads and writes on the store's nodes
 
@@ -209,7 +219,7 @@ class StoreClient:
         self.use_map(self._cell.map)
 
     def use_map(self, map: StoreMap) -> None:
-        if (map.epoch, len(map.done)) > (self.map.epoch, len(self.map.done)):
+        if map.is_editable or (map.epoch, len(map.done)) > (self.map.epoch, len(self.map.done)):
             self.registers.map = map
             self.health.update(map.servers)
 

@@ -30,6 +30,7 @@ Each workload's class says what its hosts do. Besides the common checks, these a
 - ``store-fills``: the same, and each node gets its vote back, though no maintainer lives as long as a fill takes.
 - ``store-progress``: a repair, purge, move, fill or ``clear()`` ends beside busy keys, in distant programs that live
   for a minute.
+- ``store-edits``: 30 seconds after an edited list of a cache's servers is deployed, no replica has an outdated value.
 - ``store-cache``, ``store-counter``, ``strict-counter``: reads are at most five seconds old; each count is unique, and
   none is lost.
 """

@@ -11,6 +11,7 @@ from holdfast.store.data.floor import NodeFloor
 from holdfast.store.data.map import Sets, StoreMap
 from holdfast.store.data.record import Record
 from holdfast.store.maintenance import diagnosis, filling, purging
+from holdfast.store.maintenance.list_repair import ListRepair
 from holdfast.store.protocol import caspaxos
 from holdfast.store.protocol.operation_run import OperationContext, OperationRun
 from holdfast.store.protocol.read_tally import QuorumTally
@@ -175,6 +176,15 @@ def test_a_fill_that_cannot_go_on_is_found(monkeypatch: pytest.MonkeyPatch) -> N
         seed = next((seed for seed in range(1, 20) if "filled" in wrong(seed, "store-fills")), None)
     assert seed is not None
     assert not wrong(seed, "store-fills"), "without it, the same seed is fine"
+
+
+@pytest.mark.slow
+def test_a_repair_that_trusts_a_returning_server_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(ListRepair, "_stays", lambda self, name, key, own, owners: name in owners)
+        seed = next((seed for seed in range(1, 40) if "repaired" in wrong(seed, "store-edits")), None)
+    assert seed is not None
+    assert not wrong(seed, "store-edits"), "without it, the same seed is fine"
 
 
 def test_a_run_of_a_store_repeats_itself() -> None:

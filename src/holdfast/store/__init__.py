@@ -23,6 +23,7 @@ These files describe a part of the protocol at their top:
 - hints; the size of requests and replies: ``data/hint.py``; ``data/batches.py``.
 - slow and silent nodes: ``transport/node_health.py``.
 - telling new servers from emptied ones, and restarts from snapshots: ``maintenance/founding.py``; ``data/beat.py``.
+- edits of a cache's list: ``data/list_history.py``, ``maintenance/list_repair.py``.
 - changes of nodes, and of their URLs: ``maintenance/mover.py``; ``client/node_urls.py``.
 
 A read with a token writes the value again under that token, with its counter and writer, the value's *version*,

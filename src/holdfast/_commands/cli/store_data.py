@@ -57,23 +57,24 @@ def _with_store(command: Callable[..., Any], *, creates: bool = False) -> Callab
     @functools.wraps(command)
     def open_store(client: Client | None, name: str, map: StoreMap | None, **options: Any) -> Any:
         if map is not None and not creates:
-            _check_exists(map)
+            map = _existing(map)
         with _opened(client, name, map) as store:
             return command(store=store, **options)
 
     return static_nodes(looking_options(open_store))
 
 
-def _check_exists(map: StoreMap) -> None:
-    """Raise `Misuse` if none of the servers in ``map`` has a key-value store named ``map.name``. Without this check, a
+def _existing(map: StoreMap) -> StoreMap:
+    """Return ``map`` as its servers know it. Raise `Misuse` if none of them has a store named ``map.name``, since a
     mistyped name would look like an empty store.
     """
-    nodes = StoreAdmin(None, map.name, map=map).status(passive=True).nodes
-    if all(node.state == WITHOUT_MARKER for node in nodes):
+    status = StoreAdmin(None, map.name, map=map).status(passive=True)
+    if all(node.state == WITHOUT_MARKER for node in status.nodes):
         raise Misuse(
             f"these nodes do not know a store named {map.name!r}: check the store's name. If all nodes were "
             f"restarted, they may have lost their data; check their state with {map.command('status')}"
         )
+    return status.map
 
 
 def _opened(client: Client | None, name: str, map: StoreMap | None) -> ShardedStore:
@@ -81,6 +82,8 @@ def _opened(client: Client | None, name: str, map: StoreMap | None) -> ShardedSt
     if map is None:
         assert client is not None
         return ShardedStore(client, name=name, within_s=WITHIN_S, keep=False)
+    if map.was_edited and len(map.nodes) == 1:
+        return ShardedStore.cache(map.nodes, name=name, within_s=WITHIN_S, keep=False)
     return ShardedStore(
         map.nodes, name=name, replicas=map.replicas, write=map.write, read=map.read, within_s=WITHIN_S, keep=False
     )

@@ -27,10 +27,12 @@ from typing import Any, TypeVar, Unpack, cast
 
 from ..._util.clock import in_seconds, wall
 from ..._util.secret_url import hide_variables
+from ..._util.wrappers import unwrapped
 from ...core.locks.options import LockOptions
 from ...errors import HoldfastError, Misuse
 from ...store.client.blocking import ShardedStore
 from ...store.data.batches import batches
+from ...sync.client import Client
 from ...sync.lock import Lock
 from . import memory
 from .async_cache import FILL_WAIT_S, AsyncMethods
@@ -70,8 +72,10 @@ def _none_in_outage(method: F) -> F:
 class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
     """A cache backend for Django that keeps values on several servers, in a `ShardedStore`.
 
-    ``LOCATION`` is a list of URLs of independent servers, or ``memory://`` for tests. ``OPTIONS``
-    are those of `ShardedStore`, and ``IGNORE_EXCEPTIONS``, which turns an outage into a logged miss.
+    ``LOCATION`` is a list of URLs of independent servers, which you can edit between deploys. It can also be the client
+    of an engine that keeps the list, or ``memory://`` for tests.
+
+    ``OPTIONS`` are those of `ShardedStore`, and ``IGNORE_EXCEPTIONS``, which turns an outage into a logged miss.
 
     By default, ``add``, ``incr`` and ``touch`` are atomic, except possibly for a few seconds after a server has failed
     or come back. To make them always atomic, set ``replicas``, ``write`` and ``read`` in ``OPTIONS`` so that
@@ -84,10 +88,11 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         timeout = params.get("timeout", params.get("TIMEOUT"))
         if isinstance(timeout, timedelta):  # Django silently replaces it by 300 seconds
             self.default_timeout = in_seconds(timeout)
-        self._nodes = re.split("[;,]", location) if isinstance(location, str) else location
+        self._nodes = re.split("[;,]", location) if isinstance(location, str) else unwrapped(location, "ping")
         self._options: dict[str, Any] = {"fail_fast": True, **params.get("OPTIONS", {})}
         self._outages = OutageGuard(bool(self._options.pop("IGNORE_EXCEPTIONS", False)))
-        self._settings = repr((self._nodes, self._options))
+        # Two clients can print alike. The shared store keeps its client alive, so the id is not used again.
+        self._settings = repr((id(self._nodes) if isinstance(self._nodes, Client) else self._nodes, self._options))
         self.in_memory = memory.SCHEME in self._settings
         _ = self.store  # Create the store now, so that invalid cache settings raise an error at once.
 
@@ -113,6 +118,8 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         """Whether read-modify-write operations such as ``add`` stay atomic even while a
         cache server fails or recovers.
         """
+        if isinstance(self._nodes, Client):
+            return self.store.map().strict
         if not self._options.keys() & NUMBERS.keys():
             return len(self._nodes) == 1
         replicas, write, read = (self._options.get(name, default) for name, default in NUMBERS.items())

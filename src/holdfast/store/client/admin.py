@@ -217,8 +217,9 @@ class StoreAdmin:
         """
         with nullcontext() if self._client is None else self._open_cell() as cell:
             present = self.map if cell is None else cell.map
-            changed = present.with_urls(urls)
             with self._connect(present, checks=False) as access:
+                present = _as_on_nodes(access)
+                changed = present.with_urls(urls)
                 behind = drive(check_servers(access, present, {name: changed.servers[name] for name in urls}))
                 if cell is not None:
                     drive(cell.write(changed))
@@ -237,7 +238,7 @@ class StoreAdmin:
         own = server_named(map.servers, node)
         with self._connect(map, checks=False) as access:
             access.add_servers(servers_of({node: own if url is None else url}))
-            drive(distrust(access, map, node))
+            drive(distrust(access, _as_on_nodes(access), node))
 
     def wait(
         self, timeout_s: float | timedelta | None = None, *, told: Callable[[Mapping[str, str]], object] | None = None
@@ -285,7 +286,7 @@ class StoreAdmin:
         with self._connect(map, checks=not passive) as access:
             maintainer = StoreMaintainer(access, founds=False)
             drive(maintainer.probe())
-        return status_of(maintainer, map, self._progress() if map.moving else None)
+        return status_of(maintainer, access.map, self._progress() if map.moving else None)
 
     def repair(self, *, accept_lost: bool = False, without: Iterable[str] = ()) -> int:
         """Compare the replicas, and copy missing data to the nodes that lack it. Return how many partitions differed.
@@ -325,7 +326,16 @@ class StoreAdmin:
 
     def _connect(self, map: StoreMap, *, checks: bool = True) -> closing[RunningStore]:
         """Connect to the nodes. ``checks=False`` skips the first probe, which may write to them."""
+        # A single server may be what is left of a cache. An admin announces no list, so a strict store stays one.
+        map = replace(map, as_cache=True) if len(map.nodes) == 1 else map
         return closing(RunningStore(map, _OPTIONS, None, founds=False, checks=checks))
 
     def _progress(self) -> ChangeProgress | None:
         return None if self._client is None else drive(map_cell.progress(self._client.session, self._name))
+
+
+def _as_on_nodes(access: RunningStore) -> StoreMap:
+    """Return the client's map. A cache whose list was edited gets the ID that its nodes have."""
+    if access.map.is_editable:
+        drive(StoreMaintainer(access, founds=False).probe())
+    return access.map

@@ -11,12 +11,14 @@ from collections import Counter
 from dataclasses import replace
 
 from ...errors import Misuse, Unavailable
+from ..data import list_history
 from ..data.map import StoreMap, static_id
 from ..data.marker import unpack
-from ..data.requests import ScanRecords, ScanReply
+from ..data.requests import ReadBookmark, ScanRecords, ScanReply
+from ..maintenance.list_watch import HISTORY
 from ..maintenance.probing import probe_all
 from ..maintenance.repair import PAGE
-from ..maintenance.sending import send
+from ..maintenance.sending import send, send_all
 from .running import RunningStore
 
 
@@ -44,7 +46,7 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     epoch = max(marker.epoch for marker in markers.values())
     found = replace(map, store=next(iter(stores)), epoch=epoch, in_cell=True)
     was_list_in_code = replace(found, in_cell=False).is_static
-    if was_list_in_code and found.store != static_id(map):
+    if was_list_in_code and not await _is_present_list(access, found):
         raise Misuse(
             "the existing store was created with different settings from those you gave: run `holdfast store "
             "create --adopt` with its original node names, weights, zones, replicas, quorum sizes and "
@@ -59,6 +61,23 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     for name in markers:
         await _check_records(access, found, name)
     return found
+
+
+async def _is_present_list(access: RunningStore, map: StoreMap) -> bool:
+    """Return whether programs use the store with this list. Raise `Unavailable` while a cache's edit is under way."""
+    answers = await access.execute(send_all({name: [ReadBookmark(HISTORY)] for name in map.nodes}))
+    stored = [answer[0] for answer in answers.values() if not isinstance(answer, Exception) and answer[0]]
+    history = list_history.merged([list_history.unpack(data) for data in stored]) if stored else None
+    if history is None or history.store != map.store or len(history.used_ms) == 1:
+        return map.store == static_id(map)
+    if (map.strict and map.replicas > 1) or list_history.list_of(map) not in history.used_ms:
+        return False
+    if history.unproven(map):
+        raise Unavailable(
+            f"the cache {map.name!r} has not been repaired since it was used with another list of servers: try again "
+            "when all its servers are up, and all programs have used this list for a minute"
+        )
+    return True
 
 
 async def _check_records(access: RunningStore, map: StoreMap, name: str) -> None:

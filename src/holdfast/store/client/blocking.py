@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Self, TypeVar
 
@@ -111,17 +112,23 @@ class ShardedStore(StoreBase):
     @classmethod
     @hide_variables
     def cache(
-        cls, nodes: Iterable[str] | Mapping[str, str | Server], *, name: str = "cache", **options: Any
+        cls, nodes: Iterable[str] | Mapping[str, str | Server] | Client, *, name: str = "cache", **options: Any
     ) -> ShardedStore:
         """Return a store that is set up as a cache, for values that can be computed again.
 
         Each value is kept on two servers. An operation needs a reply from only one of the two, so it takes a single
         round trip. A read may return an old value for a moment, and a value can be lost when a server dies.
 
-        ``nodes`` lists the servers, usually as URLs. ``**options`` are passed on to `ShardedStore`.
+        ``nodes`` lists the servers, usually as URLs. To change the servers, edit the list and deploy. For a list that
+        is saved on an engine, pass the engine's client. ``**options`` are passed on to `ShardedStore`.
         """
+        nodes = unwrapped(nodes, "ping")
+        if isinstance(nodes, Client):
+            return cls(nodes, name=name, **options)
         servers = servers_of(nodes)
-        return cls(servers, name=name, replicas=min(2, max(1, len(servers))), write=1, read=1, **options)
+        cache = cls(servers, name=name, replicas=min(2, max(1, len(servers))), write=1, read=1, **options)
+        cache._map = cache._map and replace(cache._map, as_cache=True)
+        return cache
 
     def map(self) -> StoreMap:
         """The store's current `StoreMap`, which lists its servers and says which of them keep each key."""

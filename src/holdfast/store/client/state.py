@@ -124,7 +124,7 @@ class StoreClientState:
     def use_map(self, map: StoreMap) -> None:
         """Switch to ``map`` unless it is older. Raise `Misuse` if it belongs to another store."""
         present = self.registers.map
-        if map.store != present.store:
+        if map.store != present.store and not present.is_editable:
             raise Misuse(
                 f"the store {map.name!r} was replaced by another store of the same name since this client "
                 "connected: make a new client"
@@ -188,7 +188,7 @@ class StoreClientState:
 
     async def _maintain(self) -> None:
         try:
-            await self._maintainer.run()
+            await (self._maintainer.run() if self.options.keep else self._maintainer.watch_edit())
         except Exception:
             if not self._maintainer.closing:
                 log.exception(

@@ -57,6 +57,7 @@ Servers = Mapping[str, Server]
 Sets = tuple[tuple[str, ...], ...]
 """The nodes that keep a partition: one set, or the old and the new one while it moves."""
 
+_Unproven = dict[int, frozenset[str]]
 _Placed = dict[int, tuple[Sets, tuple[str, ...]]]
 
 
@@ -84,6 +85,12 @@ class StoreMap:
     done: frozenset[int] = frozenset()
     in_cell: bool = field(default=False, repr=False, compare=False)
     """True if the map is saved on an engine, where it can be updated. False if it was given in the program."""
+    as_cache: bool = field(default=False, repr=False, compare=False, kw_only=True)
+    """Whether the store was opened as a cache. With a single server, its numbers do not show that."""
+    was_edited: bool = field(default=False, repr=False, compare=False, kw_only=True)
+    """Whether this cache has been used with another list of servers. It is then not `strict`, even on one server."""
+    unproven: _Unproven = field(default_factory=_Unproven, repr=False, compare=False, kw_only=True)
+    """For each partition, the nodes that may be outdated because a cache's list was edited. They are asked last."""
     strict: bool = field(init=False, repr=False, compare=False)
     """Whether the quorums overlap, so that no read returns an outdated value.
 
@@ -104,7 +111,7 @@ class StoreMap:
         check_whole("write", self.write, 1, self.replicas)
         check_whole("read", self.read, 1, self.replicas)
         strict = self.read + self.write > self.replicas and 2 * self.write > self.replicas
-        object.__setattr__(self, "strict", strict)
+        object.__setattr__(self, "strict", strict and not self.was_edited)
         object.__setattr__(self, "origin", RequestOrigin(self.store, self.epoch))
         for which in ("nodes", "after"):
             servers: Servers | None = getattr(self, which)
@@ -117,7 +124,7 @@ class StoreMap:
     def __reduce__(self) -> tuple[Any, ...]:
         after = None if self.after is None else dict(self.after)
         fields = (self.name, self.store, dict(self.nodes), self.replicas, self.write, self.read, self.partitions)
-        return type(self), (*fields, self.epoch, after, self.done, self.in_cell)
+        return type(self), (*fields, self.epoch, after, self.done, self.in_cell), {"as_cache": self.as_cache}
 
     @classmethod
     @hide_variables
@@ -133,8 +140,8 @@ class StoreMap:
     ) -> Self:
         """Return the map of a store with a fixed list of nodes.
 
-        All clients of the store must pass the same arguments. A hash of these serves as the store's ID, and nodes
-        refuse clients with a different ID.
+        All clients of a strict store must pass the same arguments. A hash of these serves as the store's ID, and nodes
+        refuse clients with a different ID. The clients of a cache take over the ID that they find on its nodes.
         """
         map = cls(name, "", servers_of(nodes), replicas=replicas, write=write, read=read, partitions=partitions)
         return replace(map, store=static_id(map))
@@ -143,6 +150,11 @@ class StoreMap:
     def is_static(self) -> bool:
         """Whether the nodes are a list in code. If not, clients load the map from an engine, and it can be changed."""
         return self.store.startswith(_STATIC) and not self.in_cell
+
+    @property
+    def is_editable(self) -> bool:
+        """Whether this is a cache whose servers are changed by editing their list in code."""
+        return self.is_static and (self.as_cache or not self.strict)
 
     def command(self, verb: str, *options: str) -> str:
         """Return a ``holdfast store`` command line for this store, to suggest in an error message.
@@ -179,6 +191,10 @@ class StoreMap:
         """Return the nodes that keep ``partition``: one set, or the old and the new one while it moves."""
         return (self._placed.get(partition) or self._place(partition))[0]
 
+    def proven(self, partition: int) -> list[str]:
+        """Return the nodes of ``partition`` that are not `unproven`."""
+        return [name for name in self.sets(partition)[0] if name not in self.unproven.get(partition, ())]
+
     def spares(self, partition: int) -> tuple[str, ...]:
         """Return the nodes that keep hints for ``partition`` while its own nodes are unavailable."""
         return (self._placed.get(partition) or self._place(partition))[1]
@@ -188,6 +204,8 @@ class StoreMap:
         sets: Sets = (old[: self.replicas], new[: self.replicas])
         if partition in self.done or set(sets[0]) == set(sets[1]):
             sets = sets[1:]
+        if unproven := self.unproven.get(partition):
+            sets = (tuple(sorted(sets[0], key=unproven.__contains__)),)
         kept = {name for names in sets for name in names}
         spares = tuple(name for name in dict.fromkeys([*new, *old]) if name not in kept)
         self._placed[partition] = sets, spares
@@ -197,7 +215,7 @@ class StoreMap:
     def _rankings(self) -> list[Callable[[int], tuple[str, ...]]]:
         if "_made" not in self.__dict__:
             both = (self.nodes, self.after or self.nodes)
-            self.__dict__["_made"] = [_ranking(tuple(_weighted(servers).items())) for servers in both]
+            self.__dict__["_made"] = [ranking_of(servers) for servers in both]
         return self.__dict__["_made"]  # type: ignore[no-any-return]
 
     def begun(self, after: Servers) -> StoreMap:
@@ -320,6 +338,11 @@ def static_id(map: StoreMap) -> str:
 def placement_of(servers: Servers) -> Rendezvous:
     """Return the placement of partitions on the servers whose weight is not 0."""
     return Rendezvous(_weighted(servers))
+
+
+def ranking_of(servers: Servers) -> Callable[[int], tuple[str, ...]]:
+    """Return how each partition ranks the servers whose weight is not 0."""
+    return _ranking(tuple(_weighted(servers).items()))
 
 
 def _weighted(servers: Servers) -> dict[str, Node]:

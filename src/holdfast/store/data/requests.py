@@ -188,6 +188,8 @@ class JoinStore(NamedTuple):
     origin: RequestOrigin
     state: str
     incarnation: str
+    replaces: str = ""
+    """The ID of a cache whose marker counts as none."""
 
 
 class ChangeState(NamedTuple):

@@ -15,6 +15,7 @@ from .bookmark import Bookmark, identities
 from .comparing import Compared, Comparison
 from .diagnosis import DELIVER, PURGE, counts
 from .filling import NodeFill
+from .list_repair import ListRepair
 from .node_states import fall_behind
 from .purging import Purge
 from .repair import CopyJob, CopyPage, deliver_page
@@ -63,6 +64,10 @@ class NodeCopier:
         marker = self._before.markers.get(name)
         if marker is not None and marker.incarnation == incarnation and not counts(marker):
             await NodeFill(self._access, self._survey, name, pause=self._pause, effort=self._effort).run(save_map)
+
+    async def fit_to_list(self) -> None:
+        """Repair a cache whose list of servers was edited."""
+        await ListRepair(self._access, self._survey, pause=self._pause, effort=self._effort).run()
 
     async def purge(self, without: Collection[str] = ()) -> None:
         """Purge the keys of a strict store whose grace is over, and do not wait for the nodes ``without``."""

@@ -38,6 +38,7 @@ from .diagnosis import (
     FOUND,
     JOIN,
     MISSED,
+    NEW_LIST,
     OVERDUE,
     PURGE,
     PUT_BACK,
@@ -144,6 +145,12 @@ class StoreMaintainer(NodeSurvey):
                 self.warn("", str(error))
             await self._access.sleep(PROBE_S * (0.75 + self._access.random() / 2))
 
+    async def watch_edit(self) -> None:
+        """Only probe, until others have repaired an edited cache. All clients then agree on each key's primary."""
+        while self._access.map.unproven and not self.closing:
+            await self._try(NodeNeed(NEW_LIST), self.probe())
+            await self._access.sleep(PROBE_S)
+
     async def round(self) -> None:
         """Probe all nodes, and do the steps that are due."""
         await self.probe()
@@ -219,6 +226,9 @@ class StoreMaintainer(NodeSurvey):
             await self._copier(turn).fill(need.node, need.detail)
         elif need.what == DELIVER:
             await self._copier(turn).deliver(need.node)
+        elif need.what == NEW_LIST:
+            await self._deliver_all(turn)  # afterwards, a hint could bring back a value that the repair has deleted
+            await self._copier(turn).fit_to_list()
         else:
             if need.what == REPAIR:
                 await self._finish_purge(turn)
@@ -315,6 +325,8 @@ class StoreMaintainer(NodeSurvey):
             await self._copier(turn).clean_up()
         if purges and not without:
             await self._finish_purge(turn)
+        if NodeNeed(NEW_LIST) in self.diagnosis.needs:
+            await self._copy(NodeNeed(NEW_LIST), turn)
         differed = 0
         for resumes in (True, False):
             compared = await self._compare(turn, resumes=resumes, precedes_purge=purges and not without)
@@ -330,13 +342,16 @@ class StoreMaintainer(NodeSurvey):
         self._purge_at = self._access.now() + REPAIR_MS / 1000
         await self._copier(turn).purge(without)
 
-    async def _compare(self, turn: RepairTurn, *, resumes: bool = True, precedes_purge: bool) -> Compared:
-        # Hints come first, since a delivery afterwards would call for another comparison.
+    async def _deliver_all(self, turn: RepairTurn) -> None:
         deliveries = {need.node: need for need in self.diagnosis.needs if need.what == DELIVER}
         for delivery in deliveries.values():
             await self._try(delivery, self._copy(delivery, turn))
         if deliveries and self._access.health.evicting:
             await self.probe()  # a delivery marks its node as behind, which the `EvictionRules` have to know
+
+    async def _compare(self, turn: RepairTurn, *, resumes: bool = True, precedes_purge: bool) -> Compared:
+        # Hints come first, since a delivery afterwards would call for another comparison.
+        await self._deliver_all(turn)
         began_at = self.probed_at
         compared = await self._copier(turn).compare(resumes=resumes, precedes_purge=precedes_purge)
         if not compared.was_resumed:

@@ -110,9 +110,16 @@ def _is_scanned(job: CopyJob, name: str, partition: int) -> bool:
     """Return whether the job has to look at the keys that this node has of the partition."""
     if name not in job.sources.get(partition, ()):
         return False
+    if _is_outranked(job.map, name, partition):
+        return False  # a key that only this node has may have been deleted
     targets = job.targets[partition]
     # Among settled nodes, only a key that two of them have can need a copy. The scan of the earlier node finds it.
     return not (job.eviction and job.eviction.settled.issuperset(targets) and name == targets[-1])
+
+
+def _is_outranked(map: StoreMap, name: str, partition: int) -> bool:
+    """Return whether the node is unproven for the partition, while another one is proven."""
+    return name in map.unproven.get(partition, ()) and bool(map.proven(partition))
 
 
 def _copy_keys(job: CopyJob, keys: Sequence[RecordKey], tries: int = TRIES) -> Operation[tuple[int, int]]:
@@ -221,6 +228,9 @@ def _compare(job: CopyJob, key: RecordKey, heads: Mapping[str, Record]) -> _Miss
     stamp = newest.stamp
     fence = _highest_fence(heads)
     lacking = _lacking(job, key, heads)
+    if newest.value is not None and _is_outranked(job.map, source, key.partition):
+        # An update of an absent key counts from 1, so a value that was deleted before it would seem to be newer.
+        lacking = [name for name in lacking if heads[name].fence == NONE]
     if lacking and NONE < stamp < fence:
         is_on_a_quorum = sum(heads[name].stamp == stamp for name in sources) >= job.map.write
         is_fenced_off = any(heads[name].stamp != stamp and stamp < heads[name].fence for name in lacking)
@@ -442,6 +452,12 @@ def deliver_page(job: CopyJob, holder: str, name: str, cursor: int) -> Operation
     else:
         oldest = (job.client.now_ms() - GRACE_MS // 2) * 1000  # the tombstone of an older value may be gone
         hints = [(key, record) for key, record in hints if record.stamp.counter > oldest or record.value is None]
+        if job.map.unproven:
+            # The holder may have been off the list while a key was deleted, so its values only remove older ones.
+            values = [(key, record.stamp) for key, record in hints if record.value is not None]
+            hints = [(key, record) for key, record in hints if record.value is None]
+            if values:
+                yield from send(name, DropRecords(job.map.origin, values))
         sent = 0
         size = 0
         count = FIRST_VALUES

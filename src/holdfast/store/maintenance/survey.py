@@ -8,8 +8,9 @@ from ..data.requests import ProbeReply
 from ..transport.node_health import PROBE_S
 from .access import StoreAccess
 from .beats import put_back
-from .diagnosis import DELIVER, FOUND, JOIN, MISSED, Diagnosis, diagnose, reachable
+from .diagnosis import DELIVER, FILL, FOUND, JOIN, MISSED, NEW_LIST, Diagnosis, NodeNeed, counts, diagnose, reachable
 from .eviction import eviction_trouble
+from .list_watch import ListWatch
 from .probing import ProbeMemory, barred, clock_trouble, probe_all
 
 log = get_logger("holdfast.store")
@@ -22,7 +23,7 @@ ASIDE_S = 3 * PROBE_S
 
 
 class NodeSurvey:
-    """The results of a client's probes. It passes them on to the client's `NodeHealth`, and changes no node."""
+    """The results of a client's probes. It passes them on to the client's `NodeHealth`, and changes no record."""
 
     def __init__(self, access: StoreAccess, *, founds: bool) -> None:
         self._access = access
@@ -35,6 +36,7 @@ class NodeSurvey:
         self.silent: dict[str, Exception] = {}
         """The nodes that did not answer the last probe, each with its error."""
         self.probed_at = 0.0
+        self.lists = ListWatch(access, announces=founds)
         self._memory = ProbeMemory(access.health)
         self._warnings: dict[str, str] = {}  # the last one for each node or topic
 
@@ -62,6 +64,8 @@ class NodeSurvey:
         took_s = access.now() - asked_at
         replies = self._memory.with_policies(replies, asked_at, asked=settings)
         access.learn_time({name: reply.now_ms for name, reply in replies.items()}, took_s)
+        if access.map.is_editable:
+            await self.lists.exchange(replies)
         self.replies = await self._confirmed(replies)
         self._report_replies()  # first, since the history for the diagnosis counts a refusal as a missed write
         self.probed_at = access.now()
@@ -85,6 +89,10 @@ class NodeSurvey:
     def _diagnose(self) -> Diagnosis:
         map = self._access.map
         diagnosis = diagnose(map, self.replies, self._memory.history(map, self.probed_at))
+        voters = [name for name, marker in reachable(self.replies, diagnosis.markers).items() if counts(marker)]
+        is_filling = any(need.what == FILL for need in diagnosis.needs)
+        if self.lists.unrepaired(voters) and self.lists.is_alone and not is_filling:
+            diagnosis.needs.append(NodeNeed(NEW_LIST))
         if self._may_create_store or not map.is_static:
             return diagnosis
         return diagnosis._replace(needs=[need for need in diagnosis.needs if (need.what, need.detail) not in FOUNDING])

@@ -45,7 +45,8 @@ class NodeKey:
     TURN = b"turn:"
     """With a record's name: the clients that wait to update it, each as its ID and when its entry ends."""
     BOOKMARK = b"bookmark:"
-    """With a task: the `Bookmark` of a repair, a purge or a move that is under way, or the source of an import."""
+    """With a task: the `Bookmark` of a repair, a purge or a move that is under way, the source of an import, or a
+    cache's `ListHistory`."""
     SWEPT = b"swept"
     """The cursor at which the probes of a full server go on looking for memory to free."""
     MISSING = b"none"

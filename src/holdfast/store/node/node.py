@@ -250,7 +250,7 @@ class StoreNode:
         data = self._storage.get(ITSELF, _MARKER)
         compared_ms = self._now_ms()
         store, epoch = request.origin
-        if data is not None:
+        if data is not None and markers.unpack(data).store != request.replaces:
             marker = markers.unpack(data)
             if marker.run_id == self.run_id or marker.store != store:
                 return data

@@ -74,8 +74,8 @@ def _pack_maintenance(prefix: bytes, request: NodeRequest) -> PackedRequest:
             return _call(
                 maintenance.KEEP_BEATS, prefix, [NodeKey.MARKER, NodeKey.BEATS], [*origin, follows_ms, *pairs], bool
             )
-        case requests.JoinStore(origin, state, incarnation):
-            return _call(maintenance.JOIN, prefix, [NodeKey.MARKER], [*origin, state, incarnation], bytes)
+        case requests.JoinStore(origin, state, incarnation, replaces):
+            return _call(maintenance.JOIN, prefix, [NodeKey.MARKER], [*origin, state, incarnation, replaces], bytes)
         case requests.ChangeState(origin, incarnation, state, new_incarnation, age_ms, fill):
             change = [incarnation, state, new_incarnation, "" if age_ms is None else age_ms, fill]
             return _call(maintenance.CHANGE_STATE, prefix, [NodeKey.MARKER], [*origin, *change], bool)

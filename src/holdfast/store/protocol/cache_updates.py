@@ -103,7 +103,9 @@ def _read_copies(run: OperationRun, key: RecordKey) -> Operation[tuple[str, dict
         context.passed_over = frozenset(name for name in context.passed_over if not health.is_well(name))
         skipped = context.passed_over.union(health.barred)
         able = [name for name in names if name not in skipped] or names
-        tally = _PrimaryRead(key, able)
+        # An unproven node may have a deleted value, which the update must not bring back.
+        unproven = context.map.unproven.get(key.partition, ())
+        tally = _PrimaryRead(key, [name for name in able if name not in unproven] or able)
         wait_s = run.left_s if len(able) == 1 else min(FIRST_WAIT_S, run.left_s / 2)
         reading = context.begin(health.now() + wait_s)
         yield from reading.settle(tally)

@@ -216,13 +216,21 @@ class WriteTally(QuorumTally):
             if outcome == FENCED and not self._map.strict:
                 # A cache may lose writes, so this one counts as stored and then overwritten.
                 outcome = NEWER
-            votes.count(name, outcome, highest, has_vote=has_vote)
+            # After an edit of a cache's list, a key may have only new nodes left, which still wait for their fill.
+            is_new_to_key = name in self._map.unproven.get(self.records[index][0].partition, ())
+            is_needed = is_new_to_key and not self._has_proven_node(index)
+            votes.count(name, outcome, highest, has_vote=has_vote or is_needed)
             if votes.won or votes.lost:
                 self._pending.pop(index, None)
         if name in self._health.refusing:
             kept = (index for index, outcome in zip(indexes, reply.outcomes, strict=True) if outcome == KEPT)
             if any(self.records[index][1].value is not None for index in kept):
                 self._health.accepted_write(name)
+
+    def _has_proven_node(self, index: int) -> bool:
+        """Return whether a proven node may still acknowledge the record."""
+        proven = self._map.proven(self.records[index][0].partition)
+        return any(name not in self.troubles and self._health.is_well(name) for name in proven)
 
     def refuse(self) -> None:
         """Count all writes as lost, without sending them."""

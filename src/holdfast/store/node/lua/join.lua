@@ -5,13 +5,13 @@
 --#include _marker.lua
 --#include _floor.lua
 local prefix = prefix_of(NodeCall.MARKER_KEY)
-local store, epoch, state, incarnation, run_id = unpack(ARGV)
+local store, epoch, state, incarnation, replaced_store, run_id = unpack(ARGV)
 
 local data = read_marker(prefix)
 local compared_ms = string.format('%.0f', read_clock_ms())
-if data then
-  local former = parse_marker(data)
-  if not former then return {NodeReply.OTHER_LAYOUT, data} end
+local former = data and parse_marker(data)
+if data and not former then return {NodeReply.OTHER_LAYOUT, data} end
+if former and former.store ~= replaced_store then
   -- A marker of the present run is left alone, so a late or repeated request cannot empty a node that has been filled.
   if former.run_id == run_id or former.store ~= store then return data end
   if tonumber(former.epoch) > tonumber(epoch) then epoch = former.epoch end

@@ -1,0 +1,137 @@
+"""A workload in which a cache's list of servers is edited and deployed several times."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any, cast
+
+from holdfast.lab.checkers import Verdict, progress
+from holdfast.lab.history import Event
+from holdfast.store.data.map import StoreMap
+from holdfast.store.data.record import Record, RecordKey
+from holdfast.store.data.requests import DropRecords, ReadRecords, RecordsReply
+
+from ..backends.store_nodes import NAME, CacheNodes
+from ..host import Host
+from ..plan import Plan
+from .store_caches import QUICK_S, check_values
+from .stores import Store, client_of, new_value, nodes_of, read, write
+
+DEPLOYS = 4
+ROLLING_S = 15.0
+"""For how long two lists are in use, clients write, and faults happen."""
+REPAIR_S = 30.0
+DEPLOY_S = ROLLING_S + REPAIR_S + 5
+KEYS_OF_HOST = 10
+FAULTS = ("refuse", "part", "halt")
+
+
+class EditedNodes(CacheNodes):
+    """The nodes of a cache, with the list of each deploy. All lists have the first node."""
+
+    nodes = (4, 5)
+    faults = FAULTS
+
+    def _founded(self, random: Random) -> StoreMap:
+        first, *others = self.known
+        lists = [[first, *random.sample(others, random.randint(1, len(others)))] for _ in range(DEPLOYS)]
+        servers = [{name: self.known[name] for name in names} for names in lists]
+        self.maps = [StoreMap.static(some, name=NAME, replicas=2, write=1, read=1, partitions=16) for some in servers]
+        return self.maps[0]
+
+
+class StoreEdits(Store):
+    """Each client writes its own keys, and restarts with the next list at a random moment of each deploy.
+
+    After the time for the repair, no replica may have an outdated value. Then the nodes evict their tombstones.
+    """
+
+    protocol = "store-edits"
+    tasks = (1,)
+
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        random = Random(f"{cls.protocol}:{plan.seed}:faults")
+        kept = [fault for fault in plan.faults if fault.kind in FAULTS]
+        faults = [
+            fault._replace(at=round(deploy * DEPLOY_S + random.uniform(0, 10), 6), for_s=min(fault.for_s, 5.0))
+            for deploy, fault in zip(range(1, DEPLOYS), kept, strict=False)
+        ]
+        return plan.but(faults=tuple(faults), base_s=min(plan.base_s, QUICK_S))
+
+    def patience_s(self, plan: Plan) -> float:
+        return (DEPLOYS + 1) * DEPLOY_S
+
+    def begin(self, host: Host) -> None:
+        """Start nothing, since each deploy has its own maintainer."""
+
+    async def work(self, host: Host) -> None:
+        scheduler = host.environment.scheduler
+        keys = [f"{host.index}-{number}" for number in range(KEYS_OF_HOST)]
+        allowed: dict[str, list[int | None]] = {key: [] for key in keys}
+        for deploy, map in enumerate(cast(EditedNodes, host.backend).maps):
+            began = deploy * DEPLOY_S
+            if deploy:
+                await _use(host, allowed, map, until=began + host.random.uniform(0, ROLLING_S))
+            await _restart(host, map)
+            await _use(host, allowed, map, until=began + ROLLING_S)
+            await host.runtime.sleep(began + ROLLING_S + REPAIR_S - scheduler.now)
+            for key in keys:
+                _inspect(host, key, allowed[key])
+            await host.runtime.sleep(max(0.0, began + DEPLOY_S - scheduler.now))
+        host.working -= 1
+        host.environment.finished(host.index)
+
+    def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
+        verdict = Verdict("repaired")
+        for event in events:
+            if event["what"] == "replica":
+                verdict.checked += 1
+                if event["value"] not in (None, *event["allowed"]):
+                    verdict.add("outdated", f"node {event['node']} has an outdated value of {event['key']}", event)
+        return [progress.check(events), check_values(events), verdict]
+
+
+async def _restart(host: Host, map: StoreMap) -> None:
+    client = client_of(host).restarted(map)
+    cast(Any, host.runtime).link = client
+    await client.maintainer.begin()
+    host.runtime.spawn(client.maintainer.run(), "maintainer")
+
+
+async def _use(host: Host, allowed: dict[str, list[int | None]], deployed: StoreMap, *, until: float) -> None:
+    """Read and write, and keep track of the values that each key is ``allowed`` to have."""
+    while host.environment.scheduler.now < until:
+        key = host.random.choice(list(allowed))
+        value = new_value(host) if host.random.random() < 0.6 else None
+        await read(host, key)
+        before = [_stored(host, name, key) for name in deployed.nodes]
+        is_done = await write(host, key, value)
+        await host.runtime.sleep(0.5 + host.random.random())
+        # A write that has reached only servers which are being removed may be lost.
+        after = [_stored(host, name, key) for name in deployed.nodes]
+        has_arrived = any(record and record not in before and _number(record) == value for record in after)
+        allowed[key] = [value] if is_done and has_arrived else [*allowed[key], value]
+
+
+def _inspect(host: Host, key: str, allowed: list[int | None]) -> None:
+    """Note what each replica would answer if the other one failed, and evict the key's tombstones."""
+    map = client_of(host).map
+    for name in map.sets(map.partition(key))[0]:
+        if record := _stored(host, name, key):
+            host.note("replica", node=name, key=key, value=_number(record), allowed=allowed)
+            if record.value is None:
+                nodes_of(host).servers[name].execute(DropRecords(map.origin, [(_place(host, key), record.stamp)]))
+
+
+def _stored(host: Host, name: str, key: str) -> Record | None:
+    reply = nodes_of(host).servers[name].execute(ReadRecords([_place(host, key)]))
+    return reply.records[0] if isinstance(reply, RecordsReply) else None
+
+
+def _place(host: Host, key: str) -> RecordKey:
+    return RecordKey(client_of(host).map.partition(key), key.encode())
+
+
+def _number(record: Record) -> int | None:
+    return None if record.value is None else int(record.value)

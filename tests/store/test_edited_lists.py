@@ -1,0 +1,127 @@
+"""Programs and commands use a cache whose list of servers is edited."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import holdfast
+from holdfast import ShardedStore, StoreAdmin
+from holdfast.errors import Misuse, Unavailable
+from holdfast.lab.servers import eventually
+from holdfast.lab.servers.redis import RedisServer
+from tests.support.releases import unpack
+
+pytestmark = pytest.mark.live
+
+VALUES = {f"k{number}": b"%d" % number for number in range(100)}
+LEAST_PRIVILEGE = (
+    "ACL SETUSER app on >secret ~holdfast:* resetchannels +ping +time +scan +eval +evalsha +publish +subscribe "
+    "+unsubscribe +@connection +@keyspace +@string +@hash +@sortedset -@dangerous +info +config|get +script|load "
+    "+@set &__redis__:invalidate"
+)
+
+
+@pytest.fixture
+def files(tmp_path: Path) -> list[str]:
+    return [f"sqlite:///{tmp_path}/{name}.db" for name in "abcd"]
+
+
+@pytest.fixture
+def urls(tmp_path: Path) -> Iterator[list[str]]:
+    with ExitStack() as stack:
+        servers = [stack.enter_context(RedisServer(tmp_path)) for _ in range(4)]
+        for server in servers:
+            server.command(*LEAST_PRIVILEGE.split())
+        yield [server.url.replace("//", "//app:secret@") for server in servers]
+
+
+def cache(urls: Any, **options: Any) -> ShardedStore:
+    return ShardedStore.cache(urls, within_s=20, **options)
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_cache_and_a_strict_store_never_take_over_each_other(files: list[str], size: int) -> None:
+    numbers: Any = {"replicas": 1, "write": 1, "read": 1} if size == 1 else {}
+    with ShardedStore(files[:size], name="strict", **numbers) as strict, cache(files[:size]) as first:
+        strict.set("k", b"v")
+        first.set("k", b"v")
+        for other in (cache(files, name="strict"), ShardedStore(files, name="cache", **numbers)):
+            with pytest.raises(Misuse, match="another store"), other:
+                other.get("k")
+        assert strict.get("k") == first.get("k") == b"v"
+
+
+def test_a_cache_of_one_server_grows_and_shrinks_also_for_commands(files: list[str]) -> None:
+    with pickle.loads(pickle.dumps(cache(files[:1]))) as single:
+        assert single.cas("k", b"1", version=None)
+    with cache(files[:2], keep=False) as pair:
+        assert pair.incr("k") == 2
+    for listed in (files[:2], files[1:2]):
+        with cache(listed) as edited:
+            assert edited.get("k") == b"2"
+        options = [*(f"--node={url}" for url in listed), f"--replicas={len(listed)}", "--write=1", "--read=1"]
+        command = [sys.executable, "-m", "holdfast", "store", "get", "cache", "k", *options]
+        assert subprocess.check_output(command).strip() == b"2"
+
+
+def test_two_caches_of_one_name_become_one(urls: list[str]) -> None:
+    for listed in (urls[:2], urls[2:], urls, urls[2:]):
+        with cache(listed) as edited:
+            edited.set_many(VALUES)
+            assert edited.get_many(VALUES) == VALUES
+            edited.clear()
+            assert edited.get_many(VALUES) == {}
+
+
+def test_the_asyncio_cache_follows_an_edit(files: list[str]) -> None:
+    async def read() -> dict[str, bytes]:
+        async with holdfast.aio.ShardedStore.cache(files[1:], within_s=20) as edited:
+            return await edited.get_many(VALUES)
+
+    with cache(files) as first:
+        first.set_many(VALUES)
+    assert asyncio.run(read()) == VALUES
+
+
+@pytest.mark.parametrize("founder", ["0.4.0", "this release"])
+def test_an_earlier_release_shares_a_cache_before_and_after_a_server_is_added(urls: list[str], founder: str) -> None:
+    def count_on_release() -> int:
+        program = "import holdfast, sys; print(holdfast.ShardedStore.cache(sys.argv[1:], within_s=20).incr('n'))"
+        command = [sys.executable, "-c", program, *urls[:3]]
+        return int(subprocess.check_output(command, env={"PYTHONPATH": unpack("0.4.0")}))
+
+    if founder == "this release":
+        with cache(urls[:3]) as first:
+            first.set("n", b"0")
+    assert count_on_release() == 1
+    with cache(urls) as grown:
+        assert grown.incr("n") == 2
+        assert count_on_release() == 3
+
+
+@pytest.mark.slow
+def test_an_edited_cache_repairs_itself_and_can_then_move_to_an_engine(urls: list[str], tmp_path: Path) -> None:
+    with cache(urls, local=1000) as grown, holdfast.connect(f"sqlite:///{tmp_path}/engine.db") as hf:
+        grown.set_many(VALUES)
+        with cache(urls[:3]) as other:
+            assert other.get_many(VALUES) == grown.get_many(VALUES) == VALUES
+            other.clear()
+            other.set("k1", b"kept")
+            with pytest.raises(Unavailable, match="has not been repaired"):
+                StoreAdmin.create(hf, "cache", urls, replicas=2, write=1, read=1, adopt=True)
+            eventually(lambda: grown.map().unproven)
+        eventually(lambda: not grown.map().unproven)
+        assert grown.get_many(VALUES) == {"k1": b"kept"}
+        grown.close()
+        StoreAdmin.create(hf, "cache", urls, replicas=2, write=1, read=1, adopt=True)
+        with cache(hf) as adopted:
+            assert adopted.get_many(VALUES) == {"k1": b"kept"}
