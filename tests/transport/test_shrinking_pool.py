@@ -9,6 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,10 +18,12 @@ from holdfast._transport import shrinking_pool
 from holdfast._transport.shrinking_pool import ShrinkingPool
 from holdfast._util.clock import monotonic
 from holdfast.engines import engine_for
+from holdfast.engines.etcd.calls import EtcdCalls
 from holdfast.errors import Unavailable
 from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers, url_of
+from holdfast.store.transport.links import StoreLink
 
 PATIENCE_S = 30.0
 
@@ -76,6 +79,25 @@ def test_all_connections_but_one_are_closed_without_a_further_call_and_no_thread
     server.use_all()
     eventually(lambda: set(threading.enumerate()) <= before)
     assert (len(server.accepted), server.open_count()) == (8, 1)
+
+
+@pytest.mark.parametrize("owner", ["store", "etcd"])
+def test_the_connections_of_a_burst_stay_for_minutes(owner: str) -> None:
+    server = Server(room=8)
+    pool: Any = StoreLink(Mock(), Mock())._pool if owner == "store" else EtcdCalls(Mock()).pool
+    pool._connect = server.connect
+    server.pool = pool
+
+    def count_after(idle_s: float) -> int:
+        for connection in server.accepted:
+            connection.idle_since = monotonic() - idle_s
+        pool._close_unused()
+        return server.open_count()
+
+    with contextlib.closing(pool):
+        server.use_all()
+        assert count_after(120) == 8
+        eventually(lambda: count_after(240) <= 1)
 
 
 @pytest.mark.parametrize("waits", [True, False])

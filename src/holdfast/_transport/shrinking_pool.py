@@ -20,6 +20,12 @@ T = TypeVar("T")
 SPARE_S = 10.0
 """How long a connection may be idle beside another idle one. It outlasts the usual time between two renewals."""
 
+LONG_SPARE_S = 180.0
+"""The same for a store's nodes and for etcd, where a burst of calls would have to open dozens of connections anew.
+
+It is below the four minutes after which some gateways forget an idle connection.
+"""
+
 REVIEW_S = 2.0
 """How often a pool with spare connections looks at them, and one that was refused allows itself a quarter more."""
 

@@ -15,7 +15,7 @@ from ..._insides.interruptions import raise_interruption
 from ..._transport.async_opener import AsyncOpener
 from ..._transport.connection_pool import NoFreeConnection
 from ..._transport.operations import run, run_async
-from ..._transport.shrinking_pool import ShrinkingPool
+from ..._transport.shrinking_pool import LONG_SPARE_S, ShrinkingPool
 from ..._util.clock import monotonic, timeout_until
 from ..._util.secret_url import hide_variables
 from ...errors import HoldfastError, Misuse, Unavailable, Unsupported
@@ -41,6 +41,7 @@ class EtcdCalls:
             MAX_CONNECTIONS,
             lambda timeout_s: EtcdConnection(members, timeout_s),
             f"etcd at {members.target.where}",
+            spare_s=LONG_SPARE_S,
             least_size=MAX_CONNECTIONS,
         )
         members.on_switch = self.pool.discard_idle

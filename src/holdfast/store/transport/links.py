@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._transport.operations import run
 from ..._transport.redis.nodes.group import LOST, NOT_CONNECTED, PROGRESS
-from ..._transport.shrinking_pool import ShrinkingPool
+from ..._transport.shrinking_pool import LONG_SPARE_S, ShrinkingPool
 from ..._util import descriptors, forks
 from ..._util.clock import monotonic
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
@@ -191,7 +191,10 @@ class StoreLink:
         servers = self._servers
         newer_map = self._newer_map
         self._pool = ShrinkingPool(
-            MAX_CONNECTIONS, lambda timeout_s: StoreConnections(servers, newer_map), "the store's nodes"
+            MAX_CONNECTIONS,
+            lambda timeout_s: StoreConnections(servers, newer_map),
+            "the store's nodes",
+            spare_s=LONG_SPARE_S,
         )
 
     def run(self, operation: Operation[T], until: float) -> T:
