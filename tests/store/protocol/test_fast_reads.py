@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
@@ -10,7 +11,7 @@ from holdfast.errors import Misuse, Unavailable
 from holdfast.store.client.operations import StoreOperations
 from holdfast.store.data import marker as markers
 from holdfast.store.data.map import StoreMap
-from holdfast.store.data.requests import ReadRecords, ReadValues
+from holdfast.store.data.requests import Delay, ReadRecords, ReadValues, Round
 from tests.support.store_nodes import Nodes
 
 VALUES = {f"key {number}": b"value %d" % number for number in range(60)}
@@ -133,3 +134,54 @@ def test_with_both_copies_away_it_says_so_in_time(cache: Cache) -> None:
     with pytest.raises(Unavailable):
         cache.get("key 1")
     assert cache.nodes.now_s <= until + 0.2
+
+
+def _first_round(operation: Any) -> Any:
+    round = next(operation)
+    assert isinstance(round, Round)
+    return round
+
+
+@pytest.mark.parametrize("many", [False, True])
+def test_nothing_is_read_again_at_the_deadline(cache: Cache, many: bool) -> None:
+    until = cache.client.until()
+    read = cache.operations.get_many(until, ["key 1"]) if many else cache.operations.get(until, "key 1", None)
+    (asked,) = _first_round(read).requests
+    cache.nodes.now_s = until
+    with pytest.raises(Unavailable, match=f"too few nodes answered: node {asked} did not answer in time$"):
+        read.send({})
+
+
+@pytest.mark.parametrize("method", ["get", "entry"])
+def test_a_slow_spare_is_hedged_to_only_after_a_failure(cache: Cache, method: str) -> None:
+    for name in "abcd":
+        cache.client.health.mark_slow(name)
+    round = _first_round(getattr(cache.operations, method)(cache.client.until(), "key 1", None))
+    assert not round.hedge({})
+    assert round.hedge(dict.fromkeys(round.requests, Unavailable("refused")))
+
+
+def test_a_slow_node_beside_a_dead_one_is_asked_again_only_within_the_budget(cache: Cache) -> None:
+    round = _first_round(cache.operations.get(cache.client.until(), "key 1", None))
+    errors = dict.fromkeys(round.hedge({}), Unavailable("refused"))
+    delay = Delay(errors, frozenset(round.requests), 0.5, True)
+    assert round.overtime(delay) is None
+    while cache.client.health.may_retry():
+        pass
+    assert round.overtime(delay) == {}
+
+
+def test_one_quick_spare_does_not_make_slow_nodes_read_many_keys_again(cache: Cache) -> None:
+    round = _first_round(cache.operations.get_many(cache.client.until(), VALUES))
+    delay = Delay({}, frozenset("a"), 0.5, False)
+    assert round.overtime(delay) is None
+    cache.client.health.mark_slow("b")
+    assert round.overtime(delay) == {}
+
+
+def test_a_read_waits_for_its_first_reply_while_fail_fast_has_given_up_another_node(cache: Cache) -> None:
+    cache.client.health.failed("a")
+    cache.client.registers.given_up = frozenset("a")
+    for key in VALUES:
+        round = _first_round(cache.operations.get(cache.client.until(), key, None))
+        assert round.until > cache.nodes.now_s + round.within_s
