@@ -34,8 +34,10 @@ def _side_by_side(fault: Fault, options: argparse.Namespace) -> dict[str, trial.
         return {contender.title: outcome for contender, outcome in zip(contenders, outcomes, strict=True)}
 
 
-def _hashing(fault: hashing.Fault, options: argparse.Namespace) -> dict[str, Downtime]:
-    return hashing.side_by_side(fault, QUICK_RECOVERY_S if options.quick else hashing.RECOVERY_S)
+def _hashing(fault: hashing.Fault, options: argparse.Namespace) -> dict[str, list[Downtime]]:
+    if options.quick:
+        return hashing.side_by_side(fault, QUICK_RECOVERY_S, hashing.SEEDS[:1])
+    return hashing.side_by_side(fault, hashing.RECOVERY_S)
 
 
 BENCH = parts.Bench(

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
-from ..common import pages
+from ..common import aims, pages
 from ..common.parts import Origin, Results
 from ..common.tables import table
 from .contenders import CONTENDERS
 from .faults import FAULTS
+from .hashing.contenders import BARE_RINGS
 from .hashing.contenders import CONTENDERS as HASHING_CONTENDERS
 from .hashing.trial import FAULTS as HASHING_FAULTS
-from .tally import Downtime
+from .tally import Downtime, median
 from .trial import Outcome
+
+AIM_FACTOR = 1.25
+AIM_MARGIN_S = 1.0
 
 
 def cell(downtime: Downtime) -> str:
@@ -35,12 +39,30 @@ def _table(results: Results, downtime_of: Callable[[Outcome], Downtime]) -> str:
 
 
 def _hashing_table(results: Results) -> str:
-    titles = [contender.title for contender in HASHING_CONTENDERS]
+    titles = list(HASHING_CONTENDERS)
     rows = []
     for name, fault in HASHING_FAULTS.items():
-        if downtimes := results.get(f"hashing-{name}"):
-            rows.append([fault.title, *(cell(downtimes[title]) if title in downtimes else "–" for title in titles)])
+        if trials := results.get(f"hashing-{name}"):
+            rows.append([fault.title, *(cell(median(trials[title])) if title in trials else "–" for title in titles)])
     return table(["fault", *titles], rows)
+
+
+def _hashing_aims(results: Results) -> Iterator[aims.Aim]:
+    for title, bare_ring in BARE_RINGS.items():
+        for name, fault in HASHING_FAULTS.items():
+            trials = results.get(f"hashing-{name}", {})
+            if title in trials and bare_ring in trials:
+                limit_s = AIM_FACTOR * median(trials[bare_ring]).total_s + AIM_MARGIN_S
+                middle = median(trials[title])
+                totals = [trial.total_s for trial in trials[title]]
+                reached = f"{middle.total_s:.1f} s ({min(totals):.1f} to {max(totals):.1f})"
+                holds = middle.is_back and middle.total_s <= limit_s
+                yield aims.Aim(f"{title}, {fault.title}", f"at most {limit_s:.1f} s", reached, holds)
+
+
+def _verdicts(results: Results) -> str:
+    rows = [aim.cells() for aim in _hashing_aims(results)]
+    return table(["contender and fault", "limit", "median (range)", "verdict"], rows, words=4)
 
 
 def _tables(results: Results) -> dict[str, str]:
@@ -52,11 +74,12 @@ def _tables(results: Results) -> dict[str, str]:
 
 
 def report(results: Results) -> str:
-    return "\n".join(
+    tables = "\n".join(
         f"Seconds without service for {kind} requests, during + after the fault\n\n{text}"
         for kind, text in _tables(results).items()
     )
+    return f"{tables}\n{aims.section(_hashing_aims(results))}"
 
 
 def publish(results: Results, origin: Origin) -> None:
-    pages.write("availability", {"run": origin, **_tables(results)})
+    pages.write("availability", {"run": origin, **_tables(results), "verdicts": _verdicts(results)})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 REQUESTS_PER_S = 10
@@ -20,6 +20,16 @@ class Downtime(NamedTuple):
     after_s: float
     is_back: bool
     """Whether all requests of the last `BACK_FOR_S` were served."""
+
+    @property
+    def total_s(self) -> float:
+        return self.during_s + self.after_s
+
+
+def median(trials: Sequence[Downtime]) -> Downtime:
+    """Return the trial with the median total. It is back only if all are, so that no collapse is hidden."""
+    middle = sorted(trials, key=lambda trial: trial.total_s)[len(trials) // 2]
+    return middle._replace(is_back=all(trial.is_back for trial in trials))
 
 
 def ticks(per_s: float, duration_s: float) -> Iterator[float]:

@@ -41,19 +41,51 @@ def test_the_page_shows_a_service_that_is_not_back_or_failed_without_a_fault(mea
     assert "| a deploy | 0 | – |" in text
 
 
+@pytest.mark.parametrize(
+    ("middle_s", "is_back", "verdict"),
+    [(6.0, True, "holds"), (6.1, True, "**falls short**"), (6.0, False, "**falls short**")],
+)
+def test_the_median_is_judged_by_the_bare_ring_and_every_trial_must_come_back(
+    middle_s: float, is_back: bool, verdict: str
+) -> None:
+    router = [Downtime(0, 0, middle_s, True), Downtime(0, 1, 19, is_back), Downtime(0, 1, 0, True)]
+    report = page.report({"hashing-spike": {"HTTP: Router": router, "HTTP: bare ring": [Downtime(0, 1, 3, True)]}})
+    assert f"| at most 6.0 s | {middle_s} s (1.0 to 20.0) | {verdict} |" in report
+
+
+def test_a_server_that_joins_gets_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hashing, "TRY_S", 0)
+
+    async def check() -> None:
+        async with hashing.running(HASHING_CONTENDERS["HTTP: bare ring"], spares=1) as deployment:
+
+            async def read_some() -> bool:
+                return all([await deployment.clients[0](key) for key in KEYS[:50]])
+
+            deployment.nodes[-1].kill()
+            assert await read_some()
+            await deployment.deploy(hashing.NODES + 1)
+            with pytest.raises(ConnectionRefusedError):
+                await read_some()
+
+    asyncio.run(check())
+
+
 def test_the_table_of_hashing_counts_by_its_own_rate_and_deadline(measured: Path) -> None:
     due_at = {number: number / 2 for number in range(40)}
     answered_at = {number: due + (3 if 5 <= due < 10 else 1.5) for number, due in due_at.items()}
     counted = downtime(due_at, answered_at, began=5, ended=8, until=20, per_s=2, within_s=2)
-    page.publish({"hashing-spike": {"HTTP: bare ring": counted}}, Origin("command", "machine"))
+    page.publish({"hashing-spike": {"HTTP: bare ring": [counted]}}, Origin("command", "machine"))
     assert "| a spike of 3 s | – | 3.0 + 2.0 | – |" in (measured / "availability.md").read_text()
 
 
 def test_a_node_serves_one_read_at_a_time_and_none_while_it_is_dead() -> None:
-    (bare_ring,) = (contender for contender in HASHING_CONTENDERS if contender.name == "bare ring")
+    bare_ring = HASHING_CONTENDERS["HTTP: bare ring"]
 
     async def check() -> None:
-        async with hashing.running(bare_ring) as (nodes, (read,)):
+        async with hashing.running(bare_ring) as deployment:
+            nodes = deployment.nodes
+            (read,) = deployment.clients
             for node in nodes:
                 node.kill()
             with pytest.raises(ConnectionRefusedError):
