@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 import aiohttp
@@ -29,6 +30,7 @@ import urllib3
 
 import holdfast
 from holdfast import HashRing
+from holdfast.routing.outcomes import symptom_of
 
 
 class Target(NamedTuple):
@@ -357,3 +359,39 @@ def test_an_error_that_a_server_sends_is_a_failure_only_if_it_cannot_serve(error
         raise error
 
     assert routed(fail) == (has_failed, has_failed)
+
+
+def error_like(path: str, *args: object, **fields: object) -> Exception:
+    """Return an error in the shape that a client gives it, for the clients that the tests do not install."""
+    module, name = path.split(".")
+    error: Exception = type(name, (Exception,), {"__module__": module, **fields})(*args)
+    return error
+
+
+@pytest.mark.parametrize(
+    ("error", "meaning"),
+    [
+        (error_like("pylibmc.Error", "error 47 from memcached_get(k): SERVER HAS FAILED"), "failure"),
+        (error_like("pylibmc.Error", "error 35 from memcached_set: SERVER IS MARKED DEAD"), "failure"),
+        (error_like("pylibmc.Error", "error 31 from memcached_get(k): A TIMEOUT OCCURRED"), "timeout"),
+        (error_like("pylibmc.Error", "error 37 from memcached_set: ITEM TOO BIG"), "answer"),
+        (error_like("pycurl.error", 7, "Failed to connect"), "failure"),
+        (error_like("pycurl.error", 28, "Operation timed out"), "timeout"),
+        (error_like("pycurl.error", 22, "The requested URL returned error: 404"), "answer"),
+        (error_like("pycurl.error"), "answer"),
+        (error_like("tornado.CurlError", errno=56), "failure"),
+        (error_like("tornado.HTTPStreamClosedError", "Stream closed"), "failure"),
+        (error_like("tornado.HTTPTimeoutError", "Timeout during request"), "timeout"),
+        (error_like("tornado.HTTPTimeoutError", "Timeout in request queue"), "full pool"),
+        (error_like("grpclib.StreamTerminatedError", "Connection lost"), "failure"),
+        (error_like("grpclib.GRPCError", status=SimpleNamespace(name="DEADLINE_EXCEEDED")), "timeout"),
+        (error_like("grpclib.GRPCError", status=SimpleNamespace(name="NOT_FOUND")), "answer"),
+    ],
+    ids=repr,
+)
+def test_the_failures_of_further_clients_are_told_from_their_answers(error: Exception, meaning: str) -> None:
+    def fail() -> None:
+        raise error
+
+    assert routed(fail) == (meaning != "answer", meaning in ("failure", "timeout"))
+    assert (symptom_of(error, None) == "timeout") == (meaning in ("timeout", "full pool"))

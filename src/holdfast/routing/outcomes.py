@@ -49,10 +49,19 @@ _FAILURES = frozenset(
     httpx.TimeoutException httpx.NetworkError httpcore.TimeoutException httpcore.NetworkError
     redis.TimeoutError valkey.TimeoutError pymemcache.MemcacheUnexpectedCloseError
     ConnectionError ChunkedEncodingError ClientPayloadError IncompleteRead IncompleteReadError RemoteProtocolError
-    ServerDisconnectedError
+    ServerDisconnectedError tornado.HTTPTimeoutError tornado.HTTPStreamClosedError grpclib.StreamTerminatedError
     """.split()  # noqa: SIM905
 )
 """The classes that mean a failing node, each with its package. A name without one counts in any package."""
+
+_TIMEOUT_CODES = {("grpc", "DEADLINE_EXCEEDED"), ("libmemcached", "31"), ("curl", "28")}
+_FAILURE_CODES = _TIMEOUT_CODES | {
+    ("grpc", "UNAVAILABLE"),
+    # A failed lookup, connection, write, read (twice) or system call; a server that is marked as dead, or as down.
+    *(("libmemcached", code) for code in ("2", "3", "5", "6", "7", "26", "35", "47")),
+    # A failed lookup or connection, a truncated reply, a failed handshake, no reply, a failed write or read.
+    *(("curl", code) for code in ("6", "7", "18", "35", "52", "55", "56")),
+}
 
 _FULL_POOLS = frozenset(
     ("httpx.PoolTimeout", "httpcore.PoolTimeout", "redis.MaxConnectionsError", "psycopg_pool.TooManyRequests")
@@ -132,26 +141,37 @@ def _is_stated(error: BaseException, kinds: Errors, above: list[BaseException]) 
 
 def _is_failure(error: BaseException) -> bool:
     names = _names(error)
-    if "grpc.RpcError" in names and hasattr(error, "code"):
-        return cast(Any, error).code().name in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
     if "psycopg.OperationalError" in names:
         # No state means a broken connection. The others: a connection exception, a shutdown, too many connections.
         return (cast(Any, error).sqlstate or "08").startswith(("08", "57P0", "53300"))
     if "redis.ResponseError" in names or "valkey.ResponseError" in names:
         return str(error).startswith("BUSY ")  # it is stuck in a script, and refuses every command
-    return bool(names & _FAILURES) or _has_no_route(error)
+    return bool(names & _FAILURES) or _code(error) in _FAILURE_CODES or _has_no_route(error)
 
 
 def _is_timeout(error: BaseException) -> bool:
-    if "grpc.RpcError" in _names(error) and hasattr(error, "code"):
-        return bool(cast(Any, error).code().name == "DEADLINE_EXCEEDED")
-    return isinstance(error, TimeoutError) or "Timeout" in type(error).__name__
+    return isinstance(error, TimeoutError) or "Timeout" in type(error).__name__ or _code(error) in _TIMEOUT_CODES
+
+
+def _code(error: Any) -> tuple[str, str] | None:
+    """Return the library and the code of an error whose class does not tell what has happened."""
+    names = _names(error)
+    if "grpc.RpcError" in names and hasattr(error, "code"):
+        return "grpc", error.code().name
+    if "grpclib.GRPCError" in names:
+        return "grpc", error.status.name
+    if "pylibmc.Error" in names:  # older versions have no class for a timeout, and say only "error 31 from ..."
+        return "libmemcached", str(error).removeprefix("error ").partition(" ")[0]
+    if "pycurl.error" in names and error.args:
+        return "curl", str(error.args[0])
+    return ("curl", str(error.errno)) if "tornado.CurlError" in names else None
 
 
 def _is_full_pool(error: BaseException) -> bool:
     names = _names(error)
     is_of_redis = "redis.ConnectionError" in names or "valkey.ConnectionError" in names
-    return bool(names & _FULL_POOLS) or (is_of_redis and str(error) in _FULL_REDIS_POOLS)
+    is_in_queue = "tornado.HTTPTimeoutError" in names and str(error) == "Timeout in request queue"
+    return bool(names & _FULL_POOLS) or is_in_queue or (is_of_redis and str(error) in _FULL_REDIS_POOLS)
 
 
 def _has_no_route(error: BaseException) -> bool:
