@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import math
 import selectors
+from collections import deque
 from dataclasses import dataclass
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -17,10 +19,14 @@ COST_S = 0.05
 """For how long a request occupies its node."""
 
 TRY_S = 1.0
+HASTY_TRY_S = 0.2
 TROUBLE_AT = 5.0
 SPIKE_S = 3.0
 HOT = "hot"
 """The hot key, and the client in whose name its calls are recorded."""
+
+HASTY = "hasty"
+"""The client in whose name the calls with a short timeout are recorded."""
 
 
 @dataclass(frozen=True)
@@ -30,11 +36,14 @@ class Scene:
     seed: int
     nodes: int = 5
     routers: int = 1
+    is_serial: bool = False  # whether a router makes one call at a time, as in a blocking worker
+    has_limit: bool = True  # without one, a node serves any number of requests at once
     load: float = 0.7  # as a share of all nodes' capacity
     queue_s: float = 2.0  # a node drops what would wait longer
     sheds: bool = False  # whether it then answers 503
     latency_s: tuple[float, float] = (0.0, 0.0)  # the range of an answer's further time, which occupies no node
     deadline_s: float = 3.0
+    hasty: float = 0.0  # the share of the calls whose tries wait only for `HASTY_TRY_S`
     hedge_s: float | None = None
     lasts_s: float = 40.0
 
@@ -44,6 +53,7 @@ class Scene:
     refuses: bool = False  # whether they refuse connections instead
     breaks_at: float = TROUBLE_AT
     stagger_s: float = 0.0  # from one node's break to the next
+    returns_at: float = math.inf  # when the first of them works again
 
 
 def draw(seed: int, **given: Any) -> Scene:
@@ -94,6 +104,7 @@ class _Run:
         scene = self._scene
         random = Random(f"calls:{scene.seed}")
         routers = [self._new_router() if is_routed else None for _ in range(scene.routers)]
+        idle = deque(routers)
         calls = []
         while (now := self._now()) < scene.lasts_s:
             is_spike = scene.spike and TROUBLE_AT <= now < TROUBLE_AT + SPIKE_S
@@ -102,8 +113,14 @@ class _Run:
             await asyncio.sleep(random.expovariate(rate))
             key = HOT if random.random() < hot_rate / rate else str(random.getrandbits(30))
             number = random.randrange(scene.routers)
-            client = HOT if key == HOT else f"router {number}"
-            calls.append(asyncio.create_task(self._call(client, routers[number], key)))
+            if key == HOT:
+                client = HOT
+            elif scene.hasty and random.random() < scene.hasty:
+                client = HASTY
+            else:
+                client = "workers" if scene.is_serial else f"router {number}"
+            call = self._call_idle(client, idle, key) if scene.is_serial else self._call(client, routers[number], key)
+            calls.append(asyncio.create_task(call))
         return await asyncio.gather(*calls)
 
     def _new_router(self) -> aio.Router:
@@ -113,18 +130,29 @@ class _Run:
 
         return Router(self._ring, timeout_s=self._scene.deadline_s, hedge_s=self._scene.hedge_s, judge=_judge)
 
+    async def _call_idle(self, client: str, idle: deque[aio.Router | None], key: str) -> Call:
+        """Give a call to the worker that has been idle longest."""
+        if not idle:
+            return Call(client, self._now(), self._now(), "no idle worker")
+        router = idle.popleft()
+        call = await self._call(client, router, key)
+        idle.append(router)
+        return call
+
     async def _call(self, client: str, router: aio.Router | None, key: str) -> Call:
         began_at = self._now()
+        send = partial(self._send, try_s=HASTY_TRY_S if client == HASTY else TRY_S)
         try:
-            outcome = await (router.call(key, self._send) if router else self._send(self._ring.get_node(key)))
+            outcome = await (router.call(key, send) if router else send(self._ring.get_node(key)))
         except OSError as error:
             outcome = type(error).__name__
         return Call(client, began_at, self._now(), outcome)
 
-    async def _send(self, node: str) -> str:
+    async def _send(self, node: str, try_s: float) -> str:
         scene = self._scene
         now = self._now()
-        is_broken = now >= self._breaks_at.get(node, math.inf)
+        has_returned = node == "n0" and now >= scene.returns_at
+        is_broken = now >= self._breaks_at.get(node, math.inf) and not has_returned
         is_full = self._free_at[node] - now > scene.queue_s
         if is_broken and scene.refuses:
             raise ConnectionRefusedError(node)
@@ -133,10 +161,11 @@ class _Run:
         takes_s = math.inf
         if not is_broken and not is_full:
             # The node does the work even if the caller has left by then.
-            self._free_at[node] = max(self._free_at[node], now) + COST_S
+            begins_at = max(self._free_at[node], now) if scene.has_limit else now
+            self._free_at[node] = begins_at + COST_S
             takes_s = self._free_at[node] - now + self._random.uniform(*scene.latency_s)
-        await asyncio.sleep(min(takes_s, TRY_S))
-        if takes_s > TRY_S:
+        await asyncio.sleep(min(takes_s, try_s))
+        if takes_s > try_s:
             raise TimeoutError(node)
         return SERVED
 
@@ -156,6 +185,6 @@ def run(scene: Scene, *, is_routed: bool = True) -> list[Call]:
 
 
 def served_share(calls: list[Call], since: float) -> float:
-    """Return the share of the calls for ordinary keys that were served."""
-    outcomes = [call.outcome for call in calls if call.client != HOT and call.began_at >= since]
+    """Return the share of the calls with ordinary keys and timeouts that were served."""
+    outcomes = [call.outcome for call in calls if call.client not in (HOT, HASTY) and call.began_at >= since]
     return outcomes.count(SERVED) / len(outcomes)

@@ -13,7 +13,8 @@ from holdfast.hooks import RouteEvent
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 from holdfast.model import NEVER_S, NUDGE, Signal
-from holdfast.routing.routes import FIRST_RETRIES, Try
+from holdfast.routing.health import Try
+from holdfast.routing.routes import FIRST_RETRIES
 
 from ..host import Exposed, Host, Interrupted
 from ..plan import Plan

@@ -1,11 +1,13 @@
 """Programs that send calls through a router."""
 
+import asyncio
 import contextlib
 import time
 
 import pytest
 
 import holdfast
+import holdfast.aio
 
 pytestmark = pytest.mark.since("preview3")
 
@@ -70,6 +72,48 @@ def test_explicit_limits_of_tries_and_avoided_nodes_are_kept():
         with contextlib.suppress(ConnectionRefusedError):
             router.call(key, servers.send)
     assert len(router.avoided()) == 3
+
+
+@pytest.mark.since("0.3.0")
+def test_one_timeout_of_a_stand_in_does_not_cut_off_the_keys_of_a_dead_node():
+    ring = holdfast.HashRing(["a", "b"])
+    router = holdfast.Router(ring)
+    servers = Servers(a=ConnectionRefusedError)
+    call_until_avoided(router, key_of(ring, "a"), servers)
+
+    def time_out(node):
+        time.sleep(0.2)
+        raise TimeoutError
+
+    with pytest.raises(TimeoutError):
+        router.call(key_of(ring, "b"), time_out, repeatable=False)
+    assert [router.call(key_of(ring, "a"), servers.send) for _ in range(5)] == ["b"] * 5
+
+
+@pytest.mark.since("0.3.0")
+@pytest.mark.fails_on("0.4.0")
+def test_a_slow_node_with_room_stands_in_for_a_hung_one_after_both_have_timed_out():
+    ring = holdfast.HashRing(["a", "b"])
+    router = holdfast.aio.Router(ring, warm_s=0)
+
+    async def call(owners, hung, answer_s=0.2, **options):
+        async def send(node):
+            await asyncio.sleep(0.3 if node in hung else answer_s)
+            if node in hung:
+                raise TimeoutError
+            return node
+
+        calls = [router.call(key_of(ring, node), send, **options) for node in owners]
+        return await asyncio.gather(*calls, return_exceptions=True)
+
+    async def main():
+        await call("ab", hung="", answer_s=0)
+        await call("ab" * 10, hung="")
+        await call("ab" * 3, hung="ab", repeatable=False)
+        await call("b" * 5, hung="a")
+        return await call("ba" * 20, hung="a")
+
+    assert asyncio.run(main()) == ["b"] * 40
 
 
 @pytest.mark.fails_on("0.1.0")

@@ -24,7 +24,8 @@ from prometheus_client import CollectorRegistry
 
 import holdfast
 from holdfast import HashRing, Misuse, Unsupported, aio, hooks
-from holdfast.routing.routes import FIRST_RETRIES, MOST_REST_S
+from holdfast.routing.health import MOST_REST_S
+from holdfast.routing.routes import FIRST_RETRIES
 from tests.routing.fleet import FIVE, Fleet
 
 

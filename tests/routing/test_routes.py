@@ -194,7 +194,7 @@ def test_a_node_that_joins_gets_its_keys_gradually_from_where_they_were(fleet: F
     keys_over_time(fleet, "f", 15)
     fleet.ring.remove_node("a")
     fleet.call(1)
-    assert all(route.before is None for route in fleet.router._routes._all.values())
+    assert all(route.before is None for route in fleet.router._routes._health.nodes.values())
 
 
 def test_a_key_stays_on_its_old_node_while_a_new_node_warms_up_even_with_maglev(fleet: Fleet) -> None:

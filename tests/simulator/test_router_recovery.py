@@ -9,7 +9,9 @@ import pytest
 
 from holdfast import HashRing, aio
 from simulator.checks import comes_back
-from simulator.recovery.routers import SPIKE_S, TROUBLE_AT, TRY_S, Scene, draw, run, served_share
+from simulator.recovery.routers import HASTY, SPIKE_S, TROUBLE_AT, TRY_S, Scene, draw, run, served_share
+
+WORKERS: dict[str, Any] = {"routers": 100, "is_serial": True}
 
 
 def seeds(count: int, *, in_ci: set[int]) -> list[Any]:
@@ -17,7 +19,8 @@ def seeds(count: int, *, in_ci: set[int]) -> list[Any]:
 
 
 def assert_comes_back(scene: Scene, ended_at: float) -> None:
-    verdict = comes_back.check(run(scene), comes_back.Disturbance(TROUBLE_AT, ended_at), scene.deadline_s)
+    calls = [call for call in run(scene) if call.client != HASTY]  # the usual queue is too long for some of those
+    verdict = comes_back.check(calls, comes_back.Disturbance(TROUBLE_AT, ended_at), scene.deadline_s)
     assert (verdict.violations, verdict.undecided) == ([], []), scene
 
 
@@ -28,6 +31,29 @@ def test_routers_come_back_after_a_spike(seed: int, nodes: dict[str, Any]) -> No
     # The spike has gone when a bare ring has worked it off.
     failures = [call.began_at for call in run(scene, is_routed=False) if call.outcome != comes_back.SERVED]
     assert_comes_back(scene, max(TROUBLE_AT + SPIKE_S, *failures))
+
+
+@pytest.mark.parametrize("callers", [WORKERS, WORKERS | {"hasty": 0.2}, {"hasty": 0.2}], ids=str)
+@pytest.mark.parametrize("seed", seeds(4, in_ci={1}))
+def test_many_routers_and_mixed_timeouts_come_back_after_a_spike(
+    seed: int, callers: dict[str, Any], request: pytest.FixtureRequest
+) -> None:
+    if (seed, callers) == (2, WORKERS):
+        reason = "each router retries until it has met the overload itself, so two calls fail up to 2 s too late"
+        request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
+    scene = Scene(seed, spike=2, **callers)
+    bare = [call for call in run(scene, is_routed=False) if call.client != HASTY]
+    assert_comes_back(scene, max(call.began_at for call in bare if call.outcome != comes_back.SERVED))
+
+
+@pytest.mark.parametrize("callers", [{}, {"hasty": 0.3}, WORKERS], ids=str)
+@pytest.mark.parametrize("latency_s", [(0, 0.4), (0.35, 0.75), (0.55, 0.75)], ids=str)
+@pytest.mark.parametrize("seed", seeds(3, in_ci={1}))
+def test_nodes_without_a_limit_stand_in_however_slow_they_are(
+    seed: int, latency_s: tuple[float, float], callers: dict[str, Any]
+) -> None:
+    scene = Scene(seed, nodes=3, has_limit=False, load=0.4, latency_s=latency_s, broken=2, returns_at=9, **callers)
+    assert_comes_back(scene, scene.returns_at)
 
 
 @pytest.mark.parametrize("load", [0.4, 0.7])

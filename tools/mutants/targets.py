@@ -19,7 +19,7 @@ PARTS = {
     "quorum": ("engines/quorum/*.py",),
     "documents": ("engines/document/**/*.py",),
     "store": ("store/protocol/*.py", "store/data/record.py"),
-    "router": ("routing/routes.py", "routing/outcomes.py"),
+    "router": ("routing/routes.py", "routing/health.py", "routing/outcomes.py"),
 }
 """A file belongs to the first part that matches it."""
 

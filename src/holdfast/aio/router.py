@@ -15,9 +15,9 @@ from typing import Any, TypeVar, cast
 from .._util.clock import in_seconds
 from ..errors import Misuse, Unsupported
 from ..placement.hashing import Key
+from ..routing.health import Try
 from ..routing.outcomes import UNKNOWN
 from ..routing.router import RouterBase, result_to_close, sending
-from ..routing.routes import Try
 
 T = TypeVar("T")
 

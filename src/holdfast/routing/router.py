@@ -27,8 +27,9 @@ from ..errors import Misuse, shown
 from ..hooks.route_event import RouteEvents, RouteHook
 from ..placement.hashing import Key, is_whole
 from ..placement.view import PlacementView
+from .health import RouteRules, Try
 from .outcomes import HEALTHY, UNKNOWN, Errors, Retry, RouteOutcome, outcome_of, symptom_of
-from .routes import TRIES, RouteRules, Routes, Try
+from .routes import TRIES, Routes
 
 T = TypeVar("T")
 
