@@ -33,7 +33,7 @@ from holdfast.core.partitions.membership import Membership
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks.event import LeaseLife
-from holdfast.routing.health import Health, RoutedCall
+from holdfast.routing.health import FleetHealth, RoutedCall
 from holdfast.routing.routes import Routes
 from simulator.plan import Plan
 from simulator.protocols import plan_of
@@ -249,7 +249,7 @@ BUGS = {
         "router", "routes: budget", Routes, "next", "self._saved_retries < cost", "False"
     ),
     "a router avoids too many nodes": Bug(
-        "router", "promises: not too many", Health, "_settle", " * self._rules.max_avoided", ""
+        "router", "promises: not too many", FleetHealth, "_settle", " * self._rules.max_avoided", ""
     ),
     "a payment is retried or hedged": Bug(
         "router", "routes: twice", RoutedCall, "may_repeat", " and self.is_repeatable", ""

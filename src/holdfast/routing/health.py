@@ -148,7 +148,7 @@ class Try:
         self.symptom: Symptom = "other"
 
 
-class Health:
+class FleetHealth:
     """What a router knows about all its nodes. The caller holds the router's mutex."""
 
     def __init__(
