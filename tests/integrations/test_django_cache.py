@@ -341,3 +341,21 @@ def test_an_ignored_outage_neither_repeats_a_function_nor_hides_its_error(
 
     asyncio.run(ask())
     assert function.call_count == 2
+
+
+def test_the_location_can_be_edited_or_be_the_client_of_an_engine(tmp_path: Path) -> None:
+    urls = [f"sqlite:///{tmp_path}/{name}.db" for name in "abc"]
+    values = {f"k{number}": number for number in range(30)}
+    before = ShardedCache(urls[:2], {})
+    after = ShardedCache(urls, {})
+    with before.store:
+        before.set_many(values)
+    with after.store:
+        assert after.get_many(values) == values
+        assert (after.add("k1", 0), after.incr("k2"), after.get_or_set("k3", 0)) == (False, 3, 3)
+    with holdfast.connect(f"sqlite:///{tmp_path}/engine.db") as hf:
+        holdfast.StoreAdmin.create(hf, "saved", urls, replicas=2, write=1, read=1)
+        saved = ShardedCache(hf, {"OPTIONS": {"name": "saved"}})
+        with saved.store:
+            assert saved.add("k", 1)
+            assert not saved.always_atomic

@@ -69,8 +69,20 @@ def test_a_cache_of_one_server_grows_and_shrinks_also_for_commands(files: list[s
         with cache(listed) as edited:
             assert edited.get("k") == b"2"
         options = [*(f"--node={url}" for url in listed), f"--replicas={len(listed)}", "--write=1", "--read=1"]
-        command = [sys.executable, "-m", "holdfast", "store", "get", "cache", "k", *options]
-        assert subprocess.check_output(command).strip() == b"2"
+        command = [sys.executable, "-m", "holdfast", "store", "count", "cache", *options]
+        assert subprocess.check_output(command).strip() == b"1"
+
+
+def test_a_mistyped_list_is_no_edit(files: list[str]) -> None:
+    with cache(files) as first:
+        first.set_many(VALUES)
+    with pytest.raises(Misuse), cache(dict(zip("wxyz", files, strict=True))) as misnamed:
+        misnamed.get("k1")
+    options = [*(f"--node={url}" for url in files[:2]), "--replicas=2", "--write=1", "--read=1"]
+    command = [sys.executable, "-m", "holdfast", "store", "count", "cache", *options]
+    assert b"no program has used" in subprocess.run(command, capture_output=True, check=False).stderr
+    with cache(files) as again:
+        assert not again.map().was_edited
 
 
 def test_two_caches_of_one_name_become_one(urls: list[str]) -> None:
@@ -84,7 +96,7 @@ def test_two_caches_of_one_name_become_one(urls: list[str]) -> None:
 
 def test_the_asyncio_cache_follows_an_edit(files: list[str]) -> None:
     async def read() -> dict[str, bytes]:
-        async with holdfast.aio.ShardedStore.cache(files[1:], within_s=20) as edited:
+        async with holdfast.aio.ShardedStore.cache(files[1:], within_s=20, spread=True) as edited:
             return await edited.get_many(VALUES)
 
     with cache(files) as first:

@@ -157,7 +157,7 @@ def _scan(server: Any) -> list[Any]:
     import redis
 
     with redis.Redis(port=server.port) as client:
-        return list(client.scan_iter(match=b"holdfast:store:*:*:*", count=1000))
+        return list(client.scan_iter(match=b"holdfast:store:*:????:*", count=1000))
 
 
 def test_clear_leaves_nothing_though_a_node_is_dead(nodes: QuorumServers, store: Any) -> None:

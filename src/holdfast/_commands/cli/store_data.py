@@ -24,6 +24,7 @@ from ...store.client.blocking import ShardedStore
 from ...store.client.bulk import Restored
 from ...store.client.import_sources import Origin
 from ...store.data.map import StoreMap
+from ...store.data.marker import BEHIND, EMPTY, OF_ANOTHER_STORE, SERVING
 from ...store.maintenance.status import WITHOUT_MARKER
 from ...sync import Client
 from .engine_options import looking_options
@@ -73,6 +74,12 @@ def _existing(map: StoreMap) -> StoreMap:
         raise Misuse(
             f"these nodes do not know a store named {map.name!r}: check the store's name. If all nodes were "
             f"restarted, they may have lost their data; check their state with {map.command('status')}"
+        )
+    is_known = any(node.state in (SERVING, BEHIND, EMPTY) for node in status.nodes)
+    if map.is_editable and not is_known and any(node.state.startswith(OF_ANOTHER_STORE) for node in status.nodes):
+        # Opening the cache would count as an edit of its list.
+        raise Misuse(
+            f"no program has used a cache named {map.name!r} with these nodes and settings: give those in your code"
         )
     return status.map
 

@@ -63,14 +63,20 @@ class StoreOperations:
         self._now_ms = registers.wall_ms
         self._fast_reads = FastReads(registers, health, spread=spread) if registers.map.read == 1 else None
 
+    @property
+    def _usable_fast_reads(self) -> FastReads | None:
+        fast_reads = self._fast_reads
+        may_pick_unproven = self._spread and self._registers.map.unproven
+        return fast_reads if fast_reads and fast_reads.available and not may_pick_unproven else None
+
     def get(self, until: float, key: Key, token: int | HasToken | None) -> Operation[bytes | None]:
         if token is None and self._cache is not None:
             value = self._cache.get(validation.key_of(key), self._now_ms())
             if value is not None:
                 return value
             return (yield from self._get_many_cached(self._cache, until, [key])).get(key)
-        if token is None and self._fast_reads is not None and self._fast_reads.available:
-            value = yield from self._fast_reads.get(until, validation.key_of(key), self._now_ms())
+        if token is None and (fast_reads := self._usable_fast_reads):
+            value = yield from fast_reads.get(until, validation.key_of(key), self._now_ms())
             if value is not MISSED:
                 return value  # type: ignore[no-any-return]
         return (yield from self._record(until, key, token)).value_at(self._now_ms())
@@ -89,8 +95,8 @@ class StoreOperations:
             return (yield from self._get_many_cached(self._cache, until, keys))
         found: dict[K, bytes] = {}
         missed = validation.keys_of(keys)
-        if missed and self._fast_reads is not None and self._fast_reads.available:
-            missed = yield from self._fast_reads.get_many(until, missed, self._now_ms(), found)
+        if missed and (fast_reads := self._usable_fast_reads):
+            missed = yield from fast_reads.get_many(until, missed, self._now_ms(), found)
         if missed:
             records = yield from self._registers.get_many(list(missed.values()), until, spread=self._spread)
             now_ms = self._now_ms()

@@ -82,10 +82,13 @@ def new_incarnation(node: str, began_as: str, random_id: str) -> str:
     return f"{_prefix(node)}{began_as}-{random_id}"
 
 
+OF_ANOTHER_STORE = "keeps the data of another store"
+
+
 def belongs_elsewhere(store: str) -> str:
     """Return the end of a message about a node of another store. The caller puts the node's name in front."""
     return (
-        f"keeps the data of another store, {store}. A strict store with a different node list or other settings "
+        f"{OF_ANOTHER_STORE}, {store}. A strict store with a different node list or other settings "
         "needs another name. To change only a node's address, keep the node's name, and use `holdfast store "
         "set-url` or StoreAdmin.set_urls. To add or remove nodes, first make the node list changeable with "
         "`holdfast store create --adopt` and the former nodes, and pass the engine's client in place of the list. "

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
-from ...errors import Misuse
+from ...errors import Misuse, Unavailable
 from ..data import list_history
 from ..data.list_history import ListHistory, list_of, merged
 from ..data.map import static_id
@@ -38,9 +38,16 @@ class ListWatch:
         self._history: ListHistory | None = None
         self._exchanged_at = -math.inf
         self._stores: dict[str, str] = {}  # the ID on each node at the last exchange
+        self._knows_id = False
         self._other_seen_at = 0.0
         self.other_use_ms = 0
         """When another list was last in use, or 0."""
+
+    @property
+    def is_unsettled(self) -> bool:
+        """Whether the client's map is going to change after a repair, or may change when silent nodes answer."""
+        map = self._access.map
+        return self._announces and map.is_editable and (bool(map.unproven) or not self._knows_id)
 
     @property
     def is_latest(self) -> bool:
@@ -69,28 +76,33 @@ class ListWatch:
         self._use(history)
         await self._write(history, repaired_ms)
 
-    async def exchange(self, replies: dict[str, ProbeReply]) -> None:
-        """Read and write the history if that is due, and update the client's map and the markers in ``replies``."""
+    async def exchange(self, replies: dict[str, ProbeReply], silent: dict[str, Exception]) -> None:
+        """Read and write the history if that is due. Update the client's map, and these results of its probe."""
         access = self._access
         markers = {name: unpack(reply.marker) for name, reply in replies.items() if reply.marker}
         stores = {name: marker.store for name, marker in markers.items()}
         is_due = stores != self._stores or access.now() - self._exchanged_at >= EXCHANGE_S
         is_on_engine = {marker.store for marker in markers.values() if marker.epoch > access.map.epoch}
-        if not is_due or access.map.store in is_on_engine:
+        # A list that has other names for the same servers is refused, and so must not count as being in use.
+        is_misnamed = bool(markers) and not any(marker.belongs_to(name) for name, marker in markers.items())
+        if not is_due or is_misnamed or access.map.store in is_on_engine:
             return
         answers = await self._ask(dict.fromkeys(replies, ReadBookmark(HISTORY)))
+        for name, store in stores.items():
+            if name not in answers and store != access.map.store:
+                del replies[name]  # without its history, it would be taken for a node of another store
+                silent[name] = Unavailable(f"node {name} did not answer in time")
         stored = {name: list_history.unpack(data) for name, data in answers.items() if data}
         known = [history for history in self._known(stored, stores, replies) if history.store not in is_on_engine]
         if not answers or not known:
             return
+        history = self._with_own_use(merged(known)) if self._announces else merged(known)
+        if list_of(access.map) not in history.used_ms:
+            return  # an operator's list that no program has used is probably mistyped
         self._exchanged_at = access.now()
-        self._stores = stores
-        history = merged(known)
-        own = list_of(access.map)
-        used_ms = history.used_ms.get(own, 0)
-        is_noted = used_ms > history.other_use_ms(own) and abs(access.now_ms() - used_ms) < EXCHANGE_S * 1000
-        if self._announces and not is_noted:
-            history = history.with_use(own, access.now_ms())
+        self._stores = {name: store for name, store in stores.items() if name in replies}
+        has_found_cache = self._history is None and bool(stores)
+        self._knows_id |= has_found_cache or len(answers) == len(access.map.nodes)
         self._use(history)
         if self._announces:
             caches = {history.store for history in known}
@@ -98,6 +110,13 @@ class ListWatch:
             members = [name for name in answers if name not in stores or stores[name] in caches]
             await self._write(history, [name for name in members if stored.get(name) != history])
             await self._unite({name: stores[name] for name in members if name in stores}, replies)
+
+    def _with_own_use(self, history: ListHistory) -> ListHistory:
+        own = list_of(self._access.map)
+        now_ms = self._access.now_ms()
+        used_ms = history.used_ms.get(own, 0)
+        is_noted = used_ms > history.other_use_ms(own) and abs(now_ms - used_ms) < EXCHANGE_S * 1000
+        return history if is_noted else history.with_use(own, now_ms)
 
     def _known(
         self, stored: Mapping[str, ListHistory], stores: Mapping[str, str], replies: Mapping[str, ProbeReply]

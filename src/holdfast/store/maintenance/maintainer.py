@@ -147,7 +147,7 @@ class StoreMaintainer(NodeSurvey):
 
     async def watch_edit(self) -> None:
         """Only probe, until others have repaired an edited cache. All clients then agree on each key's primary."""
-        while self._access.map.unproven and not self.closing:
+        while self.lists.is_unsettled and not self.closing:
             await self._try(NodeNeed(NEW_LIST), self.probe())
             await self._access.sleep(PROBE_S)
 

@@ -65,7 +65,7 @@ class NodeSurvey:
         replies = self._memory.with_policies(replies, asked_at, asked=settings)
         access.learn_time({name: reply.now_ms for name, reply in replies.items()}, took_s)
         if access.map.is_editable:
-            await self.lists.exchange(replies)
+            await self.lists.exchange(replies, self.silent)
         self.replies = await self._confirmed(replies)
         self._report_replies()  # first, since the history for the diagnosis counts a refusal as a missed write
         self.probed_at = access.now()

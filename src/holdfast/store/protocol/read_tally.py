@@ -241,7 +241,7 @@ class ReadTally(QuorumTally):
         self.troubles.update(health.barred)
         for name in self._poor:
             health.set_aside(name)
-        order = health.quickest if self._spread else health.order
+        order = health.quickest if self._spread and not self._map.unproven else health.order
         chosen: dict[str, list[int]] = {}
         for index in self._pending:
             found = self.found[index]
