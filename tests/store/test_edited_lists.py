@@ -60,6 +60,23 @@ def test_a_cache_and_a_strict_store_never_take_over_each_other(files: list[str],
         assert strict.get("k") == first.get("k") == b"v"
 
 
+def test_a_store_with_other_numbers_is_no_cache_even_if_it_is_not_strict(files: list[str]) -> None:
+    options: Any = {"name": "events", "replicas": 3, "write": 1, "read": 1, "within_s": 20}
+    with ShardedStore(files, **options) as store:
+        store.set("k", b"v")
+    for other in (ShardedStore(files[:3], **options), cache(files, name="events")):
+        with pytest.raises(Misuse, match="another store"), other:
+            other.get("k")
+
+
+def test_the_history_never_expires_so_that_volatile_policies_spare_it(tmp_path: Path) -> None:
+    with RedisServer(tmp_path) as server:
+        with cache([server.url]) as first:
+            first.set("k", b"v")
+        key = server.command("KEYS", "*bookmark:lists").split()[-1].decode()
+        assert server.command("TTL", key) == b":-1\r\n"
+
+
 def test_a_cache_of_one_server_grows_and_shrinks_also_for_commands(files: list[str]) -> None:
     with pickle.loads(pickle.dumps(cache(files[:1]))) as single:
         assert single.cas("k", b"1", version=None)

@@ -8,7 +8,8 @@ import pytest
 
 from holdfast.store.data.map import StoreMap
 from holdfast.store.data.record import GRACE_MS
-from holdfast.store.data.requests import DropRecords, ScanRecords, SumRecords
+from holdfast.store.data.requests import DropRecords, KeepBookmark, ScanRecords, SumRecords
+from holdfast.store.maintenance.list_watch import HISTORY
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.protocol.register import RegisterProtocol, WriteItem
 from tests.support.store_access import MemoryAccess, Nodes, drive, place
@@ -186,3 +187,18 @@ def test_programs_that_live_for_seconds_get_the_repair_done(nodes: Nodes) -> Non
     for _ in range(5):
         run(Program(nodes, "abc"), for_s=4)
     assert Program(nodes, "abc").replicas() == {b"kept"}
+
+
+def test_a_cache_whose_history_was_evicted_opens_and_revives_nothing(nodes: Nodes) -> None:
+    Program(nodes, "abcde").write(b"old")
+    without = Program(nodes, "abc")
+    without.write(None)
+    without.evict_all()
+    for name in "abcde":
+        nodes.do(name, KeepBookmark(HISTORY, b""))
+    later = Program(nodes, "abcd")
+    later.read()
+    run(later)
+    assert later.replicas() == {None}
+    later.write(b"new")
+    assert later.read() == {b"new"}

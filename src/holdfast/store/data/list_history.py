@@ -23,6 +23,9 @@ LAYOUT = 1
 MOST_LISTS = 16
 """How many of the latest lists are remembered."""
 
+UNKNOWN_LIST = json.dumps([1, [("?", 1.0, None)]])
+"""Stands for the lists of a history that was lost. It has no real node, so it leaves all nodes unproven."""
+
 
 class ListHistory(NamedTuple):
     """What is known about the lists of the cache with the ID ``store``. Times are those of the nodes."""

@@ -154,7 +154,8 @@ class StoreMap:
     @property
     def is_editable(self) -> bool:
         """Whether this is a cache whose servers are changed by editing their list in code."""
-        return self.is_static and (self.as_cache or not self.strict)
+        # A store with other numbers may hold data that cannot be computed again, which a mistyped list would delete.
+        return self.is_static and (self.as_cache or (self.replicas, self.write, self.read) == (2, 1, 1))
 
     def command(self, verb: str, *options: str) -> str:
         """Return a ``holdfast store`` command line for this store, to suggest in an error message.

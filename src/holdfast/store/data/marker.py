@@ -65,6 +65,15 @@ class NodeMarker(NamedTuple):
         """Why the node last started out empty: `NEW`, `RETURNED` or `STALE`."""
         return self.incarnation.split("-")[1]
 
+    @property
+    def is_of_cache(self) -> bool:
+        """Whether the node certainly belongs to a cache. Earlier releases do not note that."""
+        return self.incarnation.endswith(OF_CACHE)
+
+
+OF_CACHE = "-cache"
+"""How the incarnations of a cache's nodes end."""
+
 
 SYNCED = "synced"
 """The run ID of a server that syncs every write. It loses nothing in a restart, so this hides its restarts."""
@@ -88,7 +97,7 @@ OF_ANOTHER_STORE = "keeps the data of another store"
 def belongs_elsewhere(store: str) -> str:
     """Return the end of a message about a node of another store. The caller puts the node's name in front."""
     return (
-        f"{OF_ANOTHER_STORE}, {store}. A strict store with a different node list or other settings "
+        f"{OF_ANOTHER_STORE}, {store}. A store with a different node list or other settings "
         "needs another name. To change only a node's address, keep the node's name, and use `holdfast store "
         "set-url` or StoreAdmin.set_urls. To add or remove nodes, first make the node list changeable with "
         "`holdfast store create --adopt` and the former nodes, and pass the engine's client in place of the list. "

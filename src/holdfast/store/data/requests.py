@@ -315,6 +315,7 @@ class KeepBookmark(NamedTuple):
     task: str
     data: bytes
     lifetime_ms: int = BOOKMARK_MS
+    """With 0, it never expires, and so the ``volatile-…`` policies of Redis do not evict it."""
 
 
 NodeRequest = (

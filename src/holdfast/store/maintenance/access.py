@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol, TypeVar
 
 from ..data.map import Servers, StoreMap
+from ..data.marker import OF_CACHE, new_incarnation
 from ..data.requests import Operation
 from ..protocol.background import StoreClient
 from .repair import CopyPage
@@ -74,3 +75,9 @@ async def all_pages(
 
 def random_id(access: StoreAccess) -> str:
     return f"{int(access.random() * 2**53):x}"
+
+
+def next_incarnation(access: StoreAccess, node: str, began_as: str) -> str:
+    """Return a new incarnation for ``node``, which also shows whether the store is a cache."""
+    is_cache = access.map.is_editable and not access.map.strict
+    return new_incarnation(node, began_as, random_id(access)) + (OF_CACHE if is_cache else "")

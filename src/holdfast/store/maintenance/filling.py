@@ -44,11 +44,11 @@ from ...errors import Unavailable
 from ..data import fill_progress
 from ..data.fill_progress import SIFTING, FillProgress
 from ..data.floor import merged
-from ..data.marker import EMPTY, RETURNED, SERVING, SETTLE_S, STALE, new_incarnation
+from ..data.marker import EMPTY, RETURNED, SERVING, SETTLE_S, STALE
 from ..data.record import Record, newest_of
 from ..data.requests import OUT_OF_MEMORY, ChangeState, DropRecords, Operation, ScanRecords, ScanReply
 from ..transport.node_health import PROBE_S
-from .access import StoreAccess, all_pages, random_id
+from .access import StoreAccess, all_pages, next_incarnation
 from .barrier import announce, shut_out
 from .diagnosis import CLAIMED_MS, REPAIR_MS, counts, to_fill
 from .repair import PAGE, CopyJob, CopyPage, copy_page, read_heads, with_heads
@@ -305,7 +305,7 @@ class NodeFill:
         return bool(await self._access.execute(send(self._name, change)))
 
     def _new_incarnation(self, began_as: str) -> str:
-        return new_incarnation(self._name, began_as, random_id(self._access))
+        return next_incarnation(self._access, self._name, began_as)
 
     def _superseded(self) -> Unavailable:
         return Unavailable(

@@ -9,18 +9,16 @@ from dataclasses import replace
 
 from ...errors import Misuse, Unavailable
 from ..data import list_history
-from ..data.list_history import ListHistory, list_of, merged
+from ..data.list_history import UNKNOWN_LIST, ListHistory, list_of, merged
 from ..data.map import static_id
-from ..data.marker import EMPTY, NEW, new_incarnation, unpack
+from ..data.marker import EMPTY, NEW, unpack
 from ..data.requests import JoinStore, KeepBookmark, NodeRequest, ProbeReply, ReadBookmark
-from .access import StoreAccess, random_id
+from .access import StoreAccess, next_incarnation
 from .probing import PROBE_WITHIN_S
 from .sending import send_all
 
 HISTORY = "lists"
 """The name of the bookmark that has the history."""
-
-KEPT_MS = 10 * 365 * 24 * 3_600_000
 
 EXCHANGE_S = 2.0
 """How often a client reads the history, and one client of each list notes in it that the list is in use."""
@@ -135,6 +133,10 @@ class ListWatch:
                     first = replace(map, nodes={name: map.nodes[name] for name in names})
                     if static_id(first) == store:
                         known.append(ListHistory(now_ms, store, {list_of(first): now_ms}, {}))
+                        break
+            else:
+                if any(unpack(replies[name].marker).is_of_cache for name in members):  # its history was evicted
+                    known.append(ListHistory(now_ms, store, {UNKNOWN_LIST: now_ms}, {}))
         return known
 
     def _use(self, history: ListHistory) -> None:
@@ -153,7 +155,7 @@ class ListWatch:
         """Give this cache's ID to the nodes that got another one from a list with no server in common."""
         origin = self._access.map.origin
         joins = {
-            name: JoinStore(origin, EMPTY, new_incarnation(name, NEW, random_id(self._access)), replaces=store)
+            name: JoinStore(origin, EMPTY, next_incarnation(self._access, name, NEW), replaces=store)
             for name, store in stores.items()
             if store != origin.store
         }
@@ -162,7 +164,7 @@ class ListWatch:
 
     async def _write(self, history: ListHistory, names: Iterable[str]) -> None:
         # This can overwrite what another client has just written. That client then writes it again from its own copy.
-        await self._ask(dict.fromkeys(names, KeepBookmark(HISTORY, history.pack(), KEPT_MS)))
+        await self._ask(dict.fromkeys(names, KeepBookmark(HISTORY, history.pack(), lifetime_ms=0)))
 
     async def _ask(self, requests: Mapping[str, NodeRequest]) -> dict[str, bytes]:
         """Return the replies of the nodes that answer."""

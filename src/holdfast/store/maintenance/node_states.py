@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from ...errors import Misuse, Unavailable
 from ..data.floor import merged
 from ..data.map import StoreMap
-from ..data.marker import BEHIND, EMPTY, RETURNED, SERVING, STALE, NodeMarker, new_incarnation, unpack
+from ..data.marker import BEHIND, EMPTY, RETURNED, SERVING, STALE, NodeMarker, unpack
 from ..data.requests import ChangeState, JoinStore, ProbeNode, ProbeReply
-from .access import StoreAccess, random_id
+from .access import StoreAccess, next_incarnation
 from .barrier import raise_floors
 from .diagnosis import diagnose
 from .probing import probe
@@ -22,7 +22,7 @@ from .sending import send, send_each
 
 async def join(access: StoreAccess, map: StoreMap, name: str, began_as: str) -> None:
     """Mark a node as an empty member of the store. ``began_as`` is `NEW`, `RETURNED` or `STALE`."""
-    incarnation = new_incarnation(name, began_as, random_id(access))
+    incarnation = next_incarnation(access, name, began_as)
     await access.execute(send(name, JoinStore(map.origin, EMPTY, incarnation)))
 
 
@@ -44,7 +44,7 @@ async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation
 
 async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation: str, began_as: str) -> str:
     """Mark a node as empty, and return its new incarnation, or "" if nothing was changed."""
-    new = new_incarnation(name, began_as, random_id(access))
+    new = next_incarnation(access, name, began_as)
     return new if await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new)) else ""
 
 
@@ -85,7 +85,7 @@ async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str
     await access.execute(raise_floors(map, diagnosis.markers, lost, known.admitting))
     for name in lost:
         present = diagnosis.markers[name].incarnation
-        new = new_incarnation(name, began_as, random_id(access))
+        new = next_incarnation(access, name, began_as)
         change = ChangeState(map.origin, present, SERVING, new, age_ms=max(diagnosis.ages.values()))
         await _change(access, name, change)
     return list(lost)

@@ -344,7 +344,8 @@ class StoreNode:
     def _keep_bookmark(self, request: requests.KeepBookmark) -> bool:
         name = b"bookmark:" + request.task.encode()
         if request.data:
-            self._storage.put(ITSELF, name, request.data, self._now_ms() + request.lifetime_ms)
+            expires_ms = self._now_ms() + request.lifetime_ms if request.lifetime_ms else 0
+            self._storage.put(ITSELF, name, request.data, expires_ms)
         else:
             self._storage.drop(ITSELF, name)
         return True
