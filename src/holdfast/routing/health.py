@@ -95,6 +95,7 @@ class Route:
     answer_s = 0.0
     answer_load = 1
     timeouts = 0  # since it last answered or refused
+    refuses = False  # set by a refused connection, and cleared by an answer or a timeout
     silent_until = -math.inf  # set by a timeout, and cleared by an answer
 
     def allow_trial(self) -> None:
@@ -179,11 +180,15 @@ class FleetHealth:
 
     def is_busy(self, route: Route, call: RoutedCall, now: float) -> bool:
         """Return whether a node has no room to stand in for a call's own node."""
+        own = self.nodes[call.own]
+        if own.refuses and not route.load:
+            # A dead node's calls have a chance only elsewhere, and only a new try can show that a queue has gone.
+            return False
         is_silent = now < route.silent_until
         if now >= self._wary_until:
             # Only calls that time out can spread an overload. One stray timeout must not cut off a hung node's keys.
             needed_timeouts = 1 if call.nodes else 2
-            return is_silent and self.nodes[call.own].timeouts > 0 and route.timeouts >= needed_timeouts
+            return is_silent and own.timeouts > 0 and route.timeouts >= needed_timeouts
         # Answers show a queue too late, so their time is scaled to the present load.
         return is_silent or self._is_slow(route.answer_s * max(1, (route.load + 1) / route.answer_load))
 
@@ -196,6 +201,7 @@ class FleetHealth:
         now = self._now()
         took_s = now - ended.began
         is_overtaken = ended.began < route.answer_began  # then no queue has kept it
+        route.refuses = False
         self._longest_s *= FADING
         if ended.symptom == "timeout":
             is_hasty = took_s < self._longest_s  # its caller had less time than answers take
