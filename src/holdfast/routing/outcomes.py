@@ -59,6 +59,7 @@ _FAILURE_CODES = _TIMEOUT_CODES | {
     ("grpc", "UNAVAILABLE"),
     # A failed lookup, connection, write, read (twice) or system call; a server that is marked as dead, or as down.
     *(("libmemcached", code) for code in ("2", "3", "5", "6", "7", "26", "35", "47")),
+    ("libmemcached", "19"),  # a request for several keys or servers did not reach them all
     # A failed lookup or connection, a truncated reply, a failed handshake, no reply, a failed write or read.
     *(("curl", code) for code in ("6", "7", "18", "35", "52", "55", "56")),
 }
@@ -160,8 +161,10 @@ def _code(error: Any) -> tuple[str, str] | None:
         return "grpc", error.code().name
     if "grpclib.GRPCError" in names:
         return "grpc", error.status.name
-    if "pylibmc.Error" in names:  # older versions have no class for a timeout, and say only "error 31 from ..."
-        return "libmemcached", str(error).removeprefix("error ").partition(" ")[0]
+    if "pylibmc.Error" in names:
+        # Older versions have no class for a timeout, and so no `retcode`. They say only "error 31 from ...".
+        code_in_text = str(error).removeprefix("error ").partition(" ")[0]
+        return "libmemcached", str(getattr(error, "retcode", code_in_text))
     if "pycurl.error" in names and error.args:
         return "curl", str(error.args[0])
     return ("curl", str(error.errno)) if "tornado.CurlError" in names else None
