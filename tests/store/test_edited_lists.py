@@ -60,6 +60,36 @@ def test_a_cache_and_a_strict_store_never_take_over_each_other(files: list[str],
         assert strict.get("k") == first.get("k") == b"v"
 
 
+def test_a_cache_is_refused_after_a_strict_store_was_refused_the_same_list(urls: list[str]) -> None:
+    with ShardedStore(urls[:3], within_s=20) as strict:
+        strict.set("k", b"v")
+        for other in (ShardedStore(urls), cache(urls, name="store"), cache(urls, name="store")):
+            with pytest.raises(Misuse, match="another store"), other:
+                other.set("k", b"cached")
+        assert strict.get("k") == b"v"
+
+
+def test_a_cache_refuses_a_strict_store_on_an_engine(files: list[str]) -> None:
+    with holdfast.connect(files[3]) as hf:
+        StoreAdmin.create(hf, "cache", files[:3])
+        with ShardedStore(hf, name="cache", within_s=20) as strict:
+            strict.set("k", b"v")
+            with pytest.raises(Misuse, match="is not a cache"), pickle.loads(pickle.dumps(cache(hf))) as other:
+                other.clear()
+            assert strict.get("k") == b"v"
+
+
+def test_advice_names_the_numbers_of_a_cache(files: list[str]) -> None:
+    numbers = "--replicas 2 --write 1 --read 1"
+    with holdfast.connect(files[3]) as hf, pytest.raises(Misuse, match=f"store create cache --node URL … {numbers}"):
+        cache(hf).get("k")
+    with cache(files) as first:
+        first.set("k", b"v")
+    command = [sys.executable, "-m", "holdfast", "store", "status", "cache", *(f"--node={url}" for url in files)]
+    status = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert numbers in status.stdout + status.stderr
+
+
 def test_a_store_with_other_numbers_is_no_cache_even_if_it_is_not_strict(files: list[str]) -> None:
     options: Any = {"name": "events", "replicas": 3, "write": 1, "read": 1, "within_s": 20}
     with ShardedStore(files, **options) as store:

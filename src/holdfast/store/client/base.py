@@ -35,7 +35,7 @@ class StoreLifetime(pickling.OneInProcess):
             raise Misuse("this store is closed: make a new ShardedStore")
 
     async def _first_map(self) -> StoreMap:
-        return self._map or await map_cell.load(self._client.session, self._name)
+        return self._map or await map_cell.load(self._client.session, self._name, as_cache=self._options.as_cache)
 
     def _own(self, running: StoreClientState) -> Callable[[], object]:
         """Have ``running`` stopped when this store is garbage-collected, and abandoned in a forked child.

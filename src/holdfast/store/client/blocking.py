@@ -124,7 +124,9 @@ class ShardedStore(StoreBase):
         """
         nodes = unwrapped(nodes, "ping")
         if isinstance(nodes, Client):
-            return cls(nodes, name=name, **options)
+            cache = cls(nodes, name=name, **options)
+            cache._options = replace(cache._options, as_cache=True)
+            return cache
         servers = servers_of(nodes)
         cache = cls(servers, name=name, replicas=min(2, max(1, len(servers))), write=1, read=1, **options)
         cache._map = cache._map and replace(cache._map, as_cache=True)

@@ -50,6 +50,8 @@ class StoreOptions:
     local: int
     local_s: float
     fail_fast: bool = False
+    as_cache: bool = False
+    """Whether the map on the engine must be that of a cache."""
 
     def __post_init__(self) -> None:
         validation.check_seconds("within_s", self.within_s)

@@ -91,6 +91,8 @@ def new_incarnation(node: str, began_as: str, random_id: str) -> str:
     return f"{_prefix(node)}{began_as}-{random_id}"
 
 
+CACHE_FLAGS = "--replicas 2 --write 1 --read 1"
+
 OF_ANOTHER_STORE = "keeps the data of another store"
 
 
@@ -101,7 +103,8 @@ def belongs_elsewhere(store: str) -> str:
         "needs another name. To change only a node's address, keep the node's name, and use `holdfast store "
         "set-url` or StoreAdmin.set_urls. To add or remove nodes, first make the node list changeable with "
         "`holdfast store create --adopt` and the former nodes, and pass the engine's client in place of the list. "
-        "A cache's list can be edited, once this release of holdfast has used the cache with its former list"
+        "A cache's list can be edited, once this release of holdfast has used the cache with its former list. "
+        f"A command on a cache needs {CACHE_FLAGS} (--replicas 1 if it has one node)"
     )
 
 

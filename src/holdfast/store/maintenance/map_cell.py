@@ -17,6 +17,7 @@ from ...core.session import Session
 from ...errors import AcquireTimeout, Misuse
 from ...model import NEVER_S, Change, Turnstile, check_name
 from ..data.map import StoreMap
+from ..data.marker import CACHE_FLAGS
 
 TTL_S = 15.0
 _PROGRESS = "progress"
@@ -46,15 +47,21 @@ def turnstile_of(engine: Capabilities, name: str) -> Turnstile:
 
 
 @hide_variables
-async def load(session: Session, name: str) -> StoreMap:
-    """Return the map of the store ``name``. Raise `Misuse` if no such store has been created."""
+async def load(session: Session, name: str, *, as_cache: bool = False) -> StoreMap:
+    """Return the map of the store ``name``. Raise `Misuse` if there is none, or with ``as_cache`` if it is no cache."""
     address = turnstile_of(session.engine.capabilities, name).address
     value = (await cells.read(session, address, ())).value
     map = None if value is None else StoreMap.from_bytes(value)
     if map is None or map.epoch == BEGUN:
+        flags = f"--node URL … {CACHE_FLAGS}" if as_cache else "--node URL …"
         raise Misuse(
-            f"there is no store {name!r} on this engine; create it: holdfast store create {name} --node URL … "
+            f"there is no store {name!r} on this engine; create it: holdfast store create {name} {flags} "
             "(if your program lists its nodes, pass them with --node instead)"
+        )
+    if as_cache and (map.replicas, map.write, map.read) not in ((2, 1, 1), (1, 1, 1)):
+        raise Misuse(
+            f"the store {name!r} on this engine is not a cache, and clearing a cache would delete its data; "
+            f"give the cache another name, and create it: holdfast store create NAME --node URL … {CACHE_FLAGS}"
         )
     return map
 
