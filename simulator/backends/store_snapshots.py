@@ -8,6 +8,7 @@ from typing import Any, TypeVar, cast
 
 from holdfast._runtime.threads import drive
 from holdfast.errors import Unavailable
+from holdfast.store.data.map import StoreMap
 from holdfast.store.data.requests import NodeRequest, Operation, ProbeNode, RaiseFence, ReadRecords, Round, WriteRecords
 from holdfast.store.maintenance.access import StoreAccess
 from holdfast.store.maintenance.node_states import distrust
@@ -48,8 +49,8 @@ class SnapshotServer(StoreServer):
 class _Operator:
     """A client that reaches one server before any other client does."""
 
-    def __init__(self, server: StoreServer, random: Callable[[], float]) -> None:
-        self._server, self.random = server, random
+    def __init__(self, server: StoreServer, map: StoreMap, random: Callable[[], float]) -> None:
+        self._server, self.map, self.random = server, map, random
 
     async def execute(self, operation: Operation[T]) -> T:
         try:
@@ -96,7 +97,7 @@ class SnapshotNodes(StoreNodes):
         self.restores += 1
         server.put_back()
         if declared:
-            drive(distrust(cast(StoreAccess, _Operator(server, self.environment.random.random)), map, server.name))
+            drive(distrust(cast(StoreAccess, _Operator(server, map, self.environment.random.random)), map, server.name))
         else:
             server.is_unnoticed = True
 
