@@ -177,3 +177,18 @@ def test_one_request_makes_the_router_avoid_each_node_that_it_has_tried():
     with pytest.raises(TimeoutError):
         router.call("a huge report", Servers(**dict.fromkeys(NODES, TimeoutError)).send)
     assert len(router.avoided()) == 3
+
+
+@pytest.mark.since("0.3.0")
+def test_a_node_stands_in_for_a_hung_one_right_after_a_request_that_was_too_slow_for_both():
+    ring = holdfast.HashRing(["hung", "well"])
+    router = holdfast.Router(ring)
+    key = next(key for key in range(100) if ring.get_node(key) == "hung")
+
+    def time_out(node):
+        time.sleep(0.1)
+        raise TimeoutError
+
+    with pytest.raises(TimeoutError):
+        router.call(key, time_out)
+    assert router.call(key, lambda node: time_out(node) if node == "hung" else node) == "well"

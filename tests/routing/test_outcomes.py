@@ -230,6 +230,8 @@ def test_there_is_no_current_try_outside_send(fleet: Fleet) -> None:
 
 
 def test_all_tries_share_one_deadline(fleet: Fleet) -> None:
+    fleet.open(timeout_s=5, tries=5)
+    fleet.hang(*FIVE)
     left: list[float] = []
 
     def wait(_: str) -> None:
@@ -237,10 +239,9 @@ def test_all_tries_share_one_deadline(fleet: Fleet) -> None:
         fleet.now += min(2, left[-1])
 
     async def main() -> None:
-        for timeout_s in None, 3, math.inf:
-            fleet.open(timeout_s=5, tries=5)  # a used router would pass over the nodes that have just timed out
-            fleet.hang(*FIVE)
-            fleet.answer(1, wait, timeout_s=timeout_s)
+        fleet.answer(1, wait)
+        fleet.answer(1, wait, timeout_s=3)
+        fleet.answer(1, wait, timeout_s=math.inf)
 
     asyncio.run(main())
     assert left == [5, 3, 1, 3, 1, *[math.inf] * 5]

@@ -42,6 +42,9 @@ DOUBT = 5
 SLOW = 0.5
 """An answer is slow if it takes more than this share of a timeout, and more than twice the usual time."""
 
+QUICK = 0.05
+"""An answer within this share of a timeout shows no queue."""
+
 SILENT = 10
 """For how many timeouts a node that has timed out counts as silent, unless it answers."""
 
@@ -186,11 +189,17 @@ class FleetHealth:
             return False
         is_silent = now < route.silent_until
         if now >= self._wary_until:
-            # Only calls that time out can spread an overload. One stray timeout must not cut off a hung node's keys.
-            needed_timeouts = 1 if call.nodes else 2
-            return is_silent and own.timeouts > 0 and route.timeouts >= needed_timeouts
+            # Only calls that time out can spread an overload.
+            return is_silent and own.timeouts > 0 and route.timeouts > self._excused_timeouts(route, call)
         # Answers show a queue too late, so their time is scaled to the present load.
         return is_silent or self._is_slow(route.answer_s * max(1, (route.load + 1) / route.answer_load))
+
+    def _excused_timeouts(self, route: Route, call: RoutedCall) -> int:
+        """Return how many timeouts in a row are put down to slow requests. They must not cut off a hung node's keys."""
+        may_have_queue = route.load or self._longest_s > QUICK * self._timeout_s
+        if not may_have_queue:
+            return 2
+        return 0 if call.nodes else 1
 
     def _is_slow(self, answer_s: float) -> bool:
         return answer_s > max(SLOW * self._timeout_s, 2 * self._usual_s)
