@@ -11,8 +11,10 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
@@ -20,9 +22,12 @@ import pytest
 
 import holdfast
 from holdfast import aio
+from holdfast._commands.core_access import lifeline_of
 from holdfast._liveness import claim_file, watch
-from holdfast.engines.sqlite.liveness import clients
+from holdfast._runtime.threads import drive
+from holdfast.engines.sqlite.liveness import LivenessLock, clients
 from holdfast.lab.servers import eventually
+from holdfast.model import Claim, State, Turnstile
 from tests.support.commands import Commands, is_running
 from tests.support.engines import DOCUMENT_STORES, ON_SESSIONS, SHARED
 from tests.support.peer import Peer
@@ -224,8 +229,9 @@ def test_a_file_that_took_over_a_closed_descriptor_is_left_alone(use: str, folde
         from holdfast._liveness.claim_file import ClaimFile
         from holdfast.model import Turnstile
         claims = ClaimFile(pathlib.Path(sys.argv[1]), "prefix", "owner")
+        lifeline = claims.lifeline
         os.closerange(3, 1000)
-        os.dup2(os.open(sys.argv[2], os.O_RDWR), claims.lifeline)
+        os.dup2(os.open(sys.argv[2], os.O_RDWR), lifeline)
         claims.{use}
     """
     own_file = tmp_path / "own"
@@ -295,3 +301,127 @@ def test_a_verb_is_dead_only_once_its_command_has_ended(
         commands.gate.unlink()
         eventually(lambda: is_free(redis_url, "other") and not clients(folder))
     assert f"{kind}:" in caplog.text
+
+
+def noted(folder: Path) -> list[str]:
+    """Return the names of the locks that would be freed if all clients died now."""
+    names: list[str] = []
+    for path in folder.iterdir():
+        with contextlib.suppress(ValueError), path.open("rb") as file:
+            _, claims = claim_file.read_claims(path.stem, file.fileno())
+            names += [turnstile.name for turnstile in claims.values()]
+    return sorted(names)
+
+
+def test_a_client_that_only_reads_has_no_file(redis_url: str, folder: Path) -> None:
+    with holdfast.connect(redis_url) as hf:
+        assert hf.election("e").leader() is None
+        assert clients(folder) == []
+        with hf.lock("x"):
+            assert len(clients(folder)) == 1
+
+
+@posix
+def test_first_claims_that_race_share_one_file(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    claims = claim_file.ClaimFile(folder, "prefix", "owner")
+
+    def come_between(fd: int, data: bytes, offset: int) -> int:
+        monkeypatch.setattr(claim_file, "_write_at", os.pwrite)
+        claims.note("2", Turnstile("lock", "second", 1))
+        return os.pwrite(fd, data, offset)
+
+    monkeypatch.setattr(claim_file, "_write_at", come_between)
+    claims.note("1", Turnstile("lock", "first", 1))
+    assert noted(folder) == ["first", "second"]
+    assert len(clients(folder)) == 1
+
+
+def test_a_uwsgi_master_cleans_up_without_a_thread_until_it_becomes_a_worker(
+    holder: Peer, redis_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    uwsgi = SimpleNamespace(opt={}, worker_id=lambda: 0)
+    monkeypatch.setitem(sys.modules, "uwsgi", uwsgi)
+    monkeypatch.setattr(watch, "FIRST_LOOK_S", 60.0)
+    monkeypatch.setattr("holdfast._clients.open_sessions._in_unsafe_master", False)  # to have it restored
+    before = set(threading.enumerate())
+
+    def is_watching() -> bool:
+        return any(thread.name == "holdfast-liveness" for thread in set(threading.enumerate()) - before)
+
+    with holdfast.connect(redis_url) as hf:
+        assert hf.lock("x").try_acquire() is None
+        kill(holder)
+        with hf.lock("x").acquire(timeout_s=60):
+            assert not is_watching()
+        uwsgi.worker_id = lambda: 1  # without --master, the first process goes on as a worker
+        with hf.lock("x"):
+            assert is_watching()
+
+
+@posix
+def test_a_file_that_has_gone_is_made_anew_with_its_claims(holder: Peer, redis_url: str, folder: Path) -> None:
+    moved = folder.rename(folder.with_name("moved"))
+    folder.mkdir()
+    eventually(lambda: noted(folder) == ["x"])
+    assert noted(moved) == []
+    assert not is_free(redis_url)
+    kill(holder)
+    assert is_free(redis_url)
+
+
+@posix
+def test_a_lease_that_is_detached_while_the_file_is_made_anew_stays_out_of_it(
+    redis_url: str, folder: Path, monkeypatch: pytest.MonkeyPatch, caplog: Any
+) -> None:
+    with holdfast.connect(redis_url) as hf, hf.lock("held", ttl_s=TTL_S):
+        leases = [hf.lock("detached", ttl_s=TTL_S).acquire()]
+        ever_noted: set[str] = set()
+
+        def come_between(fd: int, data: bytes, offset: int) -> int:
+            if b"lock:detached" in data and leases:
+                leases.pop().detach()
+            written = os.pwrite(fd, data, offset)
+            ever_noted.update(noted(folder))
+            return written
+
+        monkeypatch.setattr(claim_file, "_write_at", come_between)
+        folder.rename(folder.with_name("moved"))
+        eventually(lambda: "was deleted" in caplog.text)
+        folder.mkdir()
+        eventually(lambda: ever_noted and not leases)
+    assert ever_noted == {"held"}
+    assert caplog.text.count("was deleted") == 1
+
+
+@posix
+def test_a_deleted_file_that_commands_keep_locked_is_only_logged(redis_url: str, folder: Path, caplog: Any) -> None:
+    with holdfast.connect(redis_url) as hf:
+        assert lifeline_of(hf) is not None
+        next(folder.iterdir()).unlink()
+        with hf.lock("x"):
+            assert "was deleted, and its leases will have to expire" in caplog.text
+            assert clients(folder) == []
+
+
+def test_a_dead_process_s_delayed_request_takes_no_lock(redis_url: str, folder: Path) -> None:
+    turnstile = Turnstile("lock", "x", 1)
+    with holdfast.connect(redis_url, liveness_dir="") as hf:
+        session = hf.session
+        dead = claim_file.ClaimFile(folder, claim_file.prefix_for(session.engine.identity), "dead")
+        dead.note("delayed", turnstile)
+        dead.close()
+        assert is_free(redis_url)
+        delayed = session.engine.enter(turnstile, Claim("delayed", 1, TTL_S, ""), False)
+        assert drive(session.call(delayed)).state is State.TOMBSTONED
+
+
+def test_a_lone_watcher_gets_round_to_every_file(redis_url: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watch, "LOOK_S", 0.005)
+    with holdfast.connect(redis_url) as hf, hf.lock("x"):
+        prefix = claim_file.prefix_for(hf.session.engine.identity)
+        names = [f"{prefix}-{number}" for number in range(3 * watch.SAMPLE)]
+        locks = {name: LivenessLock(folder, name, 0o600) for name in names}
+        for name in names:
+            locks[name].close(remove=False)
+            eventually(lambda name=name: name not in clients(folder))
+            locks[name] = LivenessLock(folder, name, 0o600)

@@ -134,7 +134,7 @@ def _death_watch_for(engine: Engine, liveness_dir: str | os.PathLike[str] | None
     with forks.importing():
         from .._liveness.watch import watch_deaths
 
-    return partial(watch_deaths, Path(folder).absolute())
+    return partial(watch_deaths, Path(folder).absolute(), open_sessions.is_unsafe_master)
 
 
 def _read_fail_fast(given_s: float | None) -> float:

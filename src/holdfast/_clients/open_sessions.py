@@ -48,7 +48,7 @@ _in_unsafe_master = False
 def add(session: Session) -> None:
     """Note that ``session`` has been opened."""
     global _holder, _in_unsafe_master  # noqa: PLW0603
-    _in_unsafe_master = _is_unsafe_master()
+    _in_unsafe_master = is_unsafe_master()
     if _in_unsafe_master:
         session.hooks += (_let_threads_fall_asleep,)
     _warn_if_daemonized()
@@ -65,7 +65,7 @@ def current() -> list[Session]:
     return [session for session in list(_sessions) if not session.renewer.closing]
 
 
-def _is_unsafe_master() -> bool:
+def is_unsafe_master() -> bool:
     """Return the value for `_in_unsafe_master`. uWSGI's module has different functions in different builds."""
     uwsgi: Any = sys.modules.get("uwsgi")
     if not hasattr(uwsgi, "worker_id") or "py-call-uwsgi-fork-hooks" in uwsgi.opt:

@@ -34,6 +34,8 @@ ROW_BYTES = 1024
 """No row crosses a page, so a process that is killed has written a row whole or not at all."""
 END = b"\xff"
 """No text in UTF-8 has this byte."""
+MAX_FILES = 32
+"""How many files a session makes if they keep being deleted. Each costs a descriptor."""
 
 if sys.platform == "win32":
     _seeking = threading.RLock()
@@ -65,29 +67,66 @@ def warn_of_failure(folder: Path, error: object) -> None:
     log.warning("the liveness_dir %s cannot be used, so leases will have to expire after a crash: %s", folder, error)
 
 
+class _LockedFile(LivenessLock):
+    """A new, empty file. It is dropped, and never closed: another thread may be about to write to its descriptor."""
+
+    def __init__(self, folder: Path, prefix: str) -> None:
+        self.fd = -1  # for the finalizer, if the folder is missing
+        self.name = f"{prefix}-{os.urandom(8).hex()}"
+        super().__init__(folder, self.name, 0o660 if is_shared(folder) else 0o600)
+
+    def write(self, data: bytes, offset: int) -> None:
+        descriptors.check()  # the descriptor's number may belong to a file of the program by now
+        if _write_at(self.fd, data, offset) != len(data):
+            raise OSError("a write was cut short")
+
+    def seal(self, owner: str) -> None:
+        """Write the first row, without which the file is void."""
+        self.write((_seal(self.name, self.fd) + owner).encode(errors="replace") + END, 0)
+
+    def empty(self) -> None:
+        descriptors.check()
+        os.ftruncate(self.fd, 0)
+
+
 class ClaimFile:
-    """A session's own file. Threads and signal handlers use it without a mutex: a race can cost a row, but no more."""
+    """A session's own file. Threads and signal handlers use it without a mutex: a race can cost a row, but no more.
+
+    It is made for the first claim. A session that only reads watches nobody, so its file would slow the others' search.
+    """
 
     def __init__(self, folder: Path, prefix: str, owner: str) -> None:
         make_folder(folder)
-        self.name = f"{prefix}-{os.urandom(8).hex()}"
-        self._path = folder / (self.name + SUFFIX)
+        self._folder = folder
+        self._prefix = prefix
+        self._owner = owner
         self._offsets: dict[str, int] = {}
+        self._rows: dict[int, bytes] = {}
         self._free: list[int] = []
         self._unused = itertools.count(ROW_BYTES, ROW_BYTES)
-        lock = LivenessLock(folder, self.name, 0o660 if is_shared(folder) else 0o600)
-        # The lock is dropped, and never closed: another thread may be about to write to its descriptor.
-        self._lock: LivenessLock | None = lock
-        self._write((_seal(self.name, lock.fd) + owner).encode(errors="replace") + END, 0)
+        # Numbered from 0, so that `setdefault` decides between threads that each make the next one. Deleted files
+        # stay open, or a restored copy could get the same inode, and pass for the file of a dead process.
+        self._files: dict[int, _LockedFile] = {}
+        self._is_over = False
+        self._is_lent = False
+        self._missed_name = ""
+
+    @property
+    def _file(self) -> _LockedFile | None:
+        return self._files.get(len(self._files) - 1)
 
     @property
     def lifeline(self) -> int | None:
-        lock = self._lock
-        return None if lock is None else lock.fd
+        # Commands keep only this file locked. With another, the session would count as dead while they still run.
+        self._is_lent = True
+        self._make_first()
+        file = self._file
+        return None if file is None else file.fd
 
     def note(self, claim_id: str, turnstile: Turnstile) -> None:
         if claim_id in self._offsets or turnstile.kind == MARK:  # a record counts even before it is detached
             return
+        self._make_first()
         try:
             offset = self._free.pop()
         except IndexError:
@@ -104,32 +143,90 @@ class ClaimFile:
                 self._free.append(offset)
 
     def _write(self, data: bytes, offset: int) -> None:
-        lock = self._lock
+        self._rows[offset] = data  # before the file is chosen, so that `_copy_rows` misses no change
         try:
-            descriptors.check()  # the descriptor's number may belong to a file of the program by now
-            if lock is not None and _write_at(lock.fd, data, offset) != len(data):
-                raise OSError("a write was cut short")
+            if (file := self._file) is not None:
+                file.write(data, offset)
         except OSError as error:
-            self.make_void()
-            raise_interruption(error)
-            warn_of_failure(self._path.parent, error)
+            self._give_up(error)
+
+    def _make_first(self) -> None:
+        if self._files or self._is_over:
+            return
+        try:
+            make_folder(self._folder)
+            file = _LockedFile(self._folder, self._prefix)
+            file.seal(self._owner)
+            if self._files.setdefault(0, file) is not file:
+                file.close(remove=True)  # no other thread knows it
+            elif self._is_over:
+                self.make_void()
+        except OSError as error:
+            self._give_up(error)
+
+    def _replace_if_deleted(self) -> None:
+        """Log that the file has gone, and make another if that is safe. Raises `OSError` if it is worth a retry."""
+        count = len(self._files)
+        old = self._files.get(count - 1)
+        if old is None or (self._folder / (old.name + SUFFIX)).exists() or self._is_over:
+            return
+        is_final = self._is_lent or count >= MAX_FILES
+        if self._missed_name != old.name:
+            self._missed_name = old.name
+            log.warning(
+                "this client's file in the liveness_dir %s was deleted, and %s",
+                self._folder,
+                "its leases will have to expire after a crash" if is_final else "is made anew once the folder exists",
+            )
+        if is_final:
+            return
+        # The folder is not made here: with this process's permissions, it could shut out other users.
+        new = _LockedFile(self._folder, self._prefix)
+        try:
+            old.empty()  # it may only have been moved, and its rows are about to be outdated
+            if self._files.setdefault(count, new) is not new:
+                new.close(remove=True)
+                return
+            self._copy_rows(new)
+            if self._is_lent or self._is_over:  # another thread came between, and may have meant the old file
+                self.make_void()
+            else:
+                new.seal(self._owner)
+        except OSError as error:
+            self._give_up(error)
+
+    def _copy_rows(self, file: _LockedFile) -> None:
+        for offset in list(self._rows):
+            # A write here can undo another thread's `strike`, and is then repeated. The file has no seal yet, so a
+            # death between the two frees nothing.
+            written = None
+            while (row := self._rows[offset]) is not written:
+                file.write(row, offset)
+                written = row
+
+    def _give_up(self, error: OSError) -> None:
+        self.make_void()
+        raise_interruption(error)
+        warn_of_failure(self._folder, error)
 
     def make_void(self) -> None:
+        self._is_over = True
         # Either step is enough. Windows deletes no open file, and the folder may have become read-only.
-        if (lock := self._lock) is not None:
+        if (file := self._file) is not None:
+            path = self._folder / (file.name + SUFFIX)
             with contextlib.suppress(OSError):
-                descriptors.check()
-                os.ftruncate(lock.fd, 0)
-                self._lock = None
-            del lock
+                file.empty()
+                self._files.clear()
+            del file
             with contextlib.suppress(OSError):
-                self._path.unlink()
-                self._lock = None
+                path.unlink()
+                self._files.clear()
 
     def close(self) -> None:
+        self._is_over = True
         if not self._offsets:
             self.make_void()
-        self._lock = None
+        self._files.clear()
 
 
 def read_claims(name: str, fd: int) -> tuple[str, dict[str, Turnstile]]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import cast
 
@@ -26,31 +26,33 @@ LEFTOVER_S = 86_400.0
 """The age at which an unlocked file of another engine or kernel is deleted. Its own kind may never come back."""
 
 
-def watch_deaths(folder: Path, session: Session) -> None:
-    """Give a new session a file in ``folder``, or warn if that fails."""
+def watch_deaths(folder: Path, forbids_threads: Callable[[], bool], session: Session) -> None:
+    """Have a new session use ``folder``, or warn if that fails."""
     try:
-        session.renewer.liveness = DeathWatch(folder, session)
+        session.renewer.liveness = DeathWatch(folder, forbids_threads, session)
     except (OSError, Unsupported) as error:
         raise_interruption(error)
         warn_of_failure(folder, error)
 
 
 class DeathWatch(ClaimFile):
-    """A session's `Liveness`: its own file, and the loop that looks at those of the others."""
+    """A session's `Liveness`: its own file, and the loop that looks at those of the others.
 
-    def __init__(self, folder: Path, session: Session) -> None:
-        self._folder = folder
-        self._prefix = prefix_for(session.engine.identity)
+    While ``forbids_threads()``, there is no loop, so the session calls `start` and looks before each claim.
+    """
+
+    def __init__(self, folder: Path, forbids_threads: Callable[[], bool], session: Session) -> None:
+        super().__init__(folder, prefix_for(session.engine.identity), session.owner)
+        self._forbids_threads = forbids_threads
         self._renewer = session.renewer  # the loop must not keep the session alive
         self._runtime = session.runtime
         self.loop: Coroutine[object, None, None] | None = None
-        super().__init__(folder, self._prefix, session.owner)
 
     async def start(self, give_up_at: float) -> None:
         with contextlib.suppress(OSError):
             self._delete_leftovers()
         await self._look(min(give_up_at, self._runtime.now() + FIRST_LOOK_S), at_all=True)
-        if self.loop is None:
+        if self.loop is None and not self._forbids_threads():
             self.loop = loop = self._run()
             try:
                 self._runtime.spawn(loop, "holdfast-liveness")
@@ -69,7 +71,12 @@ class DeathWatch(ClaimFile):
         """Clean up after the dead among all files, or among a sample. Return whether there were any."""
         has_found = False
         try:
-            names = [name for name in clients(self._folder) if name.startswith(self._prefix) and name != self.name]
+            self._replace_if_deleted()
+        except OSError as error:
+            raise_interruption(error)
+            log.debug("could not make this client's file anew: %s", error)
+        try:
+            names = self._other_names()
             chosen = chance.sample(names, len(names) if at_all else min(SAMPLE, len(names)))
             # A file stays locked until its claims are gone, so only one process at a time sends requests for it.
             with contextlib.closing(dead_files(self._folder, chosen)) as files:
@@ -83,6 +90,11 @@ class DeathWatch(ClaimFile):
             raise_interruption(error)
             log.debug("could not clean up after dead processes: %s", error)
         return has_found
+
+    def _other_names(self) -> list[str]:
+        names = clients(self._folder)
+        own = {file.name for file in list(self._files.values())}
+        return [name for name in names if name.startswith(self._prefix) and name not in own]
 
     def _delete_leftovers(self) -> None:
         before = self._runtime.wall() - LEFTOVER_S
