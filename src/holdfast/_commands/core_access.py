@@ -19,7 +19,7 @@ from .._runtime.threads import drive
 from .._util import forks
 from ..continuity import Pause
 from ..core import recovery
-from ..core.claim_state import ClaimState
+from ..core.claim_state import LEADERS_SHARE, ClaimState
 from ..core.engine_client import REQUESTS_AT_ONCE
 from ..core.eviction import SUPERVISED_FROM, asked_to_leave, find_claims, is_supervised
 from ..core.eviction import choose as choose_claims
@@ -152,6 +152,11 @@ def renewal_overdue_s(client: ClientBase) -> float:
     claim_states = list(session.claim_states.values())  # a copy, since other threads add and remove claims
     due = min((claim_state.agenda.renew_at for claim_state in claim_states), default=math.inf)
     return session.runtime.now() - due
+
+
+def renew_as_leader(client: ClientBase) -> None:
+    """Renew the client's claims as often as a leader's, so that most of a lease is left when an outage begins."""
+    client.session.renewer.renew_share = LEADERS_SHARE
 
 
 def lifeline_of(client: ClientBase) -> int | None:

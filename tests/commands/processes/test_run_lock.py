@@ -6,10 +6,12 @@ import os
 import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import MagicMock
 
 import pytest
 
 import holdfast
+from holdfast._commands.core_access import renewal_overdue_s
 from holdfast._commands.processes import run
 from holdfast._commands.processes.run_lock import MOST_HOLDERS, HeldLock, RunLock
 from holdfast._runtime.threads import drive
@@ -141,3 +143,18 @@ def test_a_second_signal_ends_a_wait_that_cannot_be_left(monkeypatch: pytest.Mon
     now[0] += run.INSIST_S
     signals.handle(signal.SIGTERM, None)
     assert exits == [128 + signal.SIGTERM]
+
+
+@pytest.mark.skipif(os.name != "posix", reason="`run` needs signals")
+@pytest.mark.parametrize("holders", [ALONE, SHARED])
+def test_a_command_s_lease_is_renewed_after_an_eighth_of_its_ttl(
+    fleet: Fleet, holders: int | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = fleet.client("a")
+    due_in_s: list[float] = []
+    supervisor = MagicMock()
+    supervisor.start.return_value.is_cut_off = False
+    supervisor.wait.side_effect = lambda *_: due_in_s.append(-renewal_overdue_s(client)) or 0
+    monkeypatch.setattr(run, "SUPERVISOR", supervisor)
+    run.run(client, "x", ["true"], fleet.told.append, holders=holders, ttl_s=8000, timeout_s=0)
+    assert due_in_s == [pytest.approx(1000, abs=100)]

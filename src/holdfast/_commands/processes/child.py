@@ -42,7 +42,7 @@ class Limits:
         ttl_s = self.claim_state.claim.ttl_s
         self.margin_s = min(0.5, ttl_s / 20)
         """How long before the lease's end the command gets SIGKILL."""
-        # Of a TTL, a third passes before a renewal, a third is for its retries, and a third at most for the grace.
+        # Of a TTL, up to a third passes before a renewal, and up to a third is the grace. The rest is for retries.
         self._stop_s = min(grace_s, ttl_s / 3) + 2 * self.margin_s
 
     @property

@@ -13,7 +13,7 @@ from ..._util.clock import monotonic
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Unsupported
 from ...sync.lease import Lease
 from ...sync.lifetime import ClientBase
-from ..core_access import claim_state_of, drive, ping
+from ..core_access import claim_state_of, drive, ping, renew_as_leader
 from .cannot_start import CannotStart
 from .child import Child, Limits, shell_code
 from .environment import as_word, environment_for_command, inherited_files
@@ -66,6 +66,7 @@ def run(
         return 0
 
     ping(client)
+    renew_as_leader(client)  # also in the queue, since a lease counts from the last renewal before its admission
     if once is not None and drive(once.is_done()):
         return skip()
     # Catch POSIX signals only from here on. Until now no lock is held.
