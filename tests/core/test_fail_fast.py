@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import logging
 import math
@@ -10,9 +11,14 @@ import threading
 from datetime import timedelta
 from unittest.mock import Mock
 
+import click
 import pytest
+import trio
+from click.testing import CliRunner
 
 import holdfast
+import holdfast.aio
+from holdfast._commands.cli.engine_options import engine_options
 from holdfast._runtime.threads import drive
 from holdfast.contract import LostRacesUnwritten
 from holdfast.core import cell
@@ -20,6 +26,7 @@ from holdfast.core.locks import lease
 from holdfast.core.locks.kept_lease import StickyUse
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.core.locks.sticky import StickyLeases
+from holdfast.core.locks.waiting import Poll
 from holdfast.core.once import marks
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import Turnstile
@@ -56,13 +63,21 @@ class Client(Runtime):
         self.time += timeout_s
         raise OutcomeUnknown("no reply")
 
+    def hang_behind_sentinel(self, operation, timeout_s):
+        self.hang(operation, 0.51 * timeout_s)
+
+    def be_slow(self, operation, timeout_s):
+        if timeout_s < 1.2:
+            self.hang(operation, timeout_s)
+        self.time += 1.2
+
     def lose_races(self, operation, timeout_s):
         raise LostRacesUnwritten("others came first")
 
-    def acquire(self, timeout_s=60.0, turnstile=None):
+    def acquire(self, timeout_s=60.0, turnstile=None, strategy=QUEUE, is_job=False):
         spec = LockSpec(turnstile or Turnstile("lock", str(self.enters), 1), ttl_s=600.0)
         claim_state = lease.new_claim_state(self.session, spec)
-        drive(lease.acquire(self.session, claim_state, QUEUE, timeout_s))
+        drive(lease.acquire(self.session, claim_state, strategy, timeout_s, is_job=is_job))
         return claim_state
 
     def fail(self, fault, timeout_s=60.0) -> int:
@@ -98,10 +113,119 @@ def test_new_calls_stop_retrying_until_one_is_served(client, fault) -> None:
     began = client.time
     assert client.fail(getattr(client, fault)) > 1
     assert 2 <= client.time - began < 6
+    rest_s = 1.5 if fault == "hang" else 0.0
+    client.time += rest_s
     assert client.fail(client.fault) == 1
+    client.time += rest_s
     client.fault = client.serve
     client.acquire()
     assert client.fail(client.refuse) > 1
+
+
+@pytest.mark.parametrize("timeout_s", [2, 5, None])
+@pytest.mark.parametrize("fault", ["hang", "hang_behind_sentinel"])
+def test_a_lone_thread_keeps_most_of_its_time_for_other_work(client, fault, timeout_s) -> None:
+    for _ in range(3):
+        client.fail(getattr(client, fault), timeout_s)
+    began = client.time
+    for _ in range(300):
+        client.fail(client.fault, timeout_s)
+        client.time += 0.1
+    assert client.time - began < 2 * 30
+
+
+@pytest.mark.parametrize(("server", "within_s"), [("serve", 2), ("be_slow", 6)])
+def test_calls_are_served_again_after_a_hang(client, server, within_s) -> None:
+    client.fail(client.hang)
+    client.fault = getattr(client, server)
+    until = client.time + within_s
+    while client.time < until:
+        with contextlib.suppress(Unavailable):
+            client.acquire()
+            return
+    pytest.fail("no call was served")
+
+
+@pytest.mark.parametrize("library", [asyncio, trio])
+@pytest.mark.parametrize("is_probe", [False, True])
+def test_a_refusal_lets_other_tasks_run(library, is_probe) -> None:
+    ran = []
+
+    async def main():
+        async with holdfast.aio.connect("memory://", fail_fast_s=0.001) as hf:
+            outages = hf.session.outages
+            for _ in range(2):
+                await library.sleep(0.02)
+                outages.note_failure("enter", "", Unavailable("down"), hf.session.runtime.now(), counts=True)
+            with pytest.raises(KeyError):
+                await outages.new_call("", Mock(side_effect=KeyError))
+            if is_probe:
+                outages.by_shard.clear()
+            if library is trio:
+                trio.lowlevel.current_trio_token().run_sync_soon(ran.append, "other")
+            else:
+                asyncio.get_running_loop().call_soon(ran.append, "other")
+            for _ in range(3):
+                with pytest.raises(Unavailable):
+                    await outages.new_call("", Mock(side_effect=Unavailable("down")))
+            assert ran
+
+    library.run(main if library is trio else main())
+
+
+def begin_pause(client) -> None:
+    continuity = client.session.renewer.continuity
+    continuity._now = client.now
+    continuity.lost("it was restarted", name="restart")
+
+
+@pytest.mark.parametrize("strategy", [QUEUE, Poll()])
+@pytest.mark.parametrize(("fail_fast_s", "waits_s"), [(2.0, [2, 0]), (math.inf, [5, 5])])
+def test_a_caller_that_cannot_outlast_a_pause_gets_its_timeout_early(client, strategy, fail_fast_s, waits_s) -> None:
+    client.session.outages.fail_fast_s = fail_fast_s
+    client.fault = lambda *_: begin_pause(client)  # only the first caller's request shows the loss
+    for wait_s in waits_s:
+        began = client.time
+        with pytest.raises(holdfast.AcquireTimeout, match="is held back"):
+            client.acquire(5, strategy=strategy)
+        assert client.time - began == pytest.approx(wait_s, abs=0.05)
+    assert not client.session.failing_early
+
+
+@pytest.mark.parametrize(("timeout_s", "is_job"), [(20, False), (None, False), (5, True)])
+def test_jobs_and_patient_callers_outlast_a_pause(client, timeout_s, is_job) -> None:
+    begin_pause(client)
+    client.renewer_at(15.1)
+    assert client.acquire(timeout_s, is_job=is_job).admitted
+
+
+def test_a_job_behind_a_holder_keeps_its_timeout_in_a_pause(client) -> None:
+    client.acquire(turnstile=LOCK)
+    begin_pause(client)
+    began = client.time
+    with pytest.raises(holdfast.AcquireTimeout):
+        client.acquire(5, LOCK, is_job=True)
+    assert client.time - began == pytest.approx(5)
+
+
+def test_a_waiter_keeps_its_timeout_if_the_pause_is_refuted(client) -> None:
+    held = client.acquire(turnstile=LOCK)
+    begin_pause(client)
+    client.at(1, lambda: client.session.renewer.continuity.refute("restart"))
+    client.at(4, lambda: drive(client.session.release(held)))
+    assert client.acquire(5, LOCK).admitted
+
+
+@pytest.mark.parametrize(("flags", "expected"), [([], "2.0"), (["--patience", "60"], "inf")])
+def test_the_flag_patience_outranks_the_variable(flags, expected, tmp_path) -> None:
+    @click.command()
+    @engine_options
+    def show(client):
+        click.echo(client.session.outages.fail_fast_s)
+
+    variables = {"HOLDFAST_FAIL_FAST_S": "2", "HOLDFAST_PATIENCE": "9"}
+    result = CliRunner().invoke(show, ["--engine", f"sqlite:///{tmp_path}/locks", *flags], env=variables)
+    assert result.stdout.splitlines()[-1] == expected
 
 
 def test_an_unanswered_probe_keeps_others_back_for_less_than_a_second(client) -> None:
@@ -116,7 +240,8 @@ def test_an_unanswered_probe_keeps_others_back_for_less_than_a_second(client) ->
 
 def test_probes_that_prove_nothing_do_not_keep_the_breaker_open(client) -> None:
     client.fail(client.refuse)
-    for _ in range(8):
+    client.cancel_probe()
+    for _ in range(13):
         client.time += 0.9
         client.cancel_probe()
     client.acquire()
@@ -130,6 +255,14 @@ def test_a_full_server_serves_reads_and_they_do_not_end_its_outage(client) -> No
     drive(marks.query_mark(client.session, "key"))
 
 
+def test_reads_do_not_end_the_rest_of_a_server_whose_writes_hang(client) -> None:
+    client.fail(lambda operation, timeout_s: operation == "enter" and client.hang(operation, timeout_s))
+    client.time += 1.5
+    for attempts in (1, 0):
+        drive(marks.query_mark(client.session, "key"))
+        assert client.fail(client.fault) == attempts
+
+
 def test_failures_before_an_idle_time_do_not_count(client) -> None:
     client.fail(client.refuse)
     client.time += 10
@@ -137,7 +270,7 @@ def test_failures_before_an_idle_time_do_not_count(client) -> None:
     client.acquire()
 
 
-@pytest.mark.parametrize("fault", ["hang", "lose_races"])
+@pytest.mark.parametrize("fault", ["hang", "hang_behind_sentinel", "lose_races"])
 def test_short_timeouts_and_lost_races_are_no_outage(client, lines, fault) -> None:
     for _ in range(10):
         assert client.fail(getattr(client, fault), timeout_s=0.6) > 1
@@ -216,7 +349,7 @@ def test_each_shard_of_a_cluster_has_its_own_breaker(cluster_url) -> None:
         hf.ping()
         outages = hf.session.outages
         for number in range(40):
-            outages.note_failure("enter", f"lock:{number}", Unavailable("down"), hf.session.runtime.now(), math.inf)
+            outages.note_failure("enter", f"lock:{number}", Unavailable("down"), hf.session.runtime.now(), counts=True)
         assert len(outages.by_shard) == 3
         with hf.lock("0"):
             assert len(outages.by_shard) == 2

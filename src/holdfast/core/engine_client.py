@@ -19,7 +19,7 @@ from ..contract import EXCLUDED, Engine, LostRaces, Request, Switching, UnfitSer
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable
 from ..model import NEVER_S, Signal, Turnstile
 from .claim_state import ClaimState
-from .outages import Outages
+from .outages import FAIR_TRY_S, Outages
 from .patience import LONGEST_PAUSE_S, NO_WAIT, Patience, replies_until
 from .renewal.pacer import Pacer
 from .renewal.renewer import Renewer
@@ -64,6 +64,7 @@ class EngineClient:
         self.patience = Patience(patience_s, continuity_of(engine) or Continuity())
         self.patience_s = self.patience.seconds
         self.outages = Outages(engine.capabilities.engine, runtime, self.patience)
+        self.failing_early: set[ClaimState] = set()  # the waiters that ``fail_fast_s`` may send away in a pause
         self.renewer = Renewer(engine, runtime, self.patience)
         self.renewer.session = weakref.ref(self)
         self.claim_states = self.renewer.claim_states
@@ -128,11 +129,14 @@ class EngineClient:
         attempts = 1
         sent = started
         reason = ""
+        had_fair_try = False
         while True:
             # If the connection is dead, half of the time is left for a retry on a new one.
             timeout_s = max(left_s / 2, LEAST_TRY_S)
             if self._replies_due_at > sent + timeout_s:
                 timeout_s = max(timeout_s, min(self._replies_due_at - sent, self.patience_s / 2))
+            if self.outages.by_shard:
+                timeout_s = min(timeout_s, self.outages.longest_try_s(address))
             try:
                 result = await attempt(timeout_s)
                 if self.renewer.enters.under_way >= MANY_ENTERS:
@@ -155,10 +159,14 @@ class EngineClient:
                     raise
                 now = self.runtime.now()
                 self.patience.note_failure(error, now)
-                self.outages.note_failure(operation, address, error, sent, timeout_s)
+                was_refused = now - sent < timeout_s / 2
+                # What matters is the time that the caller has offered. A link may use only a part of it for one step.
+                had_fair_try |= timeout_s >= FAIR_TRY_S
+                is_silent = had_fair_try and now >= self.patience.continuity.progress_at + FAIR_TRY_S
+                self.outages.note_failure(operation, address, error, sent, counts=was_refused or is_silent)
                 until = self.patience.ends_at(started, replies_until(give_up_at))
                 # The last attempts are short. That one of them ran out of time must not hide what an earlier one found.
-                if now - sent < timeout_s / 2:
+                if was_refused:
                     reason = str(error)
                     is_passing = isinstance(error, Switching | LostRaces) or EXCLUDED in reason
                     # The first attempt may only have met a dead connection.

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import functools
+import math
 from collections.abc import Callable, Mapping
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from ..._util.secret_url import SecretUrl
 from .output import say
@@ -68,7 +70,9 @@ def engine_options(
             click.get_current_context().meta["holdfast.engine"] = name_engine(url, found.capabilities.scope)
         if only_looks(options):
             look_only(found)
-        with sync.Client(found, patience_s=patience) as client:
+        # The flag outranks HOLDFAST_FAIL_FAST_S, which may be exported for the services of the same machine.
+        has_flag = click.get_current_context().get_parameter_source("patience") is ParameterSource.COMMANDLINE
+        with sync.Client(found, patience_s=patience, fail_fast_s=math.inf if has_flag else None) as client:
             return command(*args, client=client, **options)
 
     return with_client

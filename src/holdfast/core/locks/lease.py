@@ -49,9 +49,8 @@ async def acquire(
     give_up_at = NEVER_S if timeout_s is None else lock_deadline(session.runtime, timeout_s)
     try:
         try:
-            if claim_state.turnstile.kind in FAILING_FAST:
-                address = claim_state.turnstile.address
-                await session.outages.new_call(address, strategy.take, session, claim_state, give_up_at)
+            if session.outages.fail_fast_s != NEVER_S and claim_state.turnstile.kind in FAILING_FAST:
+                await _take_or_fail_fast(session, claim_state, strategy, give_up_at, is_job=is_job)
             else:
                 await strategy.take(session, claim_state, give_up_at)
         except AcquireTimeout:
@@ -77,6 +76,17 @@ async def acquire(
         report_wait(session, claim_state)
 
 
+async def _take_or_fail_fast(
+    session: Session, claim_state: ClaimState, strategy: Strategy, give_up_at: float, *, is_job: bool
+) -> None:
+    try:
+        if claim_state.terms.guards and not is_job:
+            session.failing_early.add(claim_state)
+        await session.outages.new_call(claim_state.turnstile.address, strategy.take, session, claim_state, give_up_at)
+    finally:
+        session.failing_early.discard(claim_state)
+
+
 async def try_acquire(session: Session, claim_state: ClaimState, *, is_job: bool = False) -> bool:
     """Acquire a lock without waiting, and return False if it is taken. ``is_job`` is as in `acquire`."""
     try:
@@ -88,7 +98,7 @@ async def try_acquire(session: Session, claim_state: ClaimState, *, is_job: bool
         if is_job and not is_admitted:
             is_admitted = await outwait_pause(session, claim_state)
     except BaseException as error:
-        await session.undo_after(claim_state, error)
+        await guests.undo_after(session, claim_state, error)
         raise
     if not is_admitted:
         claim_state.handle = None  # the lease object is dropped, and its finalizer has nothing to release

@@ -88,7 +88,7 @@ class StickyLeases:
             has_turn = self._join(use, spec, waits)
             if not has_turn and not use.kept_lease.is_taken:
                 # The user ahead is asking the engine. If that hangs, all threads would pile up behind it.
-                self.session.outages.refuse_if_open(spec.turnstile.address)
+                await self.session.outages.refuse_if_open(spec.turnstile.address)
             if waits and not has_turn:
                 await self._wait(use, spec, until)
                 has_turn = True
