@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 from collections.abc import Callable, Iterator
@@ -20,6 +21,7 @@ from holdfast import LeaseLost, Misuse, OutcomeUnknown, Unavailable, aio  # noqa
 from holdfast.doctor import examine  # noqa: E402
 from holdfast.engines import engine_for  # noqa: E402
 from holdfast.engines.redis import marker_scripts  # noqa: E402
+from holdfast.engines.redis.sentinel import PrimarySearch  # noqa: E402
 from holdfast.lab.servers import eventually, free_port  # noqa: E402
 from holdfast.lab.servers.redis import RedisServer  # noqa: E402
 from holdfast.lab.servers.redis_deployments import SERVICE, SentinelDeployment, info  # noqa: E402
@@ -175,6 +177,30 @@ def test_after_a_planned_failover_that_lost_nothing_nobody_waits(
         assert asking.lock("y", ttl_s=60).try_acquire().release() is None
         assert asking.lock("x").try_acquire() is None
     assert held.is_held
+
+
+@pytest.mark.quick_on("sync")
+def test_a_late_connection_to_the_former_primary_is_not_taken_for_a_restore(
+    patient: SentinelDeployment, connect: Connect, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    client = connect(patient.url, patience_s=30)
+    client.lock("x").acquire().release()
+    eventually(patient.has_caught_up)
+    old, new = patient.primary, patient.replica
+    fail_over(patient, old)
+    client.lock("x").acquire().release()
+
+    def search_from_before_the_failover(search: PrimarySearch) -> Any:
+        monkeypatch.setattr(PrimarySearch, "operation", operation)
+        search._successor = f"127.0.0.1:{old.port}", math.inf
+        return operation(search)
+
+    operation = PrimarySearch.operation
+    monkeypatch.setattr(PrimarySearch, "operation", search_from_before_the_failover)
+    patient.ask(new, "CLIENT", "KILL", "TYPE", "normal")
+    client.lock("x", ttl_s=2).acquire().release()
+    assert PrimarySearch.operation is operation
+    assert "restored" not in caplog.text
 
 
 @pytest.mark.slow
@@ -379,8 +405,9 @@ def test_a_url_with_the_primarys_password_works_with_sentinels_that_have_none(tm
         for sentinel in deployment.sentinels:
             deployment.ask(sentinel, "ACL", "SETUSER", "default", "resetpass", ">another")
         connect(f"{deployment.url}?sentinel_password=another").lock("x").acquire().release()
-        with pytest.raises(Misuse, match="refused the user or password"):
-            connect(deployment.url, patience_s=2).lock("x").acquire()
+        for url in (deployment.url, f"{deployment.url}?sentinel_password=wr0ng"):
+            with pytest.raises(Misuse, match=r"Sentinel at \S+ refused the user or password.*sentinel_password"):
+                connect(url, patience_s=2).lock("x").acquire()
 
 
 # -- clients of the user's own

@@ -33,6 +33,8 @@ CHANNELS = "holdfast:"
 MAYBE_REPLACED = frozenset(("LOADING", "MASTERDOWN", "MISCONF", "NOREPLICAS", "READONLY", "UNBLOCKED"))
 """The error codes of a server that refuses writes. It may have been replaced, so the client reconnects."""
 
+LOGIN_REFUSED = "refused the user or password"
+
 ACL_HELP = (
     f"the Redis user needs ACL permissions for the keys ~{CHANNELS}*, the channels &{CHANNELS}* and the "
     "commands +ping +time +scan +eval +evalsha +publish +subscribe +unsubscribe +@connection +@keyspace "
@@ -367,7 +369,7 @@ def _access_error(code: str, text: str) -> HoldfastError | None:
         or "invalid password" in text
         or "invalid username" in text.lower()
     ):
-        return Misuse(f"Redis refused the user or password: {text}; give them in the URL: redis://user:password@host")
+        return Misuse(f"Redis {LOGIN_REFUSED}: {text}; give them in the URL: redis://user:password@host")
     if code == "NOPERM" or "ACL failure" in text or "user executing the script can't" in text:
         return Misuse(f"Redis forbids a command, key or channel that holdfast needs: {text}; {ACL_HELP}")
     return None

@@ -23,7 +23,7 @@ from ..._transport.names import check_server, host_in, is_numeric
 from ..._transport.redis.connections import RedisConnection, SharedRedisConnection
 from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
 from ..._transport.redis.nodes.subscribers import Subscriber
-from ..._transport.redis.protocol import ErrorReply, pack, reply_or_error
+from ..._transport.redis.protocol import LOGIN_REFUSED, ErrorReply, pack, reply_or_error
 from ..._transport.redis.target import RedisTarget
 from ..._transport.shrinking_pool import ShrinkingPool
 from ..._transport.urls import ONLY_SERVICE
@@ -296,7 +296,14 @@ class PrimarySearch:
                 why = f"{where} is not a Sentinel: if it is a standalone Redis server, connect to redis://{where}"
                 return [Misuse(why)] * len(commands)
         self._silent_until[where] = monotonic() + SILENT_S if isinstance(replies[-1], Exception) else 0.0
-        return list(map(reply_or_error, replies))
+        answers = list(map(reply_or_error, replies))
+        if isinstance(answers[-1], Misuse) and LOGIN_REFUSED in str(answers[-1]):
+            why = (
+                f"the Sentinel at {where} {LOGIN_REFUSED}: give the Sentinels' own password in the URL as "
+                "?sentinel_password=PASSWORD, and their user, if they have one, as sentinel_username"
+            )
+            return [Misuse(why)] * len(commands)
+        return answers
 
 
 def without_login(sentinel: RedisTarget, refusal: Misuse) -> RedisTarget | None:

@@ -88,6 +88,7 @@ class Witness:
         """Until this time, a request needs nothing added."""
         self._markers = markers
         self._peer = ""  # the address that the newest connection leads to
+        self._checked = ""  # the server that got the latest check
         self._heir = "", -math.inf  # a promoted server, and until when its former primary is known to be sealed
         self._check_at = -math.inf
         self._connected = 0  # the replicas at the last check
@@ -195,6 +196,10 @@ class Witness:
         # A client that knows of no replica asks no overseer, and so notes nothing.
         check = self._markers.check(place, is_careless=self.overseer is None or not self.overseer.replicas)
         commands = next(check)
+        # This comes after the check has read the last sighting, which another thread may just be making elsewhere.
+        if slots is None and where != self._checked and (replaced := (yield from self._turn_to(where))):
+            self._check_again_at(-math.inf)
+            return [replaced] * (size + 1 + len(after))
         replies = yield Query(None, [*before, *commands, *after])
         answers = replies[size : size + len(commands)]
         del replies[size + 1 : size + len(commands)]  # the script's reply stands for the whole check
@@ -216,6 +221,19 @@ class Witness:
             if found is not None:
                 yield from self._judge_promotion(self.overseer, place, found)
         return replies
+
+    def _turn_to(self, where: str) -> Generator[Query, list[Any], Replaced | None]:
+        """Note that another server gets the checks from now on. Return the error instead if that was replaced.
+
+        A connection that was busy or being opened during a failover still leads to the former primary. Compared with
+        the marker of its successor, that server's marker would look like a restored copy.
+        """
+        if self.overseer is not None and self._checked:
+            verdict = yield from self.overseer.vouch(where)
+            if isinstance(verdict, Replaced):
+                return verdict
+        self._checked = where
+        return None
 
     def _judge_promotion(self, overseer: Overseer, place: Place, found: Sighting) -> Generator[Query, list[Any], None]:
         """End the pause after a promotion that has lost nothing. Without a proof, the next check asks again."""
