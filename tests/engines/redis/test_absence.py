@@ -58,6 +58,16 @@ def test_absent_waiters_in_a_row_share_one_grace(turnstile: Turnstile, count: in
 
 
 @both_layouts
+def test_absent_waiters_between_live_ones_share_one_grace(turnstile: Turnstile) -> None:
+    waiters = [claim_of(inbox, number) for number in range(12) for inbox in ("absent-one", "live")]
+    client = released_to(turnstile, *waiters)
+    client.server.now_s += GRACE_S
+    for live in waiters[1::2]:
+        assert client.renew((turnstile, live))[live.id].state is State.ADMITTED
+        client.leave(turnstile, live.id)
+
+
+@both_layouts
 def test_only_a_renewal_tells_an_absent_waiter_of_its_admission_and_it_restores_the_lease(turnstile: Turnstile) -> None:
     first, second = claim_of("absent-one", 1), claim_of("absent-one", 2)
     client = released_to(turnstile, first, second)

@@ -1,7 +1,8 @@
 """How the scripts pass over waiters that have died.
 
 Before a waiter is admitted, an empty message to its channel counts the subscribers. Without one, the waiter is
-*absent*. Its lease is cut to the grace, and so are those of the absent waiters right behind it, so all end together.
+*absent*. Its lease is cut to the grace, and so are those of the absent waiters behind it, so all end together.
+Only then is the queue searched, so a hand-over among live waiters costs the same however many wait.
 
 An absent waiter does not notice that the holder has expired. So if that may happen soon, a renewal tells the waiter
 behind it to ask then.
@@ -27,4 +28,4 @@ class Absence:
     GRACE_MS = 1000
     LEAST_CHECK_MS = 250  # behind an absent waiter, since the permits of a rate limit expire all the time
     LEAST_RENEWALS = 2  # of a live claim, in each TTL
-    MOST_WAITERS = 256  # that one step cuts, since the server does nothing else meanwhile
+    MOST_WAITERS = 256  # that one step examines, since the server does nothing else meanwhile

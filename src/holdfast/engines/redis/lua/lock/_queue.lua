@@ -31,13 +31,20 @@ local function cut_lease(key, id, record, now)
   return record
 end
 
--- Cut the leases of the absent waiters from `id` on. The first other waiter has to learn when they end.
+-- Cut the leases of the absent waiters from `id` on, which follows an absent one. A live waiter has to learn when the
+-- lease directly ahead of it ends.
 local function cut_absent_waiters(key, id, now)
+  local follows_absent = true
   for _ = 1, Absence.MOST_WAITERS do
     if not id then return end
     local record, behind = unpack(call('HMGET', key, LockField.RECORD .. id, LockField.BEHIND .. id))
-    if not is_absent(id, channel_of(record)) then return signal(LockSignal.CHECK, id, record) end
-    cut_lease(key, id, record, now)
+    if is_absent(id, channel_of(record)) then
+      cut_lease(key, id, record, now)
+      follows_absent = true
+    elseif follows_absent then
+      signal(LockSignal.CHECK, id, record)
+      follows_absent = false
+    end
     id = behind
   end
 end

@@ -49,19 +49,30 @@ local function admit(queue, waiter, ends_at)
   queue.admitted_up_to = waiter.token
 end
 
--- Cut the leases of the absent waiters at the front to the grace. The first other waiter has to learn when they end.
-local function cut_absent_waiters(queue, renewed_id)
+-- Cut the lease of an absent waiter to the grace.
+local function cut_lease(queue, waiter)
   local grace_end = queue.now + Absence.GRACE_MS
+  if tonumber(call('ZSCORE', queue.waiter_ends, waiter.id)) <= grace_end then return end
+  signal(queue.outbox, waiter.channel, LockSignal.ABSENT, waiter.id)
+  waiter.channel = Absence.CHANNEL
+  rewrite_record(queue, waiter)
+  call('ZADD', queue.waiter_ends, grace_end, waiter.id)
+end
+
+-- Cut the leases of the absent waiters. A live waiter has to learn when the lease directly ahead of it ends.
+local function cut_absent_waiters(queue, renewed_id)
+  local follows_absent = false
   for _, id in ipairs(call('ZRANGE', queue.waiters, '0', Absence.MOST_WAITERS - 1)) do
-    if id == renewed_id then return end
     local waiter = unpack_claim(id, read_record(queue, id))
-    if not is_absent(id, waiter.channel) then return signal(queue.outbox, waiter.channel, LockSignal.CHECK, id) end
-    queue.absent_up_to = waiter.token
-    if tonumber(call('ZSCORE', queue.waiter_ends, id)) > grace_end then
-      signal(queue.outbox, waiter.channel, LockSignal.ABSENT, id)
-      waiter.channel = Absence.CHANNEL
-      rewrite_record(queue, waiter)
-      call('ZADD', queue.waiter_ends, grace_end, id)
+    queue.examined_up_to = waiter.token
+    if id == renewed_id then
+      follows_absent = false -- the reply tells this waiter
+    elseif is_absent(id, waiter.channel) then
+      cut_lease(queue, waiter)
+      follows_absent = true
+    elseif follows_absent then
+      signal(queue.outbox, waiter.channel, LockSignal.CHECK, id)
+      follows_absent = false
     end
   end
 end
@@ -74,7 +85,7 @@ local function admit_waiters(queue, renewed_id)
   while queue.waiter_count > 0 do
     local fits, waiter = consider_first_waiter(queue)
     local turn_at = fits and queue.now or holder_end(queue, '0')
-    local is_due = turn_at <= queue.now + Absence.GRACE_MS and waiter.token > (queue.absent_up_to or 0)
+    local is_due = turn_at <= queue.now + Absence.GRACE_MS and waiter.token > (queue.examined_up_to or 0)
     if is_due and is_absent(waiter.id, waiter.channel) then
       cut_absent_waiters(queue, renewed_id)
       waiter = unpack_claim(waiter.id, read_record(queue, waiter.id))
