@@ -32,6 +32,7 @@ from .workloads.elections import Election
 from .workloads.evictions import Evictions
 from .workloads.groups import Group
 from .workloads.hand_overs import HandOver
+from .workloads.hangs import Hangs
 from .workloads.health import GroupHealth
 from .workloads.latches import Latch
 from .workloads.leader_records import LeaderRecords
@@ -141,6 +142,8 @@ KINDS |= {
 }
 KINDS["router"] = Kind(Routing, Memory)  # it uses no engine
 KINDS["pauses"] = Kind(Pauses, MemoryWithLives)
+KINDS["hangs"] = Kind(Hangs, Memory)
+KINDS |= {f"hangs@{backend.name}": Kind(Hangs, backend) for backend in (Redis, Postgres, Quorum, Documents)}
 KINDS["contention@postgres"] = Kind(Contention, PostgresWithTurns)
 KINDS |= {f"{one.protocol}@{TiedPostgres.name}": Kind(one, TiedPostgres) for one in (Lock, Semaphore, Election, Group)}
 

@@ -9,6 +9,7 @@ Each workload's class says what its hosts do. Besides the common checks, these a
 - ``rush``: under overload, each lease has its own options, a process keeps its order, and no outage is made up.
 - ``mistakes``: each is refused with its reason, and changes nothing.
 - ``pauses``: a free lock is withheld only after a loss, and until one deadline for all; a forgotten holder stops first.
+- ``hangs``: soon after a hang of several TTLs, no abandoned request keeps a free lock busy.
 - ``several``, ``both``: no deadlock; all or none.
 - ``rate``: no period has too many calls.
 - ``once``, ``once-per``, ``queued-once``: no second run while a record lasts; no tick is dropped; results are the

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -82,6 +83,23 @@ def test_an_enter_whose_reply_was_lost_gives_the_lease_of_the_first_try(
         assert b"1 %d " % lease.token in proxy.lost
     assert tokens(look) == look.holders("x") == [lease.token]
     lease.release()
+    assert look.claims("x") == ()
+
+
+@pytest.mark.slow
+@on("redis", "postgres")
+def test_an_enter_that_arrives_after_a_hang_longer_than_its_lease_is_withdrawn(
+    far: Site, look: Observer, proxy: TcpProxy, connect: Connect
+) -> None:
+    client = connect(far.url, patience_s=1)
+    client.lock("x").acquire().release()
+    proxy.silence()
+    with pytest.raises(Unavailable):
+        client.lock("x", ttl_s=3).acquire(timeout_s=1)
+    time.sleep(4)
+    assert owes_a_leave(client)
+    proxy.heal()
+    eventually(lambda: not owes_a_leave(client))
     assert look.claims("x") == ()
 
 

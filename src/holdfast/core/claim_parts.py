@@ -107,6 +107,6 @@ class Agenda:
         self.leave_at = NEVER_S
         """When the renewer sends the leave of an ended claim."""
         self.leave_until = NEVER_S
-        """When the renewer gives that leave up, because the claim has expired."""
+        """When the renewer gives that leave up, because the claim has expired, even if its enter was delayed."""
         self.under_way: Effect | None = None
         """RENEW or LEAVE, from the time when that call is due until it is over."""

@@ -13,6 +13,7 @@ from contextlib import AbstractContextManager, nullcontext
 
 from .._runtime.interface import Mailbox
 from .._util import forks
+from ..contract import TOMBSTONE_S
 from ..hooks.event import EventKind
 from ..model import NEVER_S, STATE_ADMITTED, STATE_WAITING, Claim, ClaimStatus, Turnstile
 from .claim_parts import Agenda, Footprint, Terms, Validity, shared_terms
@@ -237,6 +238,9 @@ class ClaimState(Listeners):
             # An enter that is under way may give the claim a whole TTL, whatever the deadline of its former place.
             has_deadline = self.validity.deadline < NEVER_S and self.phase is not ASKING
             leave_until = self.validity.deadline if has_deadline else now + self.claim.ttl_s
+            if self.footprint.outcome_unknown and not self.admitted:
+                # A hung server executes an enter when it wakes, and the TTL begins only then.
+                leave_until += TOMBSTONE_S
         # As in `_step`, these lines must have no call. Then no interruption comes between the end and the note that a
         # leave is owed, which would leave the claim in the engine with nobody to remove it.
         with self._mutex:
