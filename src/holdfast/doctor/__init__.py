@@ -14,7 +14,7 @@ from .._util.numbers import percentile
 from ..contract import Engine
 from ..core.locks.options import DEFAULT_TTL_S
 from ..engines.common.facts import EngineFacts, read_facts
-from . import access, document, etcd, postgres, quorum, redis, redis_failover, sqlite, ttl, zookeeper
+from . import access, document, etcd, liveness, postgres, quorum, redis, redis_failover, sqlite, ttl, zookeeper
 from . import machine as machines
 from .findings import Finding, by_severity
 from .machine import Machine
@@ -78,6 +78,7 @@ def examine(
     findings = [
         *judge(facts),
         *machines.judge(machine),
+        *liveness.judge(facts.engine),
         *ttl.judge(used_s, suggestion, facts.least_ttl_s, facts.most_ttl_s),
     ]
     return DoctorReport(facts, machine, used_s, suggestion, by_severity(findings))

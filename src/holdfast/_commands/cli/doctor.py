@@ -145,7 +145,7 @@ def judge_pause(engine: Engine, facts: EngineFacts) -> list[Finding]:
     from ...sync import Client
 
     try:
-        with Client(engine) as client:
+        with Client(engine, liveness_dir="") as client:  # it would make the folder
             return pause.judge(drive(current_pause(client.session)))
     except HoldfastError as error:
         return pause.judge(None, str(error))
@@ -182,7 +182,7 @@ def judge_stores(engine: Engine, names: Sequence[str]) -> list[Finding]:
     from ...store.client.checks import judge
     from ...sync import Client
 
-    with Client(engine) as client:
+    with Client(engine, liveness_dir="") as client:
         return [
             finding for name in dict.fromkeys(names) for finding in judge(StoreAdmin(client, name).status(passive=True))
         ]
