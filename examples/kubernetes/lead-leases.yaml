@@ -38,7 +38,7 @@ spec:
       containers:
         - name: scheduler
           image: registry.example/scheduler:1 # with the program, holdfast and its extra cli
-          command: [holdfast, lead, scheduler, --engine, "kubernetes://", --grace, "8", --state, /tmp/lead, --, /usr/bin/scheduler]
+          command: [holdfast, lead, scheduler, --engine, "kubernetes://", --ttl, "25", --grace, "5", --state, /tmp/lead, --, /usr/bin/scheduler]
           readinessProbe:
             exec: {command: [holdfast, probe, /tmp/lead]}
             periodSeconds: 10

@@ -25,7 +25,7 @@ spec:
       containers:
         - name: feed
           image: registry.example/feed:1
-          command: [holdfast, lead, feed, --grace, "8", --ready-timeout, "60", --state, /tmp/lead, --, /usr/bin/feed]
+          command: [holdfast, lead, feed, --ttl, "25", --grace, "5", --ready-timeout, "60", --state, /tmp/lead, --, /usr/bin/feed]
           env:
             - {name: HOLDFAST_URL, value: "redis://locks"}
           readinessProbe: # it leads, and the program has said READY=1

@@ -17,7 +17,7 @@ spec:
       containers:
         - name: scheduler
           image: registry.example/scheduler:1 # with the program, holdfast and its extras cli and redis
-          command: [holdfast, lead, scheduler, --grace, "8", --state, /tmp/lead, --, /usr/bin/scheduler]
+          command: [holdfast, lead, scheduler, --ttl, "25", --grace, "5", --state, /tmp/lead, --, /usr/bin/scheduler]
           env:
             - {name: HOLDFAST_URL, value: "redis://locks"}
             - {name: HOLDFAST_LIVENESS_DIR, value: /tmp/liveness} # a restarted container frees the lease of the killed one

@@ -19,12 +19,13 @@ HELP = """\
 Keep CMD running on exactly one of the machines that run this command.
 
 \b
-  holdfast lead scheduler -- ./scheduler
-  holdfast lead db --ready-timeout 30 --hold-off 5 -- postgres -D data
-  holdfast lead feed -- sh -c 'echo READY=1 >&$HOLDFAST_READY_FD; exec feed --fence $HOLDFAST_TOKEN'
+  holdfast lead scheduler --ttl 25 --grace 5 -- ./scheduler
+  holdfast lead db --ttl 25 --grace 5 --ready-timeout 30 --hold-off 5 -- postgres -D data
+  holdfast lead feed --ttl 25 --grace 5 -- sh -c 'echo READY=1 >&$HOLDFAST_READY_FD; exec feed --fence $HOLDFAST_TOKEN'
 
 The machine that joins first is the leader and runs CMD. The others stand by. When the leader stops, dies or cannot
-reach the engine, the machine that has stood by longest takes over.
+reach the engine, the machine that has stood by longest takes over. With the --ttl and --grace above, CMD keeps
+running through a failover of an engine that is set up as in docs/high-availability.md.
 
 CMD gets its fencing token in HOLDFAST_TOKEN and NAME in HOLDFAST_NAME. It can report that it is ready as it would to
 systemd (NOTIFY_SOCKET), or by a line on the file descriptor HOLDFAST_READY_FD. When CMD ends, it is started again,
