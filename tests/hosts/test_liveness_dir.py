@@ -410,9 +410,14 @@ def test_a_dead_process_s_delayed_request_takes_no_lock(redis_url: str, folder: 
         dead = claim_file.ClaimFile(folder, claim_file.prefix_for(session.engine.identity), "dead")
         dead.note("delayed", turnstile)
         dead.close()
+
+        def enter() -> State:
+            request = session.engine.enter(turnstile, Claim("delayed", 1, TTL_S, ""), False)
+            return drive(session.call(request)).state
+
+        assert enter() is State.ADMITTED  # a retry, which has overtaken the first attempt
         assert is_free(redis_url)
-        delayed = session.engine.enter(turnstile, Claim("delayed", 1, TTL_S, ""), False)
-        assert drive(session.call(delayed)).state is State.TOMBSTONED
+        assert enter() is State.TOMBSTONED
 
 
 def test_a_lone_watcher_gets_round_to_every_file(redis_url: str, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
