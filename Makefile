@@ -41,7 +41,7 @@ PYTEST   = $(BIN)/python -m pytest -n 5 $(NO_SKIPS) $(if $(IN_CI),--processor-ti
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-rush bench-availability bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
+.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-rush bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
 .NOTPARALLEL:
 
 help:
@@ -191,8 +191,11 @@ bench-fleet: $(VENV)/.ready-bench ## benchmark leaders, partitions and a sale, 1
 bench-rush: $(VENV)/.ready-bench ## overload a lock with up to 10,000 callers, 13 minutes; writes docs/measured/rush.md (ENGINE=redis, or BENCH_ARGS='--part trips')
 	@$(BIN)/python -m bench.rush $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
 
-bench-availability: $(VENV)/.ready-bench ## count the seconds without service under 14 faults, 10 minutes; writes docs/measured/availability.md (BENCH_ARGS='--part waiter')
+bench-availability: $(VENV)/.ready-bench ## count the seconds without service under 15 faults, about 20 minutes, 11 of them for hashing; writes docs/measured/availability.md (BENCH_ARGS='--part waiter')
 	@$(BIN)/python -m bench.availability $(BENCH_ARGS)
+
+rehearsal: $(VENV)/.ready-test ## put the guide's settings for production through 6 faults in 6 hosts, 8 minutes; writes its table in docs/measured/availability.md (BENCH_ARGS='--fault silent')
+	@$(BIN)/python -m bench.availability.rehearsal $(BENCH_ARGS)
 
 bench-store: $(VENV)/.ready-bench ## compare the store with RedisCluster and HashClient as nodes fail and join, 7 minutes; writes docs/measured/store.md (BENCH_ARGS='--part deaths')
 	@$(BIN)/python -m bench.store $(BENCH_ARGS)

@@ -1,8 +1,8 @@
 """Check one commit for a release, in at most 90 minutes on two cores: ``make release-check``.
 
-Every run has CI, Windows, a rush, the earlier releases and the packages. A seed draws its share of the simulator's
-seeds, of the storms, of the clusters and of the real network, so each run tries something new. The results go to
-docs/project/evidence.md.
+Every run has CI, Windows, a rush, the settings for production, the earlier releases and the packages. A seed draws its
+share of the simulator's seeds, of the storms, of the clusters and of the real network, so each run tries something new.
+The results go to docs/project/evidence.md.
 """
 
 from __future__ import annotations
@@ -65,6 +65,8 @@ def parts(seed: int) -> Iterator[Part]:
     command = ["make", "clusters", f"CLUSTERS_ARGS=--out {OUT} --scenario {' '.join(chosen)}"]
     yield Part(KIND, f"clusters: {', '.join(chosen)}", command)
     yield Part(KIND, "a rush of 1,000 callers", [sys.executable, "-m", "bench.rush.check"])
+    command = ["make", "rehearsal", f"BENCH_ARGS=--check --out {OUT}"]
+    yield Part(KIND, "the settings for production: each host with each fault", command)
     engines = draw.sample(NETWORK_CHOICES, NETWORK_ENGINES)
     selection = " or ".join(f"-{engine}-" for engine in engines)  # a case is called FAULT-ENGINE-API
     command = ["make", "test-network", f"PYTEST_ARGS=-k '({selection})'"]

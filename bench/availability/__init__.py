@@ -2,5 +2,6 @@
 
 A `trial` sends steady requests to a `service`, whose processes run `worker`, and injects one of the `faults`. Each of
 the `contenders` has its own trial, on its own server from `engines`. `tally` counts the seconds, and `page` shows them.
-That service uses locks; `hashing` has the trials of the router and the store.
+That service uses locks; `hashing` has the trials of the router and the store. `rehearsal` is a command of its own,
+for the guide's settings in real hosts.
 """

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from ..common import aims, pages
 from ..common.parts import Origin, Results
 from ..common.tables import table
+from . import rehearsal
 from .contenders import CONTENDERS
 from .faults import FAULTS
 from .hashing.contenders import BARE_RINGS
@@ -82,4 +83,5 @@ def report(results: Results) -> str:
 
 
 def publish(results: Results, origin: Origin) -> None:
-    pages.write("availability", {"run": origin, **_tables(results), "verdicts": _verdicts(results)})
+    blocks = {"run": origin, **_tables(results), "verdicts": _verdicts(results)}
+    pages.write("availability", blocks, owns=lambda place: place not in rehearsal.PLACES)

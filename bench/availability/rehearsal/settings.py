@@ -1,0 +1,43 @@
+"""Read the settings for production from the guide, so that what is rehearsed is what users copy."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+GUIDE = Path(__file__).parents[3] / "docs" / "high-availability.md"
+
+
+class Settings(NamedTuple):
+    """The lines of the servers' configuration files, and the settings of the service."""
+
+    redis: list[str]
+    sentinel: list[str]
+    zookeeper: list[str]
+    variables: dict[str, str]
+    lead_options: list[str]
+    timeout_s: float
+
+
+def read(guide: Path = GUIDE, heading: str = "Settings for production") -> Settings:
+    """Parse the section with this heading. Raises `ValueError` if a part of it is missing."""
+    section = guide.read_text("utf-8").partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+
+    def find(pattern: str) -> str:
+        found = re.search(pattern, section, re.MULTILINE)
+        if found is None:
+            raise ValueError(f"the section {heading!r} of {guide} has nothing that matches {pattern}")
+        return found[1]
+
+    def lines_of(file: str) -> list[str]:
+        return find(rf"^# {file}\n((?:\w.*\n)+)").splitlines()
+
+    return Settings(
+        redis=lines_of("redis.conf"),
+        sentinel=lines_of("sentinel.conf"),
+        zookeeper=lines_of("zoo.cfg"),
+        variables=dict(re.findall(r"^export (\w+)=(\S+)", section, re.MULTILINE)),
+        lead_options=find(r"^holdfast lead \w+(.*) -- ").split(),
+        timeout_s=float(find(r"`timeout_s=([\d.]+)`")),
+    )
