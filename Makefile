@@ -194,7 +194,7 @@ bench-rush: $(VENV)/.ready-bench ## overload a lock with up to 10,000 callers, 1
 bench-availability: $(VENV)/.ready-bench ## count the seconds without service under 15 faults, about 20 minutes, 11 of them for hashing; writes docs/measured/availability.md (BENCH_ARGS='--part waiter')
 	@$(BIN)/python -m bench.availability $(BENCH_ARGS)
 
-rehearsal: $(VENV)/.ready-test ## put the guide's settings for production through 6 faults in 6 hosts, 8 minutes; writes its table in docs/measured/availability.md (BENCH_ARGS='--fault silent')
+rehearsal: $(VENV)/.ready-test ## put the guide's settings for production through 6 faults in 6 hosts, 7 minutes; writes its table in docs/measured/availability.md (BENCH_ARGS='--fault silent')
 	@$(BIN)/python -m bench.availability.rehearsal $(BENCH_ARGS)
 
 bench-store: $(VENV)/.ready-bench ## compare the store with RedisCluster and HashClient as nodes fail and join, 7 minutes; writes docs/measured/store.md (BENCH_ARGS='--part deaths')
