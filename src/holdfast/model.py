@@ -288,6 +288,7 @@ ADMITTED = "admitted"
 WANTED = "wanted"  # others wait for what this claim holds
 CHECK = "check"  # the waiting claim should ask again: what is ahead of it may end sooner than it was told
 MISCOUNTED = "miscounted"  # the engine took this client for disconnected, though this signal has reached it
+UNSUBSCRIBED = "unsubscribed"  # the connection for signals broke, or could not be opened again
 CHANGED = "changed"  # a claim entered or left a watched turnstile
 UNSURE = "unsure"  # the connection that keeps the client's leases alive broke, so they may be lost
 GONE = "gone"  # the engine no longer has this claim

@@ -267,6 +267,9 @@ class EngineClient:
             for mailbox in list(self.watchers.get(signal.key, {}).values()):
                 mailbox.post(signal)
             return
+        if signal.kind == model.UNSUBSCRIBED:
+            self.renewer.poll_waiters()
+            return
         if signal.kind == model.MISCOUNTED:
             self.renewer.continuity.id_mark = ""
             return

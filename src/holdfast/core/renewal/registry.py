@@ -34,6 +34,12 @@ Each client draws its share once. So it renews its leases together, and at other
 renews sooner: see `claim_state.LEADERS_SHARE`.
 """
 
+POLL_S = 0.4
+"""How often a waiter asks while its client has no subscription. An engine passes over such a waiter after a second."""
+
+POLLING_S = 10.0
+"""For how long waiters poll after an attempt to subscribe has failed. The next attempt ends within this time."""
+
 _LAST_EVENTS: dict[str, EventKind] = {
     "released": "released",
     "lost": "lost",
@@ -59,6 +65,7 @@ class ClaimRegistry(ABC):
         self.renew_share = RENEW_SHARE * (1 - JITTER + 2 * JITTER * runtime.random())
         self.claim_states: dict[str, ClaimState] = {}
         self.signals_missed_at = -NEVER_S  # signals that were sent before this time may have been missed
+        self._polls_until = -NEVER_S
         self.closing = False
         self.is_closed = False  # whether the last releases were tried
         self.warnings = ClaimWarnings(runtime.now)
@@ -98,6 +105,18 @@ class ClaimRegistry(ABC):
     @abstractmethod
     def check_all(self) -> None:
         """Ask the engine about every claim that may have missed a signal."""
+
+    def poll_waiters(self) -> None:
+        """Have the waiters ask for their turns, since no signal reaches them. Any thread may call this.
+
+        Holders are left alone: if the server is away, an early renewal would only make their leases UNSURE.
+        """
+        now = self.runtime.now()
+        was_polling = now < self._polls_until
+        self._polls_until = now + POLLING_S
+        if not was_polling:
+            for claim_state in list(self.claim_states.values()):
+                self.carry_out(claim_state, claim_state.check(now))
 
     def _call_ended(self, claim_states: Iterable[ClaimState]) -> None:
         """Have the loop schedule these claims again, which it did not while their call was under way."""
@@ -162,6 +181,8 @@ class ClaimRegistry(ABC):
         if status.state is STATE_ADMITTED and (wait_s := self.doubt_s(claim_state)):
             # `check_in_s` counts from the request, and `wait_s` from now.
             status = ClaimStatus(STATE_WAITING, status.token, check_in_s=now - sent + wait_s)
+        elif status.state is STATE_WAITING and now < self._polls_until:
+            status = status._replace(check_in_s=min(status.check_in_s, POLL_S))
         if status.state is STATE_GONE:
             if is_own and not claim_state.admitted:  # the waiter reads this reply, and needs no signal to enter again
                 self.carry_out(claim_state, claim_state.refused(is_gone=True))

@@ -141,6 +141,7 @@ class Renewer(ClaimRegistry):
     def check_all(self) -> None:
         """Ask the engine about every claim that may have missed a signal. Any thread may call this."""
         now = self.runtime.now()
+        self._polls_until = -NEVER_S  # if the subscription is not back, the next failed attempt says so
         if now < self._may_check_at:
             self._owes_check = True
             self.wake()

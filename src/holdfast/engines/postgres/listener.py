@@ -247,6 +247,8 @@ class PostgresListener:
         failures = 0
         while not self._closing.is_set():
             try:
+                if self.deliver is not None:
+                    self.deliver(Signal(model.UNSUBSCRIBED))
                 if self._wake.is_closed:  # other code has closed all descriptors
                     self._wake = self._system.wake_socket()
                 self._connect(self._system.monotonic() + CONNECT_S)

@@ -10,6 +10,7 @@ from ..._util.clock import timeout_until
 from ..._util.contexts import in_empty_context
 from ..._util.messages import get_logger
 from ...contract import Deliver
+from ...model import UNSUBSCRIBED, Signal
 from . import listener
 from .listener import check_replies, command, signals_of
 from .names import SqlSignal
@@ -118,6 +119,7 @@ class LoopListener:
 
     async def _resubscribe(self) -> None:
         self._resubscriptions += 1
+        self.deliver(Signal(UNSUBSCRIBED))
         try:
             await self.subscribe(listener.CONNECT_S)
         except Exception as error:

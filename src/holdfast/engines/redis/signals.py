@@ -15,7 +15,7 @@ from ..._transport.redis.nodes.subscribers import NodeSubscription
 from ..._transport.redis.protocol import ErrorReply, pack, parse_signals, reply_or_error
 from ...contract import Deliver
 from ...errors import Unavailable
-from ...model import CHANGED, CHECK, Signal
+from ...model import CHANGED, CHECK, UNSUBSCRIBED, Signal
 
 REMEMBERED_SIGNALS = 1024
 
@@ -90,6 +90,9 @@ class Channels(NodeSubscription[str]):
     def started(self, node: str) -> None:
         self.resync()
 
+    def stopped(self, node: str, error: Exception) -> None:
+        self.deliver(Signal(UNSUBSCRIBED))
+
     def receive(self, node: str, message: Any) -> None:
         for signal in parse_signals(message[2], self._addresses.get(message[1])):
             self.deliver(signal)
@@ -103,6 +106,8 @@ class Deduplicator:
         self._delivered: dict[Signal, Signal] = {}
 
     def __call__(self, signal: Signal) -> None:
+        if signal.kind == UNSUBSCRIBED:
+            return  # the other nodes still send signals, and a cluster passes over no waiter
         if signal.kind not in (CHANGED, CHECK):
             if self._delivered.setdefault(signal, signal) is not signal:
                 return
