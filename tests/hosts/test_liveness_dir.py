@@ -336,8 +336,9 @@ def test_first_claims_that_race_share_one_file(folder: Path, monkeypatch: pytest
     assert len(clients(folder)) == 1
 
 
+@pytest.mark.parametrize("waits_already", [False, True])
 def test_a_uwsgi_master_cleans_up_without_a_thread_until_it_becomes_a_worker(
-    holder: Peer, redis_url: str, monkeypatch: pytest.MonkeyPatch
+    waits_already: bool, holder: Peer, redis_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     uwsgi = SimpleNamespace(opt={}, worker_id=lambda: 0)
     monkeypatch.setitem(sys.modules, "uwsgi", uwsgi)
@@ -350,8 +351,11 @@ def test_a_uwsgi_master_cleans_up_without_a_thread_until_it_becomes_a_worker(
 
     with holdfast.connect(redis_url) as hf:
         assert hf.lock("x").try_acquire() is None
-        kill(holder)
-        with hf.lock("x").acquire(timeout_s=60):
+        if waits_already:
+            threading.Thread(target=lambda: (eventually(hf.lock("x").waiters), kill(holder))).start()
+        else:
+            kill(holder)
+        with hf.lock("x").acquire(timeout_s=30):
             assert not is_watching()
         uwsgi.worker_id = lambda: 1  # without --master, the first process goes on as a worker
         with hf.lock("x"):

@@ -38,7 +38,7 @@ def watch_deaths(folder: Path, forbids_threads: Callable[[], bool], session: Ses
 class DeathWatch(ClaimFile):
     """A session's `Liveness`: its own file, and the loop that looks at those of the others.
 
-    While ``forbids_threads()``, there is no loop, so the session calls `start` and looks before each claim.
+    While ``forbids_threads()``, there is no loop, so the session calls `start` before each claim and while one waits.
     """
 
     def __init__(self, folder: Path, forbids_threads: Callable[[], bool], session: Session) -> None:
