@@ -25,11 +25,13 @@ from holdfast.core import cell
 from holdfast.core.locks import lease
 from holdfast.core.locks.kept_lease import StickyUse
 from holdfast.core.locks.options import QUEUE, LockSpec
+from holdfast.core.locks.several import Gathering
 from holdfast.core.locks.sticky import StickyLeases
 from holdfast.core.locks.waiting import Poll
 from holdfast.core.once import marks
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import Turnstile
+from holdfast.store.client.fill_lock import fill_lock
 from tests.support.scripted import LOCK, Runtime
 
 
@@ -134,6 +136,23 @@ def test_a_lone_thread_keeps_most_of_its_time_for_other_work(client, fault, time
     assert client.time - began < 2 * 30
 
 
+def test_sets_of_locks_open_the_breaker_and_close_it(client) -> None:
+    def acquire_set():
+        specs = [LockSpec(Turnstile("lock", name, 1), ttl_s=600.0) for name in "ab"]
+        gathering = Gathering(client.session, specs, Mock())
+        drive(gathering.run(5, in_block=False))
+        return gathering.leases
+
+    client.fault = client.hang
+    for _ in range(3):
+        with pytest.raises(Unavailable) as failure:
+            acquire_set()
+    assert "was not sent" in str(failure.value)
+    client.time += 1.5
+    client.fault = client.serve
+    assert len(acquire_set()) == 2
+
+
 @pytest.mark.parametrize(("server", "within_s"), [("serve", 2), ("be_slow", 6)])
 def test_calls_are_served_again_after_a_hang(client, server, within_s) -> None:
     client.fail(client.hang)
@@ -197,6 +216,17 @@ def test_jobs_and_patient_callers_outlast_a_pause(client, timeout_s, is_job) -> 
     begin_pause(client)
     client.renewer_at(15.1)
     assert client.acquire(timeout_s, is_job=is_job).admitted
+
+
+def test_a_fill_of_the_store_does_not_flood_the_engine_in_a_pause(monkeypatch) -> None:
+    with holdfast.connect("memory://", fail_fast_s=0.001) as hf:
+        hf.session.renewer.continuity.lost("it was restarted", name="restart")
+        monkeypatch.setattr(lease, "acquire", acquire := Mock(wraps=lease.acquire))
+        try:
+            with fill_lock(hf, "store", "key", 0.5):
+                assert 1 <= acquire.call_count <= 2
+        finally:
+            hf.session.renewer.continuity.refute("restart")
 
 
 def test_a_job_behind_a_holder_keeps_its_timeout_in_a_pause(client) -> None:

@@ -14,7 +14,7 @@ from typing import Any, Generic, TypeVar
 from ..._runtime.blocks import Block
 from ...contract import Capabilities
 from ...errors import AcquireTimeout, LeaseLost, Misuse, Unavailable, add_wait, shown
-from ...model import State, check_name
+from ...model import NEVER_S, State, check_name
 from ..claim_state import ClaimState, lost_message
 from ..engine_client import REQUESTS_AT_ONCE
 from ..session import Session
@@ -113,8 +113,14 @@ class Gathering(Generic[L]):
     async def _take_free_batch(self, give_up_at: float) -> bool:
         """Ask for the next batch of locks, and keep those before the first busy one. Return whether all were free."""
         start = len(self.leases)
-        batch = [self._add(spec) for spec in self._specs[start : start + REQUESTS_AT_ONCE]]
-        statuses = await self._session.enter_many(batch, nowait=True, give_up_at=give_up_at)
+        outages = self._session.outages
+        if start == 0 and outages.by_shard and outages.fail_fast_s != NEVER_S:
+            # The breaker cannot shorten a batch, so a failing server is first asked for one lock.
+            batch = [self._add(self._specs[0])]
+            statuses = [await self._session.enter(batch[0], nowait=True, give_up_at=give_up_at)]
+        else:
+            batch = [self._add(spec) for spec in self._specs[start : start + REQUESTS_AT_ONCE]]
+            statuses = await self._session.enter_many(batch, nowait=True, give_up_at=give_up_at)
         for claim_state, status in zip(batch, statuses, strict=True):
             if status.state is State.ADMITTED:
                 self._session.mark_held(claim_state)

@@ -92,10 +92,13 @@ async def _acquire(client: Client | AsyncClient, name: str, wait_s: float, *, is
         # A computation that asks for its own key must not wait for itself.
         lock: Any = client.lock(name, reentrant=True)
         while lease is None:
+            recheck_at = monotonic() + timeout_s
             try:
                 acquired = lock.acquire(timeout_s=timeout_s)
                 lease = await acquired if is_async else acquired
             except AcquireTimeout:
+                if (left_s := recheck_at - monotonic()) > 0:  # in a pause, ``fail_fast_s`` ends a wait early
+                    await session.runtime.sleep(left_s)
                 queue = await session.call(session.engine.look(Turnstile("lock", name, 1)))
                 holder = max((claim.token for claim in queue.admitted), default=first_holder)
                 timeout_s = min(until - monotonic(), RECHECK_S)
