@@ -180,6 +180,24 @@ def test_after_a_planned_failover_that_lost_nothing_nobody_waits(
 
 
 @pytest.mark.quick_on("sync")
+def test_an_idle_waiter_follows_a_planned_failover_before_sentinel_disconnects_it(
+    patient: SentinelDeployment, connect: Connect, observer: Look
+) -> None:
+    lease = connect(patient.url).lock("x", ttl_s=3600).acquire()
+    client = connect(patient.url + "?recovery_s=0")  # so it does not look for losses every few seconds
+    waiter = Waiter(observer(patient.url), client, ttl_s=3600)
+    eventually(lambda: client.session.listening)
+    eventually(patient.has_caught_up)
+    old = patient.primary
+    patient.ask(old, "ACL", "SETUSER", "default", "-slaveof", "-replicaof")  # Sentinel can never demote it
+    fail_over(patient, old)
+    connect(patient.url).lock("y").acquire().release()
+    eventually(lambda: patient.ask(old, "PUBSUB", "CHANNELS", f"*{client.session.runtime.inbox}") == [], 15)
+    lease.release()
+    waiter.entered().release()
+
+
+@pytest.mark.quick_on("sync")
 def test_a_late_connection_to_the_former_primary_is_not_taken_for_a_restore(
     patient: SentinelDeployment, connect: Connect, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

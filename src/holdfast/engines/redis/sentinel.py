@@ -36,6 +36,7 @@ from .async_links import AsyncRedisLink
 from .deployments import SentinelAddresses
 from .links import MAX_CONNECTIONS, L, RedisLink, S, ServerLink
 from .queries import Query
+from .signals import REPLACED_CHANNEL
 from .witness import Group, Replaced, Witness
 
 ROLE_AND_PING = pack("ROLE"), pack("PING")
@@ -335,6 +336,10 @@ class ServiceLink(ServerLink[L, S]):
         self._addresses = addresses
         self._search = search
         super().__init__(replace(addresses.primary, where=addresses.where), channel_of, witness)
+
+    def _start(self) -> None:
+        super()._start()
+        self._channels.add(REPLACED_CHANNEL, "")
 
     def _leave_server(self) -> None:
         self._search.doubt()

@@ -12,16 +12,22 @@ from typing import Any
 
 from ..._transport.operations import unwrap
 from ..._transport.redis.nodes.subscribers import NodeSubscription
-from ..._transport.redis.protocol import ErrorReply, pack, parse_signals, reply_or_error
+from ..._transport.redis.protocol import CHANNELS, ErrorReply, pack, parse_signals, reply_or_error
 from ...contract import Deliver
 from ...errors import Unavailable
 from ...model import CHANGED, CHECK, UNSUBSCRIBED, Signal
 
 REMEMBERED_SIGNALS = 1024
 
+REPLACED_CHANNEL = f"{CHANNELS}replaced".encode()
+"""A message here tells the subscribers of a former primary that their signals are now sent on its successor.
+
+Sentinel disconnects them only about ten seconds after a planned failover.
+"""
+
 
 class Channels(NodeSubscription[str]):
-    """The channels of one connection. ``addresses`` has for each the address of its turnstile, or '' for the inbox.
+    """The channels of one connection. ``addresses`` has for each the address of its turnstile, or '' if it has none.
 
     ``resync`` is called after each reconnect, because messages may have been missed.
     """
@@ -94,6 +100,11 @@ class Channels(NodeSubscription[str]):
         self.deliver(Signal(UNSUBSCRIBED))
 
     def receive(self, node: str, message: Any) -> None:
+        if message[1] == REPLACED_CHANNEL:
+            # The waiters then ask, which leads the link to the successor. A mere reconnect could lead back here, since
+            # most Sentinels may still name this server.
+            self.deliver(Signal(UNSUBSCRIBED))
+            return
         for signal in parse_signals(message[2], self._addresses.get(message[1])):
             self.deliver(signal)
 

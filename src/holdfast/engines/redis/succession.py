@@ -23,6 +23,7 @@ from .marker import Markers, Place
 from .marker_scripts import SEAL
 from .marker_sighting import Sighting
 from .queries import Query
+from .signals import REPLACED_CHANNEL
 
 INFO = pack("INFO", "server"), pack("INFO", "replication")
 
@@ -103,7 +104,8 @@ def _seal_and_compare(
     markers: Markers, place: Place, found: Sighting, heir: Inheritance, server: RedisTarget
 ) -> Generator[Query, list[Any], bool]:
     """Seal the former primary ``server``. Return whether its successor has all the grants that it has counted."""
-    sealed, *info = yield Query(server, [markers.call(SEAL, place.part), *INFO], SHARE)
+    tell_waiters = pack("PUBLISH", REPLACED_CHANNEL, "")
+    sealed, _, *info = yield Query(server, [markers.call(SEAL, place.part), tell_waiters, *INFO], SHARE)
     after = _parse(info)
     # The server may have loaded its successor's data meanwhile. INFO comes last, and would show that.
     is_unchanged = after is not None and (after.run, after.history) == (heir.run, heir.history)
