@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ..._util import forks
+from ..._util import forks, pickling
 from ..._util.chance import chance
 from ..._util.clock import monotonic, now, wall
 from ..._util.messages import get_logger
@@ -38,7 +38,8 @@ BACKGROUND_S = 10.0
 """How long one operation of the background maintenance may take."""
 
 
-@dataclass(frozen=True, kw_only=True, slots=True)
+@pickling.by_name
+@dataclass(frozen=True, slots=True)
 class StoreOptions:
     """The options of `ShardedStore`. Raises `Misuse` for a bad value."""
 
