@@ -6,8 +6,10 @@ one at a time.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
+from ..._util.clock import monotonic
 from ...errors import AcquireTimeout
 from ...model import Change
 from ...sync import Lease, OpenCell
@@ -15,6 +17,8 @@ from .items import JobItem, blocks, pack, unpack
 from .job_input import JobInput
 from .records import JobRecords
 from .state import JobCounters, JobState, PublishedInput
+
+LOCK_WAIT_S = 1.0
 
 
 def is_published(records: JobRecords, state: JobState, counters: JobCounters, given: JobInput) -> bool:
@@ -86,10 +90,11 @@ def _lock(records: JobRecords, may_go_on: Callable[[], bool]) -> Lease | None:
     """Acquire the lock of the job's input, or return None once ``may_go_on()`` is false."""
     lock = records.lock("in")
     while may_go_on():
+        retry_at = monotonic() + LOCK_WAIT_S
         try:
-            return lock.acquire(timeout_s=1.0)
+            return lock.acquire(timeout_s=LOCK_WAIT_S)
         except AcquireTimeout:
-            continue
+            time.sleep(max(0.0, retry_at - monotonic()))  # in a pause, ``fail_fast_s`` ends a wait early
     return None
 
 
