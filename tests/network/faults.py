@@ -21,7 +21,8 @@ The faults, and what must hold:
   served afterwards
 - a server has no further connection to give: callers share the open ones
 - a Redis server's memory is full: new work is refused with that cause, and a holder keeps its lease and releases it
-- a client is idle after a burst: it keeps at most five connections to each server
+- a client is idle after a burst: it keeps at most five connections to each server (of etcd or a store: after
+  three minutes)
 - the URL's certificate file is missing: the error names the file or its option
 - the event loop's executor is full: the client connects and works
 - the certificate has the server's address, but not the name in the URL: the client refuses it, and accepts it under a
@@ -55,10 +56,11 @@ from typing import NamedTuple
 
 import redis
 
+from holdfast._transport.shrinking_pool import LONG_SPARE_S
 from tests.network import stand_ins
 from tests.network.deployments import DEPLOYMENTS, NAME, ON_REDIS
 from tests.network.hosts import NAME_SERVER, SERVER, SPARE, Host
-from tests.network.scene import Program, Scene, wait_for
+from tests.network.scene import NEVER_S, Program, Scene, wait_for
 from tests.network.tls import DOMAIN
 
 TTL_S = 15.0
@@ -359,7 +361,12 @@ def idle_client_gives_connections_back(scene: Scene) -> None:
         program.finish(call)
     program.use(CROWD)
     busy = host.most_connections()
-    wait_for(lambda: host.most_connections() <= IDLE_CONNECTIONS, f"the client to close most of {busy} connections")
+    kept_s = LONG_SPARE_S if scene.engine in ("etcd", "store") else 0
+    wait_for(
+        lambda: host.most_connections() <= IDLE_CONNECTIONS,
+        f"the client to close most of {busy} connections",
+        within_s=kept_s + NEVER_S,
+    )
     program.use()
 
 

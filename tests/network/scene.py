@@ -38,10 +38,10 @@ WORK = "import sys, time\nwhile True: print(time.monotonic(), file=open(sys.argv
 _starting = threading.Semaphore(2)
 
 
-def wait_for(find: Callable[[], Any], what: str) -> Any:
-    until = time.monotonic() + NEVER_S
+def wait_for(find: Callable[[], Any], what: str, *, within_s: float = NEVER_S) -> Any:
+    until = time.monotonic() + within_s
     while not (found := find()):
-        assert time.monotonic() < until, f"waited {NEVER_S:.0f} s in vain for {what}"
+        assert time.monotonic() < until, f"waited {within_s:.0f} s in vain for {what}"
         time.sleep(0.2)
     return found
 
