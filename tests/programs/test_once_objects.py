@@ -6,8 +6,9 @@ import re
 import pytest
 from pydantic import BaseModel, computed_field
 from sqlalchemy import event, lambda_stmt, orm, text
+from sqlalchemy.dialects.sqlite import insert
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlmodel import Field, Session, SQLModel, create_engine, func, select, update
+from sqlmodel import Field, Relationship, Session, SQLModel, create_engine, func, select, update
 
 import holdfast.aio
 from tests.support.releases import unpack
@@ -22,6 +23,16 @@ class Table(SQLModel, registry=orm.registry()):
 class Booking(Table, table=True):
     id: int | None = Field(default=None, primary_key=True)
     seats: int
+
+
+class Stop(Table, table=True):
+    id: int = Field(primary_key=True)
+    tour_id: int | None = Field(default=None, foreign_key="tour.id")
+
+
+class Tour(Table, table=True):
+    id: int = Field(primary_key=True)
+    stops: list[Stop] = Relationship(cascade_delete=True, sa_relationship_kwargs={"lazy": "selectin"})
 
 
 class Mapped(orm.MappedAsDataclass, orm.DeclarativeBase):
@@ -123,6 +134,7 @@ def test_the_first_caller_reads_its_committed_rows_after_the_session_has_closed(
         text("SELECT max(id) AS last_update FROM booking"),
         text("UPDATE ticket SET id = 2"),
         update(Ticket).values(id=2),
+        insert(Booking).values(seats=1).on_conflict_do_nothing(),
     ],
 )
 def test_the_returned_row_keeps_its_columns_after_the_next_query(hf, session, query):
@@ -163,6 +175,24 @@ def test_getting_the_returned_row_sees_what_others_have_written_since(hf, sessio
     assert booking.seats == 3
 
 
+@pytest.mark.since("0.4.0")
+def test_the_children_of_the_returned_row_keep_their_columns(hf, session):
+    tour = hf.once("webhook").call(save, session, Tour(id=1, stops=[Stop(id=1)]))
+    session.close()
+    assert [stop.model_dump() for stop in tour.stops] == [{"id": 1, "tour_id": 1}]
+
+
+@pytest.mark.since("0.4.0")
+@pytest.mark.filterwarnings("error::sqlalchemy.exc.SAWarning")
+@pytest.mark.parametrize("query", [select(Ticket), select(Tour).filter_by(id=9)])
+def test_a_child_can_be_added_to_the_returned_row(hf, session, query):
+    tour = hf.once("webhook").call(save, session, Tour(id=1, stops=[Stop(id=1)]))
+    session.exec(query).all()
+    tour.stops.append(Stop(id=2))
+    session.commit()
+    assert session.exec(select(Stop.tour_id)).all() == [1, 1]
+
+
 def test_getting_the_returned_row_keeps_a_change_of_it(hf, session):
     booking = hf.once("webhook").call(save, session, Booking(seats=2))
     booking.seats = 7
@@ -177,6 +207,7 @@ def test_getting_the_returned_row_keeps_a_change_of_it(hf, session):
         update(Booking.__table__).values(seats=text("seats + 1")),
         text('update "booking" set seats = seats + 1'),
         text("INSERT INTO booking VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET seats = seats + 1"),
+        insert(Booking).values(id=1, seats=0).on_conflict_do_update(["id"], set_={"seats": Booking.seats + 1}),
     ],
 )
 def test_the_returned_row_shows_the_result_of_an_update_statement(hf, session, statement):

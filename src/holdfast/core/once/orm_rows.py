@@ -10,6 +10,7 @@ from typing import Any
 from ..._insides.modules import imported
 
 _INFO_KEY = "holdfast loaded rows"
+_UPSERT_CLAUSES = ("OnConflictDoUpdate", "OnDuplicateClause")  # each dialect has its own class
 
 
 @contextlib.contextmanager
@@ -35,15 +36,22 @@ def loading_columns(state: Any) -> Generator[None]:
                 session.info[_INFO_KEY] = _LoadedRows(session)
             session.info[_INFO_KEY].columns[state] = unloaded - state.unloaded
             if was_expired:
-                # `session.get` reloads a row that counts as expired, and pydantic reads only the row's `__dict__`.
-                values = dict(state.dict)
-                session.expire(state.object)
-                state.dict.update(values)
+                _mark_expired(state, unloaded - state.unloaded)
+
+
+def _mark_expired(state: Any, names: set[str]) -> None:
+    """Make `session.get` reload a row. `session.expire` would also empty the row and its related rows."""
+    state.expired = True
+    state.expired_attributes.update(names)
+
+
+def _is_upsert(query: Any) -> bool:
+    return query.is_insert and any(type(part).__name__ in _UPSERT_CLAUSES for part in query.statement.get_children())
 
 
 def _updated_tables(query: Any) -> set[str]:
     """Return the lowercase names of the tables that a statement may update. In raw SQL, any word can be such a name."""
-    if not query.is_update:
+    if not query.is_update and not _is_upsert(query):
         words = set(re.findall(r"\w+", getattr(query.statement, "text", "").lower()))
         return words if "update" in words else set()
     tables = query.bind_mapper.tables if query.bind_mapper else [query.statement.table]
@@ -110,6 +118,11 @@ class _LoadedRows:
         return values
 
     def _restore(self, state: Any, values: dict[str, object]) -> None:
-        if missing := state.unloaded & values.keys():
+        row = state.object
+        if row is not None and (missing := state.unloaded & values.keys()):
             self.columns[state] = missing
-            state.dict.update({name: values[name] for name in missing})
+            was_expired = state.expired  # setting a value clears this
+            for name in missing:
+                imported("sqlalchemy.orm").attributes.set_committed_value(row, name, values[name])
+            if was_expired:
+                _mark_expired(state, missing)
