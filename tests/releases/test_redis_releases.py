@@ -352,10 +352,11 @@ def test_a_waiter_of_an_earlier_release_follows_a_killed_waiter_without_waiting_
 @pytest.mark.parametrize("release", since("0.4.0"))
 def test_a_killed_waiter_of_an_earlier_release_is_passed_over(server, connect, release):
     lock = connect(server.url).lock("x")
-    with lock:
-        with contextlib.closing(Peer("sync", server.url, launcher=launcher(release))) as killed:
-            killed.order("acquire", "x", 3600)
-            eventually(lambda: server.waiters("x") == 1)
-        _, dead = server.claims("x")
-        eventually(lambda: not server.client.pubsub_channels(f"holdfast:{dead.id[:16]}"))
+    lease = lock.acquire()
+    with contextlib.closing(Peer("sync", server.url, launcher=launcher(release))) as killed:
+        killed.order("acquire", "x", 3600)
+        eventually(lambda: server.waiters("x") == 1)
+    _, dead = server.claims("x")
+    eventually(lambda: not server.client.pubsub_channels(f"holdfast:{dead.id[:16]}"))
+    lease.release()
     assert lock.acquire(timeout_s=TTL_S).token > dead.token
