@@ -5,10 +5,13 @@ HOLDFAST_KERNEL=python leaves it out on purpose, for a wheel that fits every mac
 """
 
 from os import environ
+from pathlib import Path
+from shutil import rmtree
 from sys import platform
 from sysconfig import get_config_var
 
 from setuptools import Extension, setup
+from setuptools.command.build import build
 
 HERE = "src/holdfast/placement/"
 PARTS = ("base", "batch", "change", "fill", "finders", "hash", "readers", "ring", "table")
@@ -28,7 +31,17 @@ kernel = Extension(
     optional=True,
 )
 
+
+class FreshBuild(build):
+    """pip builds inside the clone. After a `git pull`, it would otherwise install modules that have been deleted."""
+
+    def run(self) -> None:
+        rmtree(Path(self.build_lib, "holdfast"), ignore_errors=True)
+        super().run()
+
+
 if environ.get("HOLDFAST_KERNEL") == "python":
-    setup()
+    setup(cmdclass={"build": FreshBuild})
 else:
-    setup(ext_modules=[kernel], options={"bdist_wheel": {"py_limited_api": "cp311"}} if limited else {})
+    options = {"bdist_wheel": {"py_limited_api": "cp311"}} if limited else {}
+    setup(cmdclass={"build": FreshBuild}, ext_modules=[kernel], options=options)

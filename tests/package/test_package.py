@@ -53,7 +53,7 @@ def run(*command: object, ends: int = 0, cwd: Path | None = None, **env: str) ->
 @pytest.fixture(scope="module")
 def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
     place = tmp_path_factory.mktemp("built")
-    clone = place / "clone"  # of its own: a build takes up what earlier ones left
+    clone = place / "clone"
     shutil.copytree(ROOT / "src", clone / "src", ignore=shutil.ignore_patterns("*.so", "*.egg-info", "__pycache__"))
     for name in ("LICENSE", "README.md", "pyproject.toml", "setup.py"):
         shutil.copy(ROOT / name, clone)
@@ -141,6 +141,22 @@ def test_the_wheel_has_little_beside_its_python_sql_and_lua_and_no_sources_of_th
     kinds = {Path(name).suffix for name in names if name.startswith("holdfast/")}
     assert not kinds & {".c", ".h", ".pyc"}
     assert not any(name.startswith("holdfast/lab/sim/") for name in names)
+
+
+@pytest.mark.slow
+def test_a_second_build_in_a_clone_leaves_out_a_module_that_was_deleted(built, tmp_path):
+    run("tar", "-xf", built.source, cwd=tmp_path)
+    (clone,) = tmp_path.iterdir()
+
+    def build():
+        run(sys.executable, "-c", BUILD, "wheel", tmp_path, cwd=clone, HOLDFAST_KERNEL="python")
+        with zipfile.ZipFile(*tmp_path.glob("*.whl")) as wheel:
+            return set(wheel.namelist())
+
+    (clone / "src/holdfast/former.py").touch()
+    before = build()
+    (clone / "src/holdfast/former.py").unlink()
+    assert before - build() == {"holdfast/former.py"}
 
 
 def test_the_wheel_names_the_licences_of_all_that_it_contains(built: Built) -> None:
