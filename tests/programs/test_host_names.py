@@ -62,12 +62,14 @@ class Dns:
 
     def __init__(self):
         self.addresses = ["127.0.0.1"]
-        self.answers_at = 0.0
+        self.first_answer_s = 0.0
+        self.answers_at = None
         self.real = socket.getaddrinfo
 
     def __call__(self, host, *rest, **options):
         if host.startswith("127."):
             return self.real(host, *rest, **options)
+        self.answers_at = self.answers_at or time.monotonic() + self.first_answer_s
         time.sleep(max(0.0, self.answers_at - time.monotonic()))
         if not self.addresses:
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
@@ -171,10 +173,18 @@ def test_a_holder_outlasts_an_outage_of_dns_and_then_follows_the_name(redis_url,
 
 @pytest.mark.slow
 @pytest.mark.since("0.2.0")
-@pytest.mark.fails_on("0.3.0")
+@pytest.mark.fails_on("0.2.0", "0.3.0")
 def test_the_first_lock_waits_for_a_slow_name_server(redis_url, dns):
-    dns.answers_at = time.monotonic() + 7
-    with holdfast.connect(redis_url.replace("127.0.0.1", "slow.test")) as client, client.lock("job", timeout_s=60):
+    def late(greeting):  # the lookup must not have used up the time for the reply
+        time.sleep(0.2)
+        return greeting
+
+    dns.first_answer_s = 7
+    with (
+        Relay("127.0.0.1", 0, redis_url, late) as relay,
+        holdfast.connect(f"redis://slow.test:{relay.port}") as client,
+        client.lock("job", timeout_s=60),
+    ):
         pass
 
 
