@@ -41,6 +41,9 @@ def run(release, arguments, **options):
         command = [sys.executable, "-m", "pytest", "-p", "tests.support.on_release", f"--confcutdir={PROGRAMS}"]
         # A release's own fault may leave a socket or a thread behind. That must not fail the next program.
         command += ["-p", "no:unraisableexception", "-p", "no:cacheprovider", "--timeout=60", "-q", "-rfE"]
+        # To rewrite assertions, pytest parses modules as they are imported. A finalizer of such a socket can break that
+        # parse: see `failure_reports`.
+        command += ["--assert=plain"]
         return subprocess.run([*command, *arguments], cwd=ROOT, env=environment, check=False, **options)
 
 
