@@ -36,8 +36,7 @@ def small_heap() -> Iterator[None]:
     gc.disable()
     yield
     gc.collect()
-    gc.enable()
-    gc.unfreeze()
+    gc.enable()  # `gc.unfreeze()` would also undo the freeze of conftest.py, and slow all later tests
 
 
 def outwards(frame: FrameType | None) -> Iterator[FrameType]:
