@@ -48,6 +48,15 @@ def test_only_a_large_group_gathers_the_changes_after_the_first(stage, size, lis
     assert "new 3" in news[-1]
 
 
+def test_changes_gather_for_10_ms_for_each_member_beyond_50(stage):
+    ring_of(stage, 99)
+    join(stage, "the hundredth")
+    stage.until(20.25)
+    join(stage, "next")
+    stage.until(25)
+    assert stage.times("look") == [20, 20.5]
+
+
 def test_a_death_is_noticed_by_the_next_look_without_any_signal(stage):
     join(stage, "dead", ttl_s=60)
     news = ring_of(stage, 300)

@@ -134,6 +134,20 @@ def test_a_server_that_hangs_up_is_passed_over(monkeypatch: pytest.MonkeyPatch) 
     assert (left.seen, serving.seen) == ([77, 77, 77, 0], [77, 77])
 
 
+def test_a_server_is_dialed_only_at_the_addresses_of_its_own_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another server may listen on another port, and its certificate has another name."""
+    connection = new_client(target_at("zookeeper://a:2181,a:2182,b:2181"), Continuity())._connection
+    addresses = {"a": ["127.0.0.1", "127.0.0.2"], "b": ["127.0.0.3"]}
+    monkeypatch.setattr(socket, "getaddrinfo", lambda host, *args: [(0, 0, 0, "", (ip, 0)) for ip in addresses[host]])
+    dial = Mock(side_effect=ConnectionRefusedError)
+    monkeypatch.setattr(connections.dialing, "connect_to_any", dial)
+    host, ip, port = connection._expand_client_hosts()[0]
+    with pytest.raises(connections._connection.ConnectionDropped):
+        connection._connect(host, ip, port)
+    dialed, dialed_port, _ = dial.call_args.args
+    assert (sorted(dialed), dialed_port) == (addresses[host], port)
+
+
 @pytest.mark.parametrize(("hosts", "leaves"), [("a", False), ("a,b", True)])
 def test_a_server_with_too_many_requests_is_left_for_another(
     hosts: str, leaves: bool, monkeypatch: pytest.MonkeyPatch

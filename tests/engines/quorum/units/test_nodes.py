@@ -8,9 +8,11 @@ from unittest.mock import Mock, call
 
 import pytest
 
+from holdfast._runtime.threads import drive
 from holdfast._transport.redis.connections import SERVER_FULL
 from holdfast._transport.redis.nodes.group import ServerIdentity
 from holdfast.continuity import DRIFT
+from holdfast.engines.quorum.async_calls import AsyncQuorumCalls
 from holdfast.engines.quorum.nodes import (
     FIRST_GRACE_S,
     GRACE_S,
@@ -166,6 +168,31 @@ def test_the_wait_for_the_last_minority_begins_when_the_others_have_answered() -
         replies.add(node, reply)
     assert (replies.is_enough, replies.until, replies.replies[::2]) == (True, 105, [1, NOT_ASKED])
     assert isinstance(replies.replies[1], Misuse)
+
+
+def test_a_task_waits_only_briefly_for_a_silent_minority() -> None:
+    clock, group = start()
+    connections = {node: Mock() for node in range(3)}
+    replies_at = [(101, 0), (103, 1)]
+
+    class Wakeup:
+        is_woken = False
+
+        def wake(self) -> None:
+            self.is_woken = True
+
+        async def wait(self, until: float) -> None:
+            while replies_at and not self.is_woken:
+                clock.return_value, node = replies_at.pop(0)
+                _, receive, _ = connections[node].send.call_args.args
+                receive(1)
+            if not self.is_woken:
+                clock.return_value = until
+
+    calls = AsyncQuorumCalls(group, Mock(get=connections.get), Mock(now=clock, wakeup=Wakeup))
+    to_all = QuorumRound(dict.fromkeys(connections, ""), answered_by(connections), within_s=2)
+    assert drive(calls._exchange(to_all, until=200)) == [1, 1, None]
+    assert clock() == 105
 
 
 def test_the_error_of_a_round_is_a_refusal_only_if_refusals_leave_no_majority() -> None:
