@@ -6,6 +6,7 @@ import contextlib
 import itertools
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -118,3 +119,12 @@ def test_every_claim_is_kept_whichever_request_fails(op: str, failure: Answer) -
             run_renewer(runtime, 2 * TTL_S)
             claims.assert_looked_after()
     assert step > 0
+
+
+def test_others_can_remove_each_kind_of_claim_after_a_death_until_it_is_released(runtime: Runtime) -> None:
+    noted: dict[str, Turnstile] = {}
+    runtime.session.renewer.liveness = Mock(note=noted.__setitem__, strike=lambda claim_id: noted.pop(claim_id, None))
+    claims = Claims(runtime)
+    assert set(noted) == {claims.held.claim.id, claims.waiting.claim.id, claims.unreleased.claim.id}
+    drive(runtime.session.release(claims.held))
+    assert set(noted) == {claims.waiting.claim.id, claims.unreleased.claim.id}

@@ -271,6 +271,14 @@ def test_a_wait_brings_no_copy_from_a_server_that_has_become_read_only(sql: Sql,
                 assert locks.wait_and_read(account.name, "nobody", "x", 60) is None
 
 
+def test_a_wait_for_a_document_that_is_gone_ends_without_an_error(account: Account) -> None:
+    with contextlib.closing(MySqlStore(account.url)) as store:
+        store.write("another", "1", None, 60)  # this creates the table
+        locks: Any = store.advisory_locks(60)
+        with contextlib.closing(locks):
+            assert locks.wait_and_read(account.name, "nobody", "x", 60) is None
+
+
 def test_advisory_locks_bypass_no_wrapper_no_subclass_and_no_new_primary(account: Account) -> None:
     class Subclass(MySqlStore):
         pass
