@@ -111,6 +111,11 @@ def test_only_equal_values_match(monkeypatch, requests, has_outline, function):
     assert (arguments.BEFORE_OUTLINE in calls[0][1].record_owner("host")) is has_outline
 
 
+@pytest.mark.parametrize("notes", [[], [1], [2]])
+def test_a_list_that_was_passed_counts_although_its_field_has_a_factory(notes):
+    assert matches(call(before, Order(notes=[1])), call(before, Order(notes=notes))) is (notes == [1])
+
+
 def test_a_parameter_that_one_version_lacks_must_have_its_default():
     for coupon in (None, "x"):
         calls = call(before, 1), call(after, 1, coupon)

@@ -78,3 +78,11 @@ def test_an_interrupt_in_one_waiter_frees_the_others():
 def test_only_a_session_of_the_clients_kind_is_a_transaction(given, blocks):
     with pytest.raises(Misuse, match="SQLAlchemy Session" if blocks else "SQLAlchemy AsyncSession"):
         transaction_of(given, blocks=blocks)
+
+
+def test_a_session_with_a_registry_of_its_own_is_not_taken_for_a_scoped_one():
+    session = orm.Session()
+    session.registry = orm.registry()
+    with session.begin():
+        listener = add(session, Listener())
+    assert listener.heard == ["commit"]

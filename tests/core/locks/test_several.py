@@ -73,6 +73,17 @@ def test_nothing_is_held_after_a_timeout(api: Api, busy: str) -> None:
     api.run(scenario)
 
 
+def test_the_leases_are_renewed_until_max_hold_s_is_over(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        leases = await go(hf.locks(["a", "b"], ttl_s=10, max_hold_s=60).acquire())
+        await go(hf.clock.advance(59))
+        leases.ensure_held()
+        await go(hf.clock.advance(2))
+        assert await taken(hf) == ""
+
+    api.run(scenario)
+
+
 @pytest.mark.parametrize("limit", [{"renew": False}, {"max_hold_s": 10}], ids=str)
 def test_short_leases_outlast_the_wait_for_the_last_lock(api: Api, limit: dict[str, Any]) -> None:
     async def scenario(hf: Any) -> None:

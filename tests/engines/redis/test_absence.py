@@ -68,6 +68,13 @@ def test_absent_waiters_between_live_ones_share_one_grace(turnstile: Turnstile) 
 
 
 @both_layouts
+def test_an_absent_waiter_wakes_only_the_live_one_directly_behind_it(turnstile: Turnstile) -> None:
+    client = released_to(turnstile, claim_of("absent-one"), claim_of("next"), claim_of("last"))
+    checked = {channel for channel, text in client.server.messages() if text.startswith(LockSignal.CHECK)}
+    assert checked == {f"{CHANNELS}next"}
+
+
+@both_layouts
 def test_only_a_renewal_tells_an_absent_waiter_of_its_admission_and_it_restores_the_lease(turnstile: Turnstile) -> None:
     first, second = claim_of("absent-one", 1), claim_of("absent-one", 2)
     client = released_to(turnstile, first, second)
