@@ -10,6 +10,7 @@ import pytest
 
 from holdfast.contract import TOMBSTONE_S, Request
 from holdfast.engines.postgres import schema
+from holdfast.engines.postgres.names import SqlLimit
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, Fence, State
 from tests.support.postgres_functions import TICK_S, Database, Session, Step
@@ -598,3 +599,13 @@ def test_deleting_idle_turnstiles_does_not_wait_for_another_client_that_does_so(
 def test_dropping_a_cell_without_opening_it_says_whether_it_existed(database: Database) -> None:
     database.main.call(database.engine.open("x", FENCE))
     assert database.main.sql("SELECT @.drop(':y'), @.drop(':x'), @.drop(':x')") == [["f", "t", "f"]]
+
+
+def test_a_waiter_behind_many_holders_checks_when_the_first_lease_ends(database: Database) -> None:
+    semaphore = Checked(database, "semaphore", "x")
+    capacity = SqlLimit.FEW_HOLDERS + 1
+    for number in range(capacity):
+        database.run(semaphore.enter(claim(str(number), ttl_s=10.0 + number), capacity))
+    waiter = claim("waiter", HOUR_S)
+    database.run(semaphore.enter(waiter, capacity))
+    assert database.run(semaphore.renew(waiter))[waiter.id].check_in_s == 10.0

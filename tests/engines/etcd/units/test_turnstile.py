@@ -346,3 +346,14 @@ def test_a_waiter_in_a_queue_that_announces_is_not_taken_for_a_member(etcd: Etcd
         me.enter(id)
     me.leave("b")
     assert me.renew("c").state is State.WAITING
+
+
+def test_a_renewal_finds_the_status_of_a_claim_whose_enter_broke_off_at_a_new_leader(
+    etcd: Etcd, me: EtcdClient
+) -> None:
+    me.enter("a")
+    etcd.term += 1
+    etcd.on("keepalive", SILENCE)
+    with pytest.raises(OutcomeUnknown):
+        me.enter("b")
+    assert me.renew("b").state is State.WAITING
