@@ -143,6 +143,12 @@ def test_a_pooler_with_no_way_past_it_is_seen_and_those_who_wait_look_often(pool
     other.close()
 
 
+def test_capabilities_are_not_built_again_for_each_caller(pooler: PgBouncer) -> None:
+    with holdfast.connect(pooler.url) as client:
+        first = client.capabilities
+        assert client.capabilities is first
+
+
 def test_a_poolers_sessions_are_left_as_they_were(pooler: PgBouncer) -> None:
     works(pooler.url)
     with psycopg.connect(pooler.bare_url, autocommit=True, prepare_threshold=None) as anybody:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from operator import itemgetter
 from typing import Any
 from urllib.parse import quote
@@ -71,6 +71,11 @@ _TRUE = b"t"
 _FALSE = b"f"
 
 
+@cache  # each caller reads them several times, and building them anew costs throughput in a traffic spike
+def _capabilities(*, signals: bool, tied: bool) -> Capabilities:
+    return replace(CAPABILITIES, signals=signals, tied=tied, renewed_by_any=not tied)
+
+
 class PostgresEngine:
     """Locks and other shared state in a PostgreSQL database.
 
@@ -93,8 +98,7 @@ class PostgresEngine:
     @property
     def capabilities(self) -> Capabilities:
         """The engine's capabilities, without signals if a pooler blocks them."""
-        tied = self.target.ends_with_connection
-        return replace(CAPABILITIES, signals=not self.target.polls, tied=tied, renewed_by_any=not tied)
+        return _capabilities(signals=not self.target.polls, tied=self.target.ends_with_connection)
 
     def blocking_link(self, system: System = REAL) -> BlockingLink:
         return PostgresLink(self.target, system, self._channel)
