@@ -50,8 +50,8 @@ PACKAGE_TESTS = "tests/package/test_package.py tests/docs/test_site.py"
 def parts(seed: int) -> Iterator[Part]:
     """Yield the parts of the run with this ``seed``. The title of a part says what it runs.
 
-    A failure means a new run, so the short parts that try something new come first. CI follows, because it
-    has the most tests.
+    A failure means a new run, so the short parts that try something new come first. CI comes last, because each push
+    has tried it already.
     """
     draw = random.Random(seed)
     seeds = _draw_seeds(draw, SIMULATOR_SEEDS)
@@ -72,9 +72,9 @@ def parts(seed: int) -> Iterator[Part]:
     command = ["make", "test-network", f"PYTEST_ARGS=-k '({selection})'"]
     yield Part(KIND, f"the real network: all faults on {' and '.join(engines)}", command)
     yield Part(KIND, "the wheel and the git URL outside the checkout, and the site", _slow_tests(PACKAGE_TESTS))
-    yield Part(KIND, "CI", ["bash", ".ci/run"])
     yield Part(KIND, "the programs and data of every release", _slow_tests(RELEASE_TESTS))
-    yield Part(KIND, "Windows, under Wine", ["make", "test-windows", "PYTEST_ARGS="])
+    yield Part(KIND, "Windows, under Wine, without CI's share", ["make", "test-windows", "PYTEST_ARGS=--rest"])
+    yield Part(KIND, "CI", ["bash", ".ci/run"])
 
 
 def _slow_tests(paths: str) -> list[str]:

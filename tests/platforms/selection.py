@@ -27,6 +27,7 @@ WINE_SLEEP_S = 0.25
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--share", action="store_true", help="run only what CI runs under Wine for each push")
+    parser.addoption("--rest", action="store_true", help="run only what --share leaves out")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -74,6 +75,8 @@ def is_left_out(item: pytest.Item) -> bool:
     if is_slow or excludes_system or is_on_other_engine(item):
         return True
     if item.config.getoption("share") and not is_in_share(item):
+        return True
+    if item.config.getoption("rest") and is_in_share(item):
         return True
     if sys.platform != "win32":
         return False
