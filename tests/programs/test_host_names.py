@@ -19,15 +19,19 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has ma
 
 
 class Relay(socketserver.ThreadingTCPServer):
-    """An address that leads to the server of ``url``. ``greet`` may delay or change a client's first message."""
+    """An address that leads to the server of ``url``.
+
+    ``greet`` may delay or change a client's first message. Each reply is ``delay_s`` late.
+    """
 
     daemon_threads = True
 
-    def __init__(self, address, port, url, greet=lambda data: data):
+    def __init__(self, address, port, url, greet=lambda data: data, delay_s=0.0):
         super().__init__((address, port), socketserver.BaseRequestHandler)
         self.port = self.server_address[1]
         self.url = url
         self.greet = greet
+        self.delay_s = delay_s
         self.clients = []
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
 
@@ -35,7 +39,7 @@ class Relay(socketserver.ThreadingTCPServer):
         self.clients.append(request)
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", urlsplit(self.url).port)) as server:
             server.sendall(self.greet(request.recv(65536)))
-            threading.Thread(target=forward, args=(server, request), daemon=True).start()
+            threading.Thread(target=forward, args=(server, request, self.delay_s), daemon=True).start()
             forward(request, server)
 
     def cut(self):
@@ -49,9 +53,10 @@ class Relay(socketserver.ThreadingTCPServer):
         self.server_close()
 
 
-def forward(source, sink):
+def forward(source, sink, delay_s=0.0):
     with contextlib.suppress(OSError):
         while data := source.recv(65536):
+            time.sleep(delay_s)
             sink.sendall(data)
     with contextlib.suppress(OSError):
         sink.shutdown(socket.SHUT_RDWR)
@@ -175,13 +180,10 @@ def test_a_holder_outlasts_an_outage_of_dns_and_then_follows_the_name(redis_url,
 @pytest.mark.since("0.2.0")
 @pytest.mark.fails_on("0.2.0", "0.3.0")
 def test_the_first_lock_waits_for_a_slow_name_server(redis_url, dns):
-    def late(greeting):  # the lookup must not have used up the time for the reply
-        time.sleep(0.2)
-        return greeting
-
     dns.first_answer_s = 7
     with (
-        Relay("127.0.0.1", 0, redis_url, late) as relay,
+        # The lookup must not have used up the time for any reply. Without a delay, one could arrive in no time.
+        Relay("127.0.0.1", 0, redis_url, delay_s=0.2) as relay,
         holdfast.connect(f"redis://slow.test:{relay.port}") as client,
         client.lock("job", timeout_s=60),
     ):
