@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from random import Random
-from typing import Any, ClassVar, Protocol
+from typing import Any, ClassVar, NamedTuple, Protocol
 
 from holdfast.contract import Capabilities
 from holdfast.lab.checkers import Verdict
@@ -20,6 +20,14 @@ from ..scheduler import Process
 
 Heal = Callable[[], object]
 """A function that ends a fault."""
+
+
+class Primary(NamedTuple):
+    """The server that answers a host. Each failover promotes one with the next ``number``."""
+
+    number: int
+    is_deposed: bool
+    """Whether it has been replaced. Its successor never learns of its further writes."""
 
 
 class Server(Protocol):
@@ -75,6 +83,10 @@ class Backend:
     def waits_for(self, host: int) -> bool:
         """Return whether the engine can serve nobody until ``host`` goes on."""
         return False
+
+    def primary_of(self, host: int) -> Primary:
+        """Return the server that ``host`` reaches now. Without failovers, that is always the same."""
+        return Primary(0, is_deposed=False)
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         """Return the engine and the link of a new client process on the machine with the index ``host``."""

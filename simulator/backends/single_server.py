@@ -20,7 +20,7 @@ from ..environment import Environment
 from ..faults import Fault
 from ..network import Route
 from ..scheduler import Process, Task, Wake, suspended
-from .base import Backend, Heal, broken
+from .base import Backend, Heal, Primary, broken
 
 RETRY_S, RETRY_MOST_S = 0.1, 1.0
 """The initial and the maximum pause, in seconds, between a client's attempts to resubscribe to
@@ -87,6 +87,10 @@ class SingleServer(Backend):
     def copy_of(self, host: int) -> int:
         """Return the copy that a host reaches now."""
         return self._strayed.get(host, self.primary) if self._strayed else self.primary
+
+    def primary_of(self, host: int) -> Primary:
+        copy = self.copy_of(host)
+        return Primary(copy, is_deposed=copy != self.primary)
 
     def execute(self, host: int, do: Callable[[], Any]) -> Any:
         """Execute the request of a host."""

@@ -33,7 +33,10 @@ The following belong to the promises themselves, so the checks accept them witho
 - an evicted waiter never acquires: a waiter whose rival ahead has another token after the eviction (that rival expired
   and entered again, so the waiter may have been admitted in between).
 - a leader does not become a candidate again: a candidate that entered during the look (a claim that expired before its
-  client learned of the admission enters anew, with the same id).
+  client learned of the admission enters anew, with the same id); a look during which its host reached another primary
+  (a failover loses the old primary's last writes).
+- ``looks``: an earlier leader, if one answer came from a deposed primary and the other from a successor; any answer
+  during which a failover began or ended for its host (each primary elects its own leaders; either may have answered).
 - hand-overs: a third leader in between, while another hand-over is under way (a named successor may be replaced).
 - ``once-per``: ``Misuse`` on a host whose clock is two hours behind another's (a record from the future is refused on
   purpose).

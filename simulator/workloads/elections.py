@@ -66,12 +66,16 @@ class Election(Workload):
         """Ask the server for the current leader of an election, and add the answer to the simulated run's event log."""
         id = host.new_id()
         host.note("call", id=id, op="look", key=f"leader of {rules.turnstile.address}")
+        primary = host.backend.primary_of(host.index)
         try:
             leader = await elections.leader(host.session, rules)
         except HoldfastError:
             host.note("failed", id=id)
         else:
-            host.note("done", id=id, token=leader.token if leader else 0)
+            # If a failover began or ended meanwhile, either server may have answered.
+            is_known = host.backend.primary_of(host.index) == primary
+            source = {"primary": primary.number, "is_deposed": primary.is_deposed} if is_known else {}
+            host.note("done", id=id, token=leader.token if leader else 0, **source)
 
     async def _watch(self, host: Host) -> None:
         """Follow the changes of leader, and remember the latest one."""
@@ -102,22 +106,32 @@ class Election(Workload):
 def check_looks(events: list[Event]) -> Verdict:
     """Check that queries for an election's leader never go back in time.
 
-    For example, once any client has seen the second leader, no later query may return the first.
+    For example, once any client has seen the second leader, no later query may return the first. A deposed primary and
+    its successor each elect leaders of their own, so their answers are not compared with each other.
     """
     verdict = Verdict("looks")
-    calls: dict[str, tuple[Event, Event | None]] = {}
-    highest: dict[str, Event] = {}
+    calls: dict[str, Event] = {}
+    answers: list[Event] = []
+    answered_before: dict[str, int] = {}  # the length of `answers` when each call began
     for event in events:
         if event["what"] == "call" and event["op"] == "look":
-            calls[event["id"]] = event, highest.get(event["key"])
-        elif event["what"] == "done" and event["id"] in calls and event["token"]:
-            call, before = calls[event["id"]]
-            key = call["key"]
+            calls[event["id"]] = event
+            answered_before[event["id"]] = len(answers)
+        elif event["what"] == "done" and event["id"] in calls and event["token"] and "primary" in event:
+            call = calls[event["id"]]
             verdict.checked += 1
-            if before is not None and before["token"] > event["token"]:
-                verdict.add(
-                    "back", f"{call['who']} saw an earlier leader than another host before", before, call, event
-                )
-            if key not in highest or highest[key]["token"] < event["token"]:
-                highest[key] = event
+            for before in answers[: answered_before[event["id"]]]:
+                is_same_election = calls[before["id"]]["key"] == call["key"]
+                if is_same_election and before["token"] > event["token"] and _must_know(event, before):
+                    text = f"{call['who']} saw an earlier leader than another host before"
+                    verdict.add("back", text, before, call, event)
+                    break
+            answers.append(event)
     return verdict
+
+
+def _must_know(answer: Event, earlier: Event) -> bool:
+    """Return whether the server that gave ``answer`` had all the writes on which the ``earlier`` answer rests."""
+    if answer["primary"] == earlier["primary"]:
+        return True
+    return bool(answer["primary"] > earlier["primary"] and not earlier["is_deposed"])

@@ -60,6 +60,7 @@ async def _lead(host: Host, election: Election, leadership: Leadership) -> None:
 
 async def _observe(host: Host, election: Election) -> None:
     began = host.environment.scheduler.now
+    primary = host.backend.primary_of(host.index)
     with Call(host, "observe", KEY) as call:
         if (leader := await election.leader()) is not None:
             call.result = {"token": leader.token, "number": int(leader.payload), "state": leader.state}
@@ -68,7 +69,9 @@ async def _observe(host: Host, election: Election) -> None:
         candidates = await election.candidates()
         # A claim that expired before its client learned of the admission enters anew, with the same id.
         waiting = [one.id for one in candidates if one.waited_s > 1.01 * (host.environment.scheduler.now - began)]
-        if leader is not None:
+        # A failover loses the old primary's last writes, so a claim that led there may still wait on the new one.
+        has_one_primary = host.backend.primary_of(host.index).number == primary.number
+        if leader is not None and has_one_primary:
             expect(host, leader.id not in waiting, "a leader does not become a candidate again", key=KEY, since=began)
 
 
