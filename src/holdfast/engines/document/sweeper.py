@@ -7,11 +7,13 @@ pays nothing.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 from collections.abc import Callable, Container, Iterator
 
 from ...model import NEVER_S
+from ..common.full import Full
 from . import cleaning
 from .contents import QUEUE, from_text
 from .documents import Documents
@@ -35,6 +37,9 @@ MOST_OWED = 100
 FULL_LIST = 100
 """A list of this many keys may have more behind it."""
 
+NO_ROOM_S = 1.0
+"""For how long a client does not search a full backend again after it has found nothing to delete."""
+
 
 class Sweeper:
     """The sweep that one client owes. Its next step is due at the time ``at``."""
@@ -50,6 +55,7 @@ class Sweeper:
         # The next sweep goes on after the last page of this one, or live queues could hide all that follow them.
         self._after = ""
         self._has_read_first_page = False
+        self._makes_room_at = -NEVER_S
 
     @property
     def is_behind(self) -> bool:
@@ -88,6 +94,24 @@ class Sweeper:
                 self._misses = 0
                 self._has_read_first_page = False
 
+    def make_room(self, until: Deadline, rest_s: float) -> Steps[None]:
+        """Sweep the next page at once, for the caller's retry.
+
+        No client can create a queue in a full backend, so none would ever owe a sweep.
+        """
+        now = self._documents.timing.now
+        if now() < self._makes_room_at:
+            return
+        self._makes_room_at = now() + until.left_s + NO_ROOM_S
+        yield from self._documents.prepare(until, only_reads=True)
+        has_room = False
+        for key in sorted((yield from self._next_page(until)), key=lambda _: self._random()):
+            # The rest of the time is for the last deletion, whose timeout would look like a failure of the backend.
+            if until.left_s < until.timeout_s / 2:
+                break
+            has_room |= yield from self.delete(key, until, rest_s)
+        self._makes_room_at = now() + (0.0 if has_room else NO_ROOM_S)
+
     def _next_page(self, until: Deadline) -> Steps[list[str]]:
         ask = functools.partial(self._documents.ask, until, "list", self._prefix)
         is_first = not self._after
@@ -119,7 +143,17 @@ class Sweeper:
         yield from documents.read_clock(until)  # a reading counts only if it is newer than the document
         if (cutoff := self._cutoff(state, found.text, rest_s)) is None:
             return False
-        yield from documents.floor.cover(ask, state.last_token, cutoff)
+        try:
+            yield from documents.floor.cover(ask, state.last_token, cutoff)
+        except Full:
+            if rest_s is None:
+                raise
+            # Only a deletion makes room for the floor. Until the floor follows, tokens rise because the backend's
+            # clock has passed this queue's last token by `rest_s`.
+            is_gone = bool((yield from ask("delete", key, found.version)))
+            with contextlib.suppress(Full):  # the floor of a later deletion covers this queue too
+                yield from documents.floor.cover(ask, state.last_token, cutoff)
+            return is_gone
         return bool((yield from ask("delete", key, found.version)))
 
     def _cutoff(self, state: QueueState, text: str, rest_s: float | None) -> int | None:

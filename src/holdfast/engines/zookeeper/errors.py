@@ -6,9 +6,14 @@ from importlib import import_module
 from typing import Any
 
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
+from ..common.full import Full
 from .target import ZooKeeperTarget
 
 exceptions: Any = import_module("kazoo.exceptions")  # kazoo has no type annotations.
+
+
+class Overloaded(Unavailable):
+    """The server has throttled a request, and has not executed it."""
 
 
 def refused(error: Exception, target: ZooKeeperTarget, wrote: bool) -> HoldfastError:
@@ -40,4 +45,11 @@ def refused(error: Exception, target: ZooKeeperTarget, wrote: bool) -> HoldfastE
         )
     if isinstance(error, exceptions.NotReadOnlyCallError):
         return Unavailable(f"{where} has lost its quorum and accepts no writes")
+    if isinstance(error, exceptions.QuotaExceededError):
+        return Full(
+            f"the quota of znodes or bytes is full on {where}: raise it with setquota -N or -B in zkCli.sh, or drop "
+            "cells that you no longer need"
+        )
+    if isinstance(error, exceptions.ThrottledOpError):
+        return Overloaded(f"{where} is overloaded, and has throttled a request (throttledOpWaitTime): try again")
     return Unavailable(f"{where} refused a request with the unexpected error {kind} ({error}); see the server's log")

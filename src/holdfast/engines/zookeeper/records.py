@@ -40,6 +40,7 @@ from .requests import (
     NoAuthError,
     NodeExistsError,
     NoNodeError,
+    QuotaExceededError,
     SetData,
     Transaction,
     step_results,
@@ -198,6 +199,9 @@ def _create(state: SessionState, key: str, steps: list[Any]) -> Operation[bool]:
         parents = _root(state), f"{_root(state)}/{_folder(key)}"
         make_parents = [CreateContainer(parent, b"", state.target.acl, CONTAINER) for parent in parents]
         *created, reply = yield [*make_parents, Transaction(steps)]
+        if any(isinstance(result, QuotaExceededError) for result in (*created, *step_results(reply))):
+            # ZooKeeper keeps a folder that never had a child, and it would use up the quota. One with children stays.
+            yield [Delete(parent, -1) for parent in reversed(parents)]
         if isinstance(step_results(reply)[0], NoNodeError):
             for parent_reply in created:
                 state.has_succeeded(parent_reply, NodeExistsError, NoNodeError)  # this raises if it was forbidden

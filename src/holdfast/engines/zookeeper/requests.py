@@ -20,6 +20,9 @@ EPHEMERAL = 1
 SEQUENTIAL = 2
 CONTAINER = 4
 
+RESENDS = 8
+"""How often in a row a throttled read is sent again. Each has waited in the server's queue, which is its pause."""
+
 Create = serialization.Create
 Create2 = serialization.Create2
 Delete = serialization.Delete
@@ -35,6 +38,8 @@ NoNodeError = exceptions.NoNodeError
 BadVersionError = exceptions.BadVersionError
 NotEmptyError = exceptions.NotEmptyError
 NoAuthError = exceptions.NoAuthError
+QuotaExceededError = exceptions.QuotaExceededError
+ThrottledOpError = exceptions.ThrottledOpError
 UnimplementedError = exceptions.UnimplementedError
 
 
@@ -92,7 +97,7 @@ def is_confirmed(requests: Sequence[Any], replies: Sequence[Any]) -> bool:
     return False
 
 
-def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:
+def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None], resends: int = RESENDS) -> None:
     """Send the requests in order, without waiting. ``done`` is called once, with a reply or an exception for each.
 
     The connection's I/O thread calls ``done``, or the sending thread if the session has ended.
@@ -102,15 +107,46 @@ def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]
 
     def put(index: int, reply: Any) -> None:
         replies[index] = reply
-        if next(arrived) == len(replies):
+        if next(arrived) != len(replies):
+            return
+        if ThrottledOpError in map(type, replies):
+            _read_again(client, requests, replies, done, resends)
+        else:
             done(replies)
 
     post(client, [(request, ReplySlot(put, index)) for index, request in enumerate(requests)])
 
 
+def _read_again(
+    client: Any, requests: Sequence[Any], replies: list[Any], done: Callable[[list[Any]], None], resends: int
+) -> None:
+    """Repeat the reads from the first throttled request on, and call ``done`` with their new replies.
+
+    Reads are repeated here because many set a watch, and have no caller that would retry. A read that was answered is
+    repeated too, since it may rely on a throttled `sync` before it. A write is left to its caller's retry: sent from
+    here, it could arrive after the request that withdraws it.
+    """
+    first = list(map(type, replies)).index(ThrottledOpError)
+    reads = [index for index in range(first, len(requests)) if type(requests[index]) in _READS]
+
+    def finish(new_replies: list[Any]) -> None:
+        for index, reply in zip(reads, new_replies, strict=True):
+            replies[index] = reply
+        done(replies)
+
+    # After a break, kazoo would send the reads to the next server, before that is checked.
+    has_broken = isinstance(replies[-1], (exceptions.ConnectionLoss, exceptions.SessionExpiredError))
+    resends_left = RESENDS if first else resends  # a long batch may get through piece by piece
+    if reads and resends_left and not has_broken:
+        send(client, [requests[index] for index in reads], finish, resends_left - 1)
+    else:
+        finish([replies[-1] if has_broken else replies[first]] * len(reads))
+
+
 def step_results(reply: Any) -> list[Any]:
-    """Return the result of each step of a transaction, or only the exception if it failed as a whole."""
-    return reply if isinstance(reply, list) else [reply]  # pyright: ignore[reportUnknownVariableType]
+    """Return the result of each step of a transaction. If it has failed, the first result is the cause."""
+    results: list[Any] = reply if isinstance(reply, list) else [reply]  # pyright: ignore[reportUnknownVariableType]
+    return [result for result in results if not isinstance(result, exceptions.RolledBackError)]
 
 
 def ignore(replies: list[Any]) -> None:
