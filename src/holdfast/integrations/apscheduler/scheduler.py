@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from datetime import datetime, timedelta
 from functools import partial
@@ -14,9 +15,10 @@ from ..._util.clock import monotonic
 from ...errors import HoldfastError, Unsupported, install_command
 from ...sync import Client
 from .candidate import RETRY_S, SchedulerCandidate, SchedulerParts, log
-from .due_jobs import JobStores
+from .due_jobs import JobStores, NotRemoved
 from .late_runs import with_grace
 from .modules import base, events, is_private, jobstores
+from .rescheduling import StartedRun
 from .triggers import is_same_trigger
 
 ASK_S = 5.0
@@ -76,12 +78,13 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
 
     def remove_job(self, job_id: str, jobstore: str | None = None) -> None:
         """Remove a job, as APScheduler's own method does."""
-        if jobstore is not None and self._is_processing() and self.state == base.STATE_STOPPED:
-            # Once stopped, APScheduler no longer removes finished jobs from their job store. Remove this one directly,
-            # or another scheduler that shares the store would find it there.
-            self._jobstores[jobstore].remove_job(job_id)
-        else:
-            super().remove_job(job_id, jobstore)
+        with contextlib.suppress(NotRemoved):
+            if jobstore is not None and self._is_processing() and self.state == base.STATE_STOPPED:
+                # Once stopped, APScheduler no longer removes finished jobs from their job store. Remove this one
+                # directly, or another scheduler that shares the store would find it there.
+                dict(self._jobstores.items())[jobstore].remove_job(job_id)
+            else:
+                super().remove_job(job_id, jobstore)
 
     def _is_processing(self) -> bool:
         return self._processing_thread == threading.get_ident()
@@ -118,6 +121,7 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
             self._not_stored = self._last_run
         finally:
             self._processing_thread = 0
+            self._jobstores.started = None
         candidate.note_next_check(wait_s, failed=self._not_stored is not None)
         return wait_s
 
@@ -134,9 +138,16 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         if candidate is not None and private:
             candidate.note_run(job, run_times[-1])
         self._last_run = (job._jobstore_alias, job.id, run_times[-1])
-        if self._last_run != self._not_stored:
-            delay_s = 0.0 if candidate is None else candidate.allowed_delay_s(run_times[0], private)
-            executor.submit_job(with_grace(job, delay_s), run_times)
+        try:
+            if self._last_run != self._not_stored:
+                delay_s = 0.0 if candidate is None else candidate.allowed_delay_s(run_times[0], private)
+                executor.submit_job(with_grace(job, delay_s), run_times)
+        finally:
+            # This comes last, since an executor may run the job in this thread, and the job may remove other jobs.
+            if not private:
+                self._jobstores.started = StartedRun(
+                    job.id, due_at=job.next_run_time, last_at=run_times[-1], started_at=datetime.now(self.timezone)
+                )
 
     def _real_add_job(self, job: Any, jobstore_alias: str, replace_existing: bool) -> None:
         if replace_existing and self.state == base.STATE_STOPPED and not hasattr(job, "next_run_time"):
