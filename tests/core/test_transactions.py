@@ -12,6 +12,8 @@ orm = pytest.importorskip("sqlalchemy.orm")
 
 
 class Listener:
+    records = None
+
     def __init__(self, error=None):
         self.heard = []
         self.error = error

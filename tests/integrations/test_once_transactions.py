@@ -245,3 +245,31 @@ def test_a_result_that_cannot_be_stored_does_not_roll_the_record_back(shop: Shop
         assert shop.hf.once("a", transaction=shop.session).call(lambda: result) is result
     with pytest.raises(holdfast.NoResult):
         shop.duplicate()
+
+
+@pytest.fixture
+def joined(session: Session) -> Iterator[Session]:
+    """A session that has joined the transaction of ``joined.bind``."""
+    with Session(session.connection()) as joined:
+        yield joined
+
+
+def test_a_record_is_removed_once_the_engine_is_back_if_that_was_down_at_the_outer_rollback(
+    hf: Any, joined: Session
+) -> None:
+    shop = Shop(hf, joined)
+    with joined.begin():
+        shop.book()
+    with hf.engine.unavailable():
+        joined.bind.rollback()
+    hf.clock.advance(1)
+    assert shop.duplicate() == "ran"
+
+
+def test_a_record_that_an_outer_rollback_cannot_remove_is_logged(
+    joined: Session, caplog: pytest.LogCaptureFixture
+) -> None:
+    with holdfast.connect("memory://closed-first") as hf, joined.begin():
+        Shop(hf, joined).book()
+    joined.bind.rollback()
+    assert "the record 'done:a' may remain" in caplog.text

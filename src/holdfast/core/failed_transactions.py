@@ -11,12 +11,22 @@ from collections.abc import Callable
 from typing import Any
 
 from .._insides.interruptions import raise_interruption
+from .._util.messages import get_logger
+
+log = get_logger("holdfast.once")
 
 IN_ERROR = 3
 """libpq's ``PQTRANS_INERROR``."""
 
 IN_FAILED_TRANSACTION = "25P02"
 """The SQLSTATE with which a failed transaction refuses each statement."""
+
+
+def warn_of_failed_commit() -> None:
+    log.warning(
+        "PostgreSQL has rolled a transaction back instead of committing it, because of an earlier error, so its keys "
+        "of once() will run again: put a savepoint around each statement whose error you catch"
+    )
 
 
 def _is_in_error(driver_connection: Any) -> bool:
@@ -52,17 +62,23 @@ class DjangoStatus:
 
 def has_session_failed(session: Any) -> bool:
     """Return whether the transaction on the default engine of an SQLAlchemy session has failed."""
-    errors = sys.modules["sqlalchemy.exc"]
     try:
         if session.get_bind().dialect.name != "postgresql":
             return False
         connection = session.connection()
-        driver_connection = connection.connection.driver_connection
     except Exception as error:  # no default engine, as with shards, or an error that the commit will report itself
         raise_interruption(error)
         return False
+    return has_connection_failed(connection)
+
+
+def has_connection_failed(connection: Any) -> bool:
+    """Return whether the transaction of an SQLAlchemy connection has failed."""
+    errors = sys.modules["sqlalchemy.exc"]
+    if connection.dialect.name != "postgresql" or connection.invalidated or connection.closed:
+        return False  # the commit of a lost connection reports that itself
     if connection.dialect.driver != "asyncpg":
-        return _is_in_error(driver_connection)
+        return _is_in_error(connection.connection.driver_connection)
     try:
         connection.exec_driver_sql("SELECT 1")  # asyncpg does not show the status
     except errors.DBAPIError as error:

@@ -8,18 +8,20 @@ from collections.abc import Coroutine, Hashable
 from typing import Any, Literal, Protocol
 
 from .._insides.django_atomic import is_of_test_case
+from .._insides.interruptions import raise_interruption
 from .._insides.modules import imported
 from .._runtime.threads import drive
-from .._util.messages import get_logger
 from .._util.wrappers import unwrapped
 from ..errors import Misuse, shown
-from .failed_transactions import DjangoStatus, has_session_failed
-
-log = get_logger("holdfast.once")
+from .failed_transactions import DjangoStatus, has_session_failed, warn_of_failed_commit
+from .outer_transactions import RunRecords, SessionCommit
 
 
 class Waiter(Protocol):
     """What waits for a transaction. It is told of the end, unless it is collected with its session."""
+
+    records: RunRecords
+    """What to remove if an outer transaction undoes the commit."""
 
     def commit(self) -> Coroutine[Any, Any, None]: ...
 
@@ -51,13 +53,6 @@ def transaction_of(given: Any, *, blocks: bool) -> Transaction | None:
         kind = "Session" if blocks else "AsyncSession"
         raise Misuse(f"transaction must be an SQLAlchemy {kind}, False or None, not {shown(given)}")
     return _SqlAlchemy(session, blocks)
-
-
-def _warn_of_failed_commit() -> None:
-    log.warning(
-        "PostgreSQL has rolled a transaction back instead of committing it, because of an earlier error, so its keys "
-        "of once() will run again: put a savepoint around each statement whose error you catch"
-    )
 
 
 # -- Django
@@ -163,7 +158,7 @@ class _DjangoPart:
 
     def end(self, is_committed: bool) -> None:
         if is_committed and self._status.has_failed:
-            _warn_of_failed_commit()
+            warn_of_failed_commit()
             is_committed = False
         self._whole.end(is_committed)
 
@@ -180,24 +175,44 @@ class _SessionEnds:
         self.rollbacks = 0
         self.inside: dict[Waiter, list[Any]] = {}  # each waiter's savepoints and transaction
         self.calls = weakref.WeakSet[Transaction]()  # those that are running, or wait for the commit
-        self._blocks = blocks
+        # An `AsyncSession` calls its listeners in a greenlet, from which `await_only` reaches the event loop.
+        self._run = drive if blocks else sys.modules["sqlalchemy.util"].await_only
+        self.last_commit = SessionCommit(self._run)
+        self._connections: set[Any] = set()  # those that the transaction has begun to use since the first call
         self._has_failed = False
         self._has_committed = False
         listen = sys.modules["sqlalchemy.event"].listen
+        listen(session, "after_begin", self._note_connection)
         listen(session, "before_commit", self._note_failure)
         listen(session, "after_commit", self._note_commit, insert=True)  # another listener may raise
         listen(session, "after_transaction_end", self._on_end)
+
+    def follow_outer_transactions(self, session: Any) -> None:
+        """Make `last_commit` stand for the present moment, at which the session has no uncommitted work."""
+        binds = {*self._connections, *getattr(session, "binds", {}).values()}
+        try:
+            binds.add(session.get_bind())
+        except Exception as error:  # no default engine, as with shards
+            raise_interruption(error)
+        self.last_commit = SessionCommit(self._run)
+        self.last_commit.follow(session, binds)
+
+    def _note_connection(self, session: object, transaction: object, connection: Any) -> None:
+        self._connections.add(connection)
 
     def _note_failure(self, session: Any) -> None:
         # The commit of a failed savepoint raises an error by itself.
         is_awaited = bool(self.calls) and not session.in_nested_transaction()
         self._has_failed = is_awaited and has_session_failed(session)
 
-    def _note_commit(self, _: object) -> None:
+    def _note_commit(self, session: Any) -> None:
         if self._has_failed:
-            _warn_of_failed_commit()
-        else:
-            self._has_committed = True  # for a savepoint too. The event that follows says which has ended
+            warn_of_failed_commit()
+            return
+        self._has_committed = True  # for a savepoint too. The event that follows says which has ended
+        # This cannot wait for that event, at which a test suite's listener may begin the connection's next savepoint.
+        if self.calls and not session.in_nested_transaction():
+            self.follow_outer_transactions(session)
 
     def _on_end(self, _: object, ended: Any) -> None:
         is_committed = self._has_committed
@@ -211,12 +226,12 @@ class _SessionEnds:
         else:
             self.rollbacks += 1
         self.waiters.clear()
+        self._connections.clear()
         try:
             for waiter in list(self.inside):  # after a rollback, `_abort` has left none
                 del self.inside[waiter]
-                # An `AsyncSession` calls its listeners in a greenlet, from which `await_only` reaches the event loop.
-                run = drive if self._blocks else sys.modules["sqlalchemy.util"].await_only
-                run(waiter.commit())
+                self.last_commit.records.append(waiter.records)
+                self._run(waiter.commit())
         finally:
             self._abort(None)  # those that an interruption has left
 
@@ -244,11 +259,21 @@ class _SqlAlchemy:
     def add(self, waiter: Waiter) -> Literal["open", "committed", "rolled back"]:
         level = self._session.get_nested_transaction() or self._session.get_transaction()
         if self._ends.commits > self._commits:
-            return "committed"
+            return self._add_to_last_commit(waiter)
         if level is None:
-            return "committed" if self._ends.rollbacks == self._rollbacks else "rolled back"
+            if self._ends.rollbacks > self._rollbacks:
+                return "rolled back"
+            self._ends.follow_outer_transactions(self._session)  # the work may have used the connection itself
+            return self._add_to_last_commit(waiter)
         levels = self._ends.inside[waiter] = list[Any]()
         while level is not None:
             levels.append(level)
             level = level.parent
         return "open"
+
+    def _add_to_last_commit(self, waiter: Waiter) -> Literal["committed", "rolled back"]:
+        commit = self._ends.last_commit
+        if commit.is_rolled_back:
+            return "rolled back"
+        commit.records.append(waiter.records)
+        return "committed"

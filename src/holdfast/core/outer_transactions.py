@@ -1,0 +1,230 @@
+"""Removes the records of `once` if the transaction that an SQLAlchemy session has joined is rolled back.
+
+The commit of such a session saves nothing yet. Its keys are recorded all the same, since the outer transaction of a
+test suite never commits.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import weakref
+from collections import deque
+from collections.abc import Callable, Coroutine
+from typing import Any, NamedTuple
+
+from .._util.autocommit import has_committed
+from .._util.messages import get_logger
+from ..errors import HoldfastError, OutcomeUnknown, Unavailable
+from ..model import Turnstile
+from .failed_transactions import has_connection_failed, warn_of_failed_commit
+from .session import CLEANUP_S, Session
+
+PAUSE_S = 0.1
+
+log = get_logger("holdfast.once")
+
+
+class SentRecord(NamedTuple):
+    """A record that a run has sent. A later run of the key has another ``claim_id``."""
+
+    turnstile: Turnstile
+    claim_id: str
+
+
+class RunRecords(NamedTuple):
+    """The records of one run, which adds each before it sends it."""
+
+    session: Session
+    retry_s: float
+    """How long to go on trying to remove them while the engine is down."""
+    sent: list[SentRecord]
+
+
+class SessionCommit:
+    """A commit of a session, which an outer transaction may still undo."""
+
+    def __init__(self, run: Callable[[Coroutine[Any, Any, None]], None]) -> None:
+        self.run = run
+        """Runs a coroutine of the session's clients from a listener of SQLAlchemy."""
+        self.records: list[RunRecords] = []
+        self.is_rolled_back = False
+
+    def follow(self, session: Any, binds: set[Any]) -> None:
+        """Follow the transactions that are still open on those of ``binds`` that are connections."""
+        for bind in binds:
+            is_open = isinstance(bind, sys.modules["sqlalchemy.engine"].Connection) and bind.in_transaction()
+            if is_open and not _has_autocommitted(session, bind):
+                follower = _followers.get(id(bind)) or _Follower(bind)
+                follower.add(self)
+
+
+def _has_autocommitted(session: Any, connection: Any) -> bool:
+    """Return whether the database has the session's writes for good, although SQLAlchemy shows a transaction."""
+    if connection.invalidated:
+        return False
+    pooled = connection.connection
+    is_idle = has_committed(pooled.driver_connection)
+    try:
+        autocommits: bool = connection.dialect.detect_autocommit_setting(pooled.dbapi_connection)
+    except (AttributeError, NotImplementedError):  # older versions of SQLAlchemy, and some dialects
+        return is_idle
+    if connection.dialect.name != "sqlite":
+        return autocommits
+    # By default sqlite3 sends no BEGIN before a savepoint, whose release then commits. Programs that send their own
+    # BEGIN put the driver into autocommit mode.
+    return is_idle and (autocommits or session.join_transaction_mode == "create_savepoint")
+
+
+_followers: weakref.WeakValueDictionary[int, _Follower] = weakref.WeakValueDictionary()
+"""By the id of the connection, whose listeners keep the follower alive."""
+
+
+class _Follower:
+    """Follows the transactions of one connection. SQLAlchemy calls each listener before it sends the statement."""
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+        self._transaction: Any = None
+        self._is_committing = False
+        # The commits inside the innermost savepoint or transaction, and those inside each one around it.
+        self._innermost: list[SessionCommit] = []
+        self._around: dict[object, list[SessionCommit]] = {}
+        event = sys.modules["sqlalchemy.event"]
+        event.listen(connection, "begin", self._on_begin)
+        event.listen(connection, "begin_twophase", self._on_begin)
+        event.listen(connection, "savepoint", self._on_savepoint)
+        event.listen(connection, "release_savepoint", self._on_release)
+        event.listen(connection, "rollback_savepoint", self._on_savepoint_rollback)
+        event.listen(connection, "commit", self._on_commit)
+        event.listen(connection, "commit_twophase", self._on_commit)
+        event.listen(connection, "rollback", self._on_rollback)
+        event.listen(connection, "rollback_twophase", self._on_rollback)
+        if not event.contains(connection.dialect, "handle_error", _on_error):  # a connection lacks this event
+            event.listen(connection.dialect, "handle_error", _on_error)
+        _followers[id(connection)] = self
+
+    def add(self, commit: SessionCommit) -> None:
+        self._transaction = self._connection.get_transaction()
+        self._innermost.append(commit)
+
+    def _take_innermost(self) -> list[SessionCommit]:
+        commits = self._around.pop(self._connection.get_nested_transaction(), []) + self._innermost
+        self._innermost = []
+        return commits
+
+    def _take_all(self) -> list[SessionCommit]:
+        commits = [commit for level in (*self._around.values(), self._innermost) for commit in level]
+        self._around = {}
+        self._innermost = []
+        return commits
+
+    def _on_begin(self, *_: object) -> None:
+        self._is_committing = False
+        self._take_all()  # no event follows a successful commit
+
+    def _on_savepoint(self, *_: object) -> None:
+        if self._innermost:
+            self._around.setdefault(self._connection.get_nested_transaction(), []).extend(self._innermost)
+            self._innermost = []
+
+    def _on_release(self, *_: object) -> None:
+        self._innermost = self._take_innermost()
+
+    def _on_savepoint_rollback(self, *_: object) -> None:
+        self._undo(self._take_innermost())
+
+    def _on_commit(self, *_: object) -> None:
+        self._is_committing = True
+        has_commits = bool(self._innermost or self._around)
+        if has_commits and has_connection_failed(self._connection):
+            warn_of_failed_commit()
+            self._undo(self._take_all())
+
+    def _on_rollback(self, *_: object) -> None:
+        # SQLAlchemy also reports a rollback after an error between two transactions.
+        if self._transaction.is_active:
+            self._undo(self._take_all())
+
+    def on_error(self) -> None:
+        """Take a commit that fails for a rollback, as a session's own is. Its outcome may be unknown."""
+        if self._is_committing:
+            self._on_rollback()
+
+    def _undo(self, commits: list[SessionCommit]) -> None:
+        records = [records for commit in commits if not commit.is_rolled_back for records in commit.records]
+        for commit in commits:
+            commit.is_rolled_back = True
+        if not records:
+            return
+        try:
+            commits[0].run(_remove(records))
+        except BaseException:
+            # After an interruption here SQLAlchemy sends no ROLLBACK, and the next commit would save the rows.
+            self._connection.invalidate()
+            raise
+
+
+def _on_error(context: Any) -> None:
+    if follower := _followers.get(id(context.connection)):
+        follower.on_error()
+
+
+async def _remove(runs: list[RunRecords]) -> None:
+    """Remove records before the program can retry their keys. An interruption waits for that."""
+    for session in {run.session for run in runs}:
+        own_runs = [run for run in runs if run.session is session]
+        removal = _Removal(session, own_runs)
+        try:
+            session.refuse_closed()
+            await session.runtime.shield(removal.begin(), CLEANUP_S * len(own_runs))
+        except HoldfastError as error:  # which must not keep the transaction from rolling back
+            removal.give_up(error)
+
+
+class _Removal:
+    """The removal of one client's records."""
+
+    def __init__(self, session: Session, runs: list[RunRecords]) -> None:
+        self._session = session
+        self._left = deque(record for run in runs for record in run.sent)
+        self._give_up_at = session.runtime.now() + max(run.retry_s for run in runs)
+
+    async def begin(self) -> None:
+        """Try once, and then in the background: an outage of the engine must not hold the rollback up."""
+        try:
+            await self._remove_left()
+        except (Unavailable, OutcomeUnknown):
+            self._session.runtime.spawn(self._keep_trying(), "holdfast-cleanup")
+        except HoldfastError as error:
+            self.give_up(error)
+
+    async def _keep_trying(self) -> None:
+        runtime = self._session.runtime
+        try:
+            while self._left and runtime.now() < self._give_up_at:
+                await runtime.sleep(PAUSE_S)
+                self._session.refuse_closed()
+                with contextlib.suppress(Unavailable, OutcomeUnknown):
+                    await self._remove_left()
+        except HoldfastError as error:
+            self.give_up(error)
+        else:
+            self.give_up("the engine did not answer")
+
+    async def _remove_left(self) -> None:
+        session = self._session
+        while self._left:
+            record = self._left[0]
+            request = session.engine.leave(record.turnstile, record.claim_id, True)
+            await session.runtime.call(request, session.patience_s / 2)
+            self._left.popleft()
+
+    def give_up(self, why: object) -> None:
+        for record in self._left:
+            log.error(
+                "a transaction was rolled back, but the record %r may remain (%s): call forget() for its key, unless "
+                "that has run again",
+                record.turnstile.name,
+                why,
+            )
