@@ -127,6 +127,19 @@ def test_a_refusal_says_when_to_try_again(api: Api) -> None:
     api.run(scenario)
 
 
+def test_a_refusal_names_one_period_at_most(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        limit = hf.rate_limit("api", 1, per_s=60)
+        # A permit of a longer period stands for whatever makes the estimate long.
+        assert await go(hf.other().rate_limit("api", 1, per_s=600).take())
+        with pytest.raises(RateLimited, match=r"try again in 60\.0 s") as refused:
+            await go(limit.wait(timeout_s=0))
+        assert refused.value.retry_after_s == 60
+        assert await go(limit.retry_after_s()) == 600
+
+    api.run(scenario)
+
+
 def test_the_time_to_try_again_comes_after_all_waiters() -> None:
     async def scenario(hf: Any) -> None:
         limit, waits, times = hf.rate_limit("api", 2, per_s=600), list[Any](), list[float]()
