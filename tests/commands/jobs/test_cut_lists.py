@@ -135,6 +135,65 @@ def test_the_item_that_stopped_a_pipe_can_be_taken_out_of_it(fleet: Fleet, read:
     assert fleet.member([b"a", b"b"], command).run().status == status
 
 
+def fail_in_pipe(fleet: Fleet, before: list[bytes], after: list[bytes]) -> None:
+    """Cut a pipe short by the failure of its item "bad", when all the items ``before`` and ``after`` it are done."""
+    gate = fleet.gate()
+    pipe = JobInput([*before, b"bad", *after], is_complete=False)
+    command = fleet.logging(f'test "$1" != bad || {{ {gate.line}; false; }}')
+    reader = fleet.start(fleet.member(given=pipe, argv=command, retry=0))
+    until(lambda: {*before, b"bad", *after} <= {*fleet.ran})
+    gate.open()
+    assert reader.result().status == "failed"
+
+
+@pytest.mark.parametrize("earlier", [[], lines(3)], ids=["new job", "used job"])
+@pytest.mark.parametrize(("before", "after"), [([b"a"], []), ([], [b"c"]), ([b"a"], [b"c"])])
+def test_the_repeat_of_a_pipe_need_not_have_the_items_that_are_done(
+    fleet: Fleet, earlier: list[bytes], before: list[bytes], after: list[bytes]
+) -> None:
+    fleet.member(earlier).run()
+    fail_in_pipe(fleet, before, after)
+    assert fleet.member([b"unrelated"]).run().status == "incomplete"
+    assert fleet.member([b"new", b"bad"]).run().status == "finished"
+    assert fleet.member([b"newer"]).run().status == "finished"
+
+
+def test_a_repeat_is_recognized_although_another_process_has_retried_the_failed_item_first(fleet: Fleet) -> None:
+    fail_in_pipe(fleet, [b"a"], [b"c"])
+    assert fleet.member().run().status == "incomplete"
+    assert fleet.member([b"bad", b"new"]).run().status == "finished"
+
+
+def test_the_failed_item_of_another_list_completes_no_pipe(fleet: Fleet) -> None:
+    reader, _ = open_pipe(fleet, lines(2))
+    until(lambda: len(fleet.records()) == 2)
+    interrupt(reader)
+    assert fleet.member([b"x", b"bad"], fleet.logging('test "$1" != bad'), retry=0).run().status == "failed"
+    assert fleet.member([b"bad", b"y"]).run().status == "incomplete"
+
+
+@pytest.mark.parametrize(("repeat", "status"), [([b"c", b"b"], "finished"), ([b"a"], "incomplete")])
+def test_the_repeat_of_an_interrupted_pipe_is_recognized_by_its_unfinished_last_item(
+    fleet: Fleet, repeat: list[bytes], status: str
+) -> None:
+    fleet.member(lines(2)).run()
+    pipe = JobInput([b"a", b"b"], is_complete=False)
+    reader = fleet.start(fleet.member(given=pipe, argv=fleet.logging("exec sleep 600")))
+    until(lambda: {b"a", b"b"} <= {*fleet.ran})
+    interrupt(reader)
+    assert fleet.member(repeat).run().status == status
+
+
+@pytest.mark.parametrize("shared", lines(2))
+def test_a_repeat_must_have_the_first_and_last_item_if_they_were_never_published(fleet: Fleet, shared: bytes) -> None:
+    records = fleet.store()
+    with records.lock("in"):
+        reader = fleet.start(fleet.member(given=JobInput(lines(2), is_complete=False)))
+        until(lambda: records.state() is not None)
+        interrupt(reader)
+    assert fleet.member([shared, b"other"]).run().status == "incomplete"
+
+
 def test_accepting_holds_for_later_runs_but_not_for_later_lists(fleet: Fleet) -> None:
     cut_pipe(fleet, lines(2))
     assert fleet.member([b"new"], accept_incomplete=True).run().status == "finished"

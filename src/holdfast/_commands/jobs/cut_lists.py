@@ -5,7 +5,7 @@ Lists are compared by their items alone. One machine can bring different lists, 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Mapping
 
 from ..._util.numbers import count
 from .job_input import JobInput
@@ -14,8 +14,38 @@ from .records import JobRecords
 from .results import dead_items
 from .state import JobState
 
+Leftovers = Mapping[tuple[str, OpenList], Collection[str]]
+"""For the key and note of each open pipe, the ids of its failed items, and of its last item if that is not done.
 
-def completed_lists(records: JobRecords, state: JobState, whole: JobInput | None) -> OpenLists:
+A command may remove each file that it has done. Then these items are all that a repeat surely shares with the pipe.
+An unfinished first item is no leftover, because a list that has it may end long before the cut.
+"""
+
+
+def read_leftovers(records: JobRecords) -> Leftovers:
+    """Read the job's leftovers. Call it before this process joins, since its workers may soon have done them."""
+    state = records.state()
+    if state is None:
+        return {}
+    pipes = {key: noted for key, noted in records.open_lists(state).items() if noted.first and not noted.has_ended}
+    if not pipes:
+        return {}
+    notes = records.notes(state)
+    published = records.count(state).fingerprint
+    done = records.done_among(state, {noted.last for noted in pipes.values()})
+    leftovers: dict[tuple[str, OpenList], set[str]] = {}
+    for key, noted in pipes.items():
+        ids = {id for id in (noted.first, noted.last) if id in notes.failed}
+        if noted.last not in done:
+            ids.add(noted.last)
+        ids.update(id for list_key, id in notes.failed_in_lists if list_key == key)
+        if noted.read == published:  # The job has no other items, so each failed item is from this pipe.
+            ids.update(_failed_ids(records, state))
+        leftovers[key, noted] = ids
+    return leftovers
+
+
+def completed_lists(records: JobRecords, state: JobState, whole: JobInput | None, leftovers: Leftovers) -> OpenLists:
     """Return the open lists that lack nothing. ``whole`` is this process's list, if it is published to its end."""
     lists = records.open_lists(state)
     if not lists:
@@ -25,14 +55,25 @@ def completed_lists(records: JobRecords, state: JobState, whole: JobInput | None
     if whole is None or completed == lists:
         return completed
     # Users correct a list by removing the items that failed.
-    failed = {*records.notes(state).failed, *(item.id for item, _ in dead_items(records))}
-    removed = {id for id in failed if not whole.has(id)}
+    removed = {id for id in _failed_ids(records, state) if not whole.has(id)}
     has_all_published = whole.fingerprint.plus(map(bytes.fromhex, removed)) == published
-    return completed | {
-        key: noted
-        for key, noted in lists.items()
-        if _begins_with(whole, noted) or (has_all_published and _contains(whole, removed, noted))
-    }
+    # A leftover may have been done since it was read, as when a process was killed just after its command had ended.
+    expected = {id for (_, noted), ids in leftovers.items() for id in (noted.first, *ids)}
+    excused = removed | records.done_among(state, (id for id in expected if not whole.has(id)))
+    for key, noted in lists.items():
+        # A second run of a program such as find may print more items, or print them in another order.
+        may_be_repeated = not noted.has_ended and noted.read.items <= published.items
+        # The first and last item are compared too, since the pipe may have been cut before any item was published.
+        has_all_items = has_all_published and _has_all_kept(whole, (noted.first, noted.last), removed)
+        lacks_first = not whole.has(noted.first) and noted.first not in excused
+        has_leftovers = not lacks_first and _has_all_kept(whole, leftovers.get((key, noted), ()), excused)
+        if _begins_with(whole, noted) or (may_be_repeated and (has_all_items or has_leftovers)):
+            completed[key] = noted
+    return completed
+
+
+def _failed_ids(records: JobRecords, state: JobState) -> set[str]:
+    return {*records.notes(state).failed, *(item.id for item, _ in dead_items(records))}
 
 
 def _begins_with(whole: JobInput, noted: OpenList) -> bool:
@@ -40,15 +81,9 @@ def _begins_with(whole: JobInput, noted: OpenList) -> bool:
     return whole.has(noted.last) and whole.fingerprint_of_first(noted.read.items) == noted.read
 
 
-def _contains(whole: JobInput, removed: Collection[str], noted: OpenList) -> bool:
-    """Return whether ``whole``, which has all published items but ``removed``, repeats the pipe ``noted``.
-
-    A second run of a program such as find may print more items, or print them in another order.
-    """
-    if noted.has_ended or noted.read.items > len(whole) + len(removed):
-        return False
-    # The pipe may have been cut before any of its items was published.
-    kept = [id for id in (noted.first, noted.last) if id not in removed]
+def _has_all_kept(whole: JobInput, ids: Iterable[str], removed: Collection[str]) -> bool:
+    """Return whether ``whole`` has all ``ids`` but ``removed``. It must have one at least, or it may be unrelated."""
+    kept = [id for id in ids if id not in removed]
     return bool(kept) and all(map(whole.has, kept))
 
 
@@ -57,7 +92,7 @@ def cut_lists(records: JobRecords, state: JobState) -> OpenLists:
     lists = records.open_lists(state)
     if not lists or records.publishers().members():
         return {}
-    completed = completed_lists(records, state, None)
+    completed = completed_lists(records, state, None, {})
     # Read again, since a publisher may have deleted its note and left between the first two reads.
     return {key: noted for key, noted in records.open_lists(state).items() if key in lists and key not in completed}
 

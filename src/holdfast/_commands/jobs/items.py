@@ -82,6 +82,11 @@ def id_range(partition: int, partitions: int) -> tuple[bytes, bytes]:
     return first.to_bytes(16, "big"), (end - 1).to_bytes(16, "big")
 
 
+def partition_of(id: str, partitions: int) -> int:
+    """Return the partition whose `id_range` has the item ``id``."""
+    return int(id, 16) * partitions >> 128
+
+
 class InputFingerprint(NamedTuple):
     """The number of items in a set, and a digest of their ids. Equal sets have equal fingerprints."""
 
