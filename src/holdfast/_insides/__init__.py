@@ -67,8 +67,9 @@ Other libraries:
 - `botocore_pools` replaces the connection classes of holdfast's own boto3 clients.
   Buys: DynamoDB and S3 get holdfast's look-up of names and its time limit for connecting.
   Fallback: botocore opens its sockets by itself.
-- `redis_connection` overrides ``_connect``, and takes the socket from a connection of redis-py.
-  Buys: redis-py does TLS and the login, on a socket that holdfast opens and then uses directly.
+- `redis_connection` overrides ``_connect``, takes the socket from a connection of redis-py, and reads a Sentinel
+  client's ``_force_master_ip``.
+  Buys: redis-py does TLS and the login, on a socket that holdfast opens and then uses directly; a primary behind NAT.
   Fallback: none. redis-py has an upper bound.
 - `pymysql_connection` overrides the set-up of TLS, and reaches the timeouts and the socket.
   Buys: no login without the TLS that was asked for; a timeout for each statement; a silent close after a fork.
