@@ -1,0 +1,78 @@
+"""A job of `each` whose list was cut short under one release goes on under the other."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Sequence
+
+import pytest
+
+from holdfast.lab.servers import eventually
+from tests.support.releases import launcher, since
+
+pytestmark = [pytest.mark.live, pytest.mark.slow]
+
+ECHO = ("--collect", "--", "echo", "{}")
+
+
+class Each:
+    """The command `each` of one release, for one job."""
+
+    def __init__(self, start: Sequence[str], url: str) -> None:
+        self._command = [*start, sys.executable, "-m", "holdfast", "each", "job", "--engine", url]
+        self._command += ["--ttl", "2", "--partitions", "2"]
+
+    def output(self, *words: str, items: str = "") -> str:
+        return subprocess.run(
+            [*self._command, *words], input=items, stdout=subprocess.PIPE, text=True, check=False
+        ).stdout
+
+    def status(self, *words: str, items: str = "") -> str:
+        """Run the job to its end, and return its status."""
+        status: str = json.loads(self.output("--json", *words, *ECHO, items=items))["status"]
+        return status
+
+    def done(self) -> list[str]:
+        return sorted(json.loads(line)["item"] for line in self.output("--results").splitlines())
+
+    def die_after_the_item_a(self) -> None:
+        with subprocess.Popen([*self._command, *ECHO], stdin=subprocess.PIPE) as reader:
+            assert reader.stdin
+            reader.stdin.write(b"a\n")
+            reader.stdin.flush()
+            try:
+                eventually(lambda: self.done() == ["a"], 50.0)
+            finally:
+                reader.kill()
+
+
+@pytest.fixture(params=since("0.5.0"))
+def release(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture(params=["cut by the release", "cut by this one"])
+def first_and_second(request: pytest.FixtureRequest, release: str, redis_url: str) -> tuple[Each, Each]:
+    older = Each(launcher(release), redis_url)
+    ours = Each((), redis_url)
+    return (older, ours) if request.param == "cut by the release" else (ours, older)
+
+
+def test_only_the_same_list_completes_a_job_that_the_other_release_left(first_and_second: tuple[Each, Each]) -> None:
+    first, second = first_and_second
+    first.die_after_the_item_a()
+    assert second.status(items="unrelated\n") == "incomplete"
+    assert first.status() == "incomplete"
+    assert second.status(items="a\nb\n") == "finished"
+    assert first.status() == "finished before"
+    assert first.done() == ["a", "b", "unrelated"]
+
+
+def test_a_job_that_one_release_accepts_as_incomplete_is_finished_for_both(first_and_second: tuple[Each, Each]) -> None:
+    first, second = first_and_second
+    first.die_after_the_item_a()
+    assert second.status() == "incomplete"
+    assert second.status("--accept-incomplete") == "finished before"
+    assert first.status() == "finished before"
