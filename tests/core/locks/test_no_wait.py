@@ -60,7 +60,7 @@ def fail_next(server, errors):
     server._serve = fail_or_serve
 
 
-@pytest.mark.parametrize("kind", sorted(CALLS.keys() - {"once"}))
+@pytest.mark.parametrize("kind", sorted(CALLS.keys() - {"once", "job"}))
 @pytest.mark.parametrize(("callers", "patient_callers"), [(1, 0), (300, 0), (20, 100)])
 def test_a_timeout_of_zero_does_not_wait_for_a_server_that_refuses(kind, callers, patient_callers):
     async def scenario(server, client):
@@ -83,6 +83,21 @@ def test_a_timeout_of_zero_outlasts_a_dead_connection_a_planned_failover_and_los
     async def scenario(server, client):
         fail_next(server, [error("failed")] * times)
         assert await CALLS[kind](client, 0) or kind == "rate limit"
+
+    slow_server.run(scenario)
+
+
+@pytest.mark.parametrize("timeout_s", [0, 0.5])
+@pytest.mark.parametrize("sticky", [False, True])
+@pytest.mark.parametrize("names", [1, 300])
+def test_a_crowd_of_jobs_outlasts_a_short_outage(timeout_s, sticky, names):
+    async def scenario(server, client):
+        errors = [Unavailable("refused") for _ in range(100_000)]
+        fail_next(server, errors)
+        asyncio.get_running_loop().call_later(2, errors.clear)
+        options = {"on_busy": "skip", "timeout_s": timeout_s, "sticky": sticky}
+        results = await asyncio.gather(*(client.lock(f"x{number % names}", **options)(work)() for number in range(300)))
+        assert results.count("done") >= names
 
     slow_server.run(scenario)
 
