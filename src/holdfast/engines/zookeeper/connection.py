@@ -267,6 +267,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         pending = self.client._pending
         if not pending or pending[0][2] != header.xid:
             raise _connection.ConnectionDropped("a reply is missing; check any proxy in front of the server")
+        if header.err not in _exceptions.EXCEPTIONS:  # kazoo's thread would also die of a newer server's error code
+            header = header._replace(err=_exceptions.APIError.code)
         base: Any = super()
         return base._read_response(header, buffer, offset)
 

@@ -4,26 +4,36 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
+from ..._insides.interruptions import raise_interruption
+from ..._runtime.threads import drive
 from ..._util import forks
 from ..._util.clock import SHORTEST_TIMEOUT_S, monotonic
-from ...contract import Engine, Request
+from ...contract import Request
+from ...errors import HoldfastError
+from ..common.full import Full
 from .async_links import AsyncZooKeeperLink
 from .links import ClaimOperation, ZooKeeperLink, ZooKeeperLinkBase
 from .state import Operation
+
+if TYPE_CHECKING:
+    from ..document.engine import DocumentEngine
 
 T = TypeVar("T")
 
 AT_ONCE = 8
 """How many requests of one batch go to the records in parallel."""
 
+MAKE_ROOM_S = 1.0
+"""How long a request that met a full quota spends at most on deleting expired records."""
+
 
 @dataclass(frozen=True, slots=True)
 class OnRecords:
     """The body of a request that the engine of the records has to ``build``."""
 
-    build: Callable[[Engine], Request[Any]]
+    build: Callable[[DocumentEngine], Request[Any]]
     in_session: Request[Any] | None = None
     """The same look or leave for a semaphore, if the address may be either a semaphore's or a rate limit's."""
 
@@ -83,6 +93,14 @@ class _WithRecords(ZooKeeperLinkBase):
         request: Request[bool] = Request("look", start)
         return await self._call(request, timeout_s)
 
+    async def _make_room(self, timeout_s: float) -> None:
+        """Delete expired records, which may be what fills the quota, so that a retry can succeed."""
+        request: Request[None] = Request("sweep", OnRecords(lambda records: records.make_room()))
+        try:
+            await self._call(request, min(timeout_s, MAKE_ROOM_S))
+        except HoldfastError as error:  # the caller is to hear of the quota
+            raise_interruption(error)
+
     def _open_records(self) -> _Records:
         if self._records is None:
             new = _Records(self)  # outside the mutex, since it imports
@@ -133,12 +151,26 @@ class _WithRecords(ZooKeeperLinkBase):
 class LinkWithRecords(_WithRecords, ZooKeeperLink):
     """The engine's link for threads."""
 
+    def call(self, request: Request[T], timeout_s: float) -> T:
+        try:
+            return super().call(request, timeout_s)
+        except Full:
+            drive(self._make_room(timeout_s))
+            raise
+
     async def _call_records(self, records: _Records, request: Request[T], timeout_s: float) -> T:
         return records.for_threads.call(request, timeout_s)
 
 
 class AsyncLinkWithRecords(_WithRecords, AsyncZooKeeperLink):
     """The engine's link for asyncio."""
+
+    async def call(self, request: Request[T], timeout_s: float) -> T:
+        try:
+            return await super().call(request, timeout_s)
+        except Full:
+            await self._make_room(timeout_s)
+            raise
 
     async def _call_records(self, records: _Records, request: Request[T], timeout_s: float) -> T:
         return await records.for_tasks.call(request, timeout_s)

@@ -13,6 +13,7 @@ from typing import Any
 from ... import model
 from ...errors import HoldfastError
 from ...model import Snapshot, Turnstile
+from .errors import exceptions
 from .queue import ClaimQueue
 from .requests import CONTAINER, CreateContainer, GetChildren, GetData, NodeExistsError, NoNodeError, ignore, states
 from .session import ZooKeeperSession
@@ -78,6 +79,10 @@ class ClaimWatcher:
             if isinstance(reply, NoNodeError):
                 self._node_watches.pop(f"{own.parent}/{name}", None)
                 self._on_deleted(own, name)
+            elif isinstance(reply, exceptions.ThrottledOpError):
+                # The next renewal sets the watch. Till then the claim may miss an eviction, and trusts no handover.
+                own.watched.pop(name, None)
+                own.predecessor = ""
 
     def _on_node_event(self, watch: NodeWatch, event: Any) -> None:
         if event.type == states.EventType.NONE:
