@@ -33,6 +33,9 @@ def test_an_election_is_no_loss_of_data_for_a_client_without_locks(settings: str
         ensemble.leader()
         assert limit.take()
         assert not is_in_doubt(hf)
+        if settings == NEVER_UPGRADED:
+            with pytest.raises(holdfast.Unsupported, match="localSessionsUpgradingEnabled=true"):
+                hf.lock("x", timeout_s=30).acquire()
 
 
 @pytest.mark.parametrize("settings", [UPGRADED, ""], ids=["local sessions", "stock"])

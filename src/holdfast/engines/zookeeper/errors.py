@@ -43,6 +43,11 @@ def refused(error: Exception, target: ZooKeeperTarget, wrote: bool) -> HoldfastE
         return Unsupported(
             f"{where} is too old: holdfast needs ZooKeeper 3.5.3 or newer, because it uses container nodes"
         )
+    if isinstance(error, exceptions.EphemeralOnLocalSessionError):
+        return Unsupported(
+            f"{where} allows no locks, because it does not upgrade local sessions: set "
+            "localSessionsUpgradingEnabled=true"
+        )
     if isinstance(error, exceptions.NotReadOnlyCallError):
         return Unavailable(f"{where} has lost its quorum and accepts no writes")
     if isinstance(error, exceptions.QuotaExceededError):
