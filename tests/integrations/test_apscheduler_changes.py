@@ -264,5 +264,4 @@ check_changes(start, DjangoJobStore, BEFORE_THE_WRITE, repeats=True, join_s=0.5)
 
 @pytest.mark.slow
 def test_a_change_in_the_job_store_for_django_stays(postgres_url: str) -> None:
-    pytest.importorskip("django_apscheduler")
     subprocess.run([sys.executable, "-c", WITH_DJANGO, postgres_url], cwd=ROOT, timeout=100, check=True)
