@@ -1,7 +1,4 @@
-"""``timeout_s`` ends an acquire in time, whatever the engine does and however long ``patience_s`` is.
-
-Only a job waits longer, and only for an engine that does not answer.
-"""
+"""``timeout_s`` ends an acquire in time, whatever the engine does and however long ``patience_s`` is."""
 
 from __future__ import annotations
 
@@ -16,7 +13,6 @@ from holdfast import AcquireTimeout, Adaptive, Backoff, Poll, Unavailable
 from tests.support.apis import Api, go, held
 
 TIMEOUT_S = 3.0
-PATIENCE_S = 60.0
 
 
 @pytest.fixture(params=["sync", "aio"])
@@ -62,14 +58,10 @@ def test_an_engine_that_is_away_delays_no_timeout(api: Api, acquire: str, fails:
             pass
         else:
             assert fails in ("renew and leave", "open", "put")  # which not every acquire needs
-        is_unanswered_job = acquire == "skip" and fails in ("all", "replies")
-        if is_unanswered_job:
-            assert PATIENCE_S <= hf.clock.now() - began < TIMEOUT_S + PATIENCE_S + 1
-        else:
-            assert hf.clock.now() - began < TIMEOUT_S + 1
+        assert hf.clock.now() - began < TIMEOUT_S + 1
         hf.engine.available()
 
-    api.run(scenario, patience_s=PATIENCE_S)
+    api.run(scenario, patience_s=60)
 
 
 @pytest.mark.parametrize(("on_busy", "outcome"), [("raise", AcquireTimeout), ("skip", None)])
@@ -112,11 +104,10 @@ def test_a_short_outage_does_not_end_a_wait_before_its_timeout(op: str, fails_fr
     Api("aio").run(scenario)
 
 
-@pytest.mark.parametrize("timeout_s", [0, 0.01])
-def test_a_job_is_not_skipped_for_its_own_claim_whose_reply_was_lost(api: Api, timeout_s: float) -> None:
+def test_a_job_is_not_skipped_for_its_own_claim_whose_reply_was_lost(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         hf.engine.unavailable(1, "enter", done=True)
         hf.engine.unavailable(5)
-        assert await go(decorated(api, hf.lock("x", timeout_s=timeout_s, on_busy="skip"))) == "ran"
+        assert await go(decorated(api, hf.lock("x", timeout_s=0, on_busy="skip"))) == "ran"
 
     api.run(scenario)

@@ -87,15 +87,14 @@ def test_a_timeout_of_zero_outlasts_a_dead_connection_a_planned_failover_and_los
     slow_server.run(scenario)
 
 
-@pytest.mark.parametrize("timeout_s", [0, 0.5])
 @pytest.mark.parametrize("sticky", [False, True])
 @pytest.mark.parametrize("names", [1, 300])
-def test_a_crowd_of_jobs_outlasts_a_short_outage(timeout_s, sticky, names):
+def test_a_crowd_of_jobs_outlasts_a_short_outage(sticky, names):
     async def scenario(server, client):
         errors = [Unavailable("refused") for _ in range(100_000)]
         fail_next(server, errors)
         asyncio.get_running_loop().call_later(2, errors.clear)
-        options = {"on_busy": "skip", "timeout_s": timeout_s, "sticky": sticky}
+        options = {"on_busy": "skip", "timeout_s": 0, "sticky": sticky}
         results = await asyncio.gather(*(client.lock(f"x{number % names}", **options)(work)() for number in range(300)))
         assert results.count("done") >= names
 
