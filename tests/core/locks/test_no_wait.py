@@ -93,7 +93,8 @@ def test_a_crowd_of_jobs_outlasts_a_short_outage(sticky, names):
     async def scenario(server, client):
         errors = [Unavailable("refused") for _ in range(100_000)]
         fail_next(server, errors)
-        asyncio.get_running_loop().call_later(2, errors.clear)
+        # The server needs 3 s for these jobs, so a longer outage would exceed their patience of 4 s.
+        asyncio.get_running_loop().call_later(1, errors.clear)
         options = {"on_busy": "skip", "timeout_s": 0, "sticky": sticky}
         results = await asyncio.gather(*(client.lock(f"x{number % names}", **options)(work)() for number in range(300)))
         assert results.count("done") >= names
