@@ -49,14 +49,21 @@ class SessionCommit:
         """Runs a coroutine of the session's clients from a listener of SQLAlchemy."""
         self.records: list[RunRecords] = []
         self.is_rolled_back = False
+        self._binds_left = 0
 
     def follow(self, session: Any, binds: set[Any]) -> None:
-        """Follow the transactions that are still open on those of ``binds`` that are connections."""
+        """Follow the open transactions of ``binds``, the engines and connections that may have the session's writes."""
+        self._binds_left = len(binds)
         for bind in binds:
             is_open = isinstance(bind, sys.modules["sqlalchemy.engine"].Connection) and bind.in_transaction()
             if is_open and not _has_autocommitted(session, bind):
                 follower = _followers.get(id(bind)) or _Follower(bind)
                 follower.add(self)
+
+    def note_rollback(self) -> None:
+        """Count the rollback of one bind. Any other bind may keep the work, which must then not run again."""
+        self._binds_left -= 1
+        self.is_rolled_back = self._binds_left == 0
 
 
 def _has_autocommitted(session: Any, connection: Any) -> bool:
@@ -152,9 +159,9 @@ class _Follower:
             self._on_rollback()
 
     def _undo(self, commits: list[SessionCommit]) -> None:
-        records = [records for commit in commits if not commit.is_rolled_back for records in commit.records]
         for commit in commits:
-            commit.is_rolled_back = True
+            commit.note_rollback()
+        records = [records for commit in commits if commit.is_rolled_back for records in commit.records]
         if not records:
             return
         try:

@@ -179,6 +179,7 @@ class _SessionEnds:
         self._run = drive if blocks else sys.modules["sqlalchemy.util"].await_only
         self.last_commit = SessionCommit(self._run)
         self._connections: set[Any] = set()  # those that the transaction has begun to use since the first call
+        self._began_before_first_call: bool = session.in_transaction()
         self._has_failed = False
         self._has_committed = False
         listen = sys.modules["sqlalchemy.event"].listen
@@ -188,14 +189,20 @@ class _SessionEnds:
         listen(session, "after_transaction_end", self._on_end)
 
     def follow_outer_transactions(self, session: Any) -> None:
-        """Make `last_commit` stand for the present moment, at which the session has no uncommitted work."""
+        """Begin a new `last_commit`, which outer transactions may undo. The session must have no uncommitted work."""
+        self.last_commit = SessionCommit(self._run)
+        self.last_commit.follow(session, self._binds_in_use(session))
+
+    def _binds_in_use(self, session: Any) -> set[Any]:
+        """Return the connections that the transaction has used, or all the session's binds if that is not known."""
+        if self._connections and not self._began_before_first_call:
+            return self._connections
         binds = {*self._connections, *getattr(session, "binds", {}).values()}
         try:
             binds.add(session.get_bind())
         except Exception as error:  # no default engine, as with shards
             raise_interruption(error)
-        self.last_commit = SessionCommit(self._run)
-        self.last_commit.follow(session, binds)
+        return binds
 
     def _note_connection(self, session: object, transaction: object, connection: Any) -> None:
         self._connections.add(connection)
@@ -227,6 +234,7 @@ class _SessionEnds:
             self.rollbacks += 1
         self.waiters.clear()
         self._connections.clear()
+        self._began_before_first_call = False
         try:
             for waiter in list(self.inside):  # after a rollback, `_abort` has left none
                 del self.inside[waiter]
