@@ -146,7 +146,7 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
             # This comes last, since an executor may run the job in this thread, and the job may remove other jobs.
             if not private:
                 self._jobstores.started = StartedRun(
-                    job.id, due_at=job.next_run_time, last_at=run_times[-1], started_at=datetime.now(self.timezone)
+                    job, due_at=job.next_run_time, last_at=run_times[-1], started_at=datetime.now(self.timezone)
                 )
 
     def _real_add_job(self, job: Any, jobstore_alias: str, replace_existing: bool) -> None:
