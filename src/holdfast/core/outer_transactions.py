@@ -21,6 +21,7 @@ from .failed_transactions import has_connection_failed, warn_of_failed_commit
 from .session import CLEANUP_S, Session
 
 PAUSE_S = 0.1
+"""The pause between two attempts to remove a record while the engine is down."""
 
 log = get_logger("holdfast.once")
 
@@ -33,7 +34,7 @@ class SentRecord(NamedTuple):
 
 
 class RunRecords(NamedTuple):
-    """The records of one run, which adds each before it sends it."""
+    """The records of one run. The run adds each to ``sent`` before it sends it, since the reply may be lost."""
 
     session: Session
     retry_s: float
@@ -94,8 +95,9 @@ class _Follower:
         self._connection = connection
         self._transaction: Any = None
         self._is_committing = False
-        # The commits inside the innermost savepoint or transaction, and those inside each one around it.
+        # The commits since the last savepoint began. `_on_savepoint` moves them to `_around`.
         self._innermost: list[SessionCommit] = []
+        # The earlier commits, by the savepoint that they are in, or by None outside all savepoints.
         self._around: dict[object, list[SessionCommit]] = {}
         event = sys.modules["sqlalchemy.event"]
         event.listen(connection, "begin", self._on_begin)
@@ -154,7 +156,7 @@ class _Follower:
             self._undo(self._take_all())
 
     def on_error(self) -> None:
-        """Take a commit that fails for a rollback, as a session's own is. Its outcome may be unknown."""
+        """Treat a failed commit as a rollback, even if its outcome is unknown."""
         if self._is_committing:
             self._on_rollback()
 
@@ -185,7 +187,7 @@ async def _remove(runs: list[RunRecords]) -> None:
         try:
             session.refuse_closed()
             await session.runtime.shield(removal.begin(), CLEANUP_S * len(own_runs))
-        except HoldfastError as error:  # which must not keep the transaction from rolling back
+        except HoldfastError as error:  # an error here would keep the transaction from rolling back
             removal.give_up(error)
 
 

@@ -15,10 +15,11 @@ from .results import dead_items
 from .state import JobState
 
 Leftovers = Mapping[tuple[str, OpenList], Collection[str]]
-"""For the key and note of each open pipe, the ids of its failed items, and of its last item if that is not done.
+"""The ids of the items by which the repeat of each open pipe is recognized, by the pipe's key and note.
 
-A command may remove each file that it has done. Then these items are all that a repeat surely shares with the pipe.
-An unfinished first item is no leftover, because a list that has it may end long before the cut.
+A command may remove each file that it has done, so a repeat need not have the items that are done. A pipe's leftovers
+are its failed items, and its last item if that is not done. Its first item counts only if it has failed, because a
+list that has the first item may still end long before the cut.
 """
 
 
@@ -59,15 +60,16 @@ def completed_lists(records: JobRecords, state: JobState, whole: JobInput | None
     has_all_published = whole.fingerprint.plus(map(bytes.fromhex, removed)) == published
     # A leftover may have been done since it was read, as when a process was killed just after its command had ended.
     expected = {id for (_, noted), ids in leftovers.items() for id in (noted.first, *ids)}
-    excused = removed | records.done_among(state, (id for id in expected if not whole.has(id)))
+    may_be_missing = removed | records.done_among(state, (id for id in expected if not whole.has(id)))
     for key, noted in lists.items():
         # A second run of a program such as find may print more items, or print them in another order.
         may_be_repeated = not noted.has_ended and noted.read.items <= published.items
         # The first and last item are compared too, since the pipe may have been cut before any item was published.
         has_all_items = has_all_published and _has_all_kept(whole, (noted.first, noted.last), removed)
-        lacks_first = not whole.has(noted.first) and noted.first not in excused
-        has_leftovers = not lacks_first and _has_all_kept(whole, leftovers.get((key, noted), ()), excused)
-        if _begins_with(whole, noted) or (may_be_repeated and (has_all_items or has_leftovers)):
+        accounts_for_first = whole.has(noted.first) or noted.first in may_be_missing
+        has_leftovers = accounts_for_first and _has_all_kept(whole, leftovers.get((key, noted), ()), may_be_missing)
+        is_repeat = may_be_repeated and (has_all_items or has_leftovers)
+        if is_repeat or _begins_with(whole, noted):
             completed[key] = noted
     return completed
 
@@ -82,7 +84,10 @@ def _begins_with(whole: JobInput, noted: OpenList) -> bool:
 
 
 def _has_all_kept(whole: JobInput, ids: Iterable[str], removed: Collection[str]) -> bool:
-    """Return whether ``whole`` has all ``ids`` but ``removed``. It must have one at least, or it may be unrelated."""
+    """Return whether ``whole`` has all ``ids`` that are not ``removed``.
+
+    If all are removed, return False: nothing then shows that ``whole`` is related to them.
+    """
     kept = [id for id in ids if id not in removed]
     return bool(kept) and all(map(whole.has, kept))
 

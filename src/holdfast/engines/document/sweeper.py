@@ -102,6 +102,7 @@ class Sweeper:
         now = self._documents.timing.now
         if now() < self._makes_room_at:
             return
+        # This keeps other callers from sweeping at the same time. It also runs out if this sweep raises an error.
         self._makes_room_at = now() + until.left_s + NO_ROOM_S
         yield from self._documents.prepare(until, only_reads=True)
         has_room = False

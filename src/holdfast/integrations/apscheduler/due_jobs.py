@@ -93,7 +93,7 @@ class _RecheckingStore:
         if (run := self._take_started()) is None:
             self._store.remove_job(job_id)
         elif not reschedule(self._store, run):
-            raise NotRemoved(job_id)  # or APScheduler would tell its listeners of a removal
+            raise NotRemoved(job_id)  # otherwise APScheduler would tell its listeners of a removal
 
     def _take_started(self) -> StartedRun | None:
         run = self._stores.started
