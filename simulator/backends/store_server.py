@@ -183,5 +183,6 @@ class StoreServer:
             return 0 if isinstance(request, StoreHints) else refused
         if isinstance(request, ProbeNode):
             up_s = min(self._scheduler.now - self._started_at, 1e6)
-            return answer._replace(refuses=self.refuses, up_ms=None if answer.marker else int(up_s * 1000))
+            is_empty = answer.marker is None or b" empty " in answer.marker
+            return answer._replace(refuses=self.refuses, up_ms=int(up_s * 1000) if is_empty else None)
         return answer

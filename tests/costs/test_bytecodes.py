@@ -1,4 +1,4 @@
-"""A free lock with a new name on Redis executes as many bytecodes as `record.toml` says."""
+"""A free lock with a new name on Redis, and a healthy cache's call, execute as many bytecodes as `record.toml` says."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import bytecodes
+from holdfast.lab.servers.redis import RedisServer
+from tests.support import bytecodes, cache_bytecodes
 
 # Each version of Python has its own bytecodes, and other systems take other paths. These are the ones of `.ci/run`.
 # Elsewhere the tests are not collected, since a skip would fail CI.
 __test__ = sys.implementation.cache_tag == "cpython-311" and sys.platform == "linux"
 
-RECORD = tomllib.loads(Path(__file__).with_name("record.toml").read_text())["bytecodes"]
+RECORDS = tomllib.loads(Path(__file__).with_name("record.toml").read_text())
+RECORD = RECORDS["bytecodes"]
 MARGIN = 0.02
 
 
@@ -30,6 +32,13 @@ def test_a_lock_with_a_new_name_executes_the_bytecodes_that_are_recorded(redis_u
         f"`python -m {bytecodes.__name__} URL` shows each function's count. A commit that raises the record says why. "
         f"If this is meant, write it into record.toml:\n[bytecodes]\n{lines}"
     )
+
+
+def test_a_healthy_cache_executes_the_bytecodes_that_are_recorded(tmp_path_factory):
+    with RedisServer(tmp_path_factory.mktemp("a")) as first, RedisServer(tmp_path_factory.mktemp("b")) as second:
+        command = [sys.executable, "-m", cache_bytecodes.__name__, first.url, second.url]
+        printed = subprocess.check_output(command, cwd=Path(__file__).parents[2])
+    assert json.loads(printed) == pytest.approx(RECORDS["cache"], rel=MARGIN)
 
 
 def test_the_work_of_other_libraries_is_not_counted():

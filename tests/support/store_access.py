@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from holdfast.errors import Unavailable
 from holdfast.store.data.map import Server, Servers, StoreMap
-from holdfast.store.data.marker import NEW, SERVING, NodeMarker, new_incarnation, unpack
+from holdfast.store.data.marker import EMPTY, NEW, SERVING, NodeMarker, new_incarnation, unpack
 from holdfast.store.data.record import Record, RecordKey, WriteStamp
 from holdfast.store.data.requests import (
     JoinStore,
@@ -39,7 +39,7 @@ READS = (ReadRecords, ReadValues, ProbeNode, ScanRecords, SumRecords, ReadHints)
 
 class Nodes:
     """Servers that answer at once, unless they are ``down``. ``refusing``: they answer reads and take no writes.
-    ``evicting``: the policy by which they delete keys when their memory is full."""
+    ``evicting``: the policy by which they delete keys when their memory is ``full``."""
 
     def __init__(self, names: Iterable[str] = "abcde") -> None:
         self.now_s = BEGIN_S
@@ -51,6 +51,7 @@ class Nodes:
         self.down: set[str] = set()
         self.refusing: set[str] = set()
         self.evicting: dict[str, str] = {}
+        self.full: set[str] = set()
         self.done: list[tuple[str, NodeRequest]] = []
         self.before: Callable[[str, NodeRequest], object] = lambda name, order: None
         self.add(*names)
@@ -95,8 +96,9 @@ class Nodes:
         if isinstance(order, ProbeNode):
             up_s = self.now_s - self.started_s.get(name, 0.0)
             refuses = "READONLY" if name in self.refusing else ""
-            up_ms = None if answer.marker else int(up_s * 1000)
-            return answer._replace(refuses=refuses, up_ms=up_ms, evicts=self.evicting.get(name, ""))
+            up_ms = int(up_s * 1000) if self.state(name) in ("", EMPTY) else None
+            policy = self.evicting.get(name, "")
+            return answer._replace(refuses=refuses, up_ms=up_ms, evicts=policy, is_evicting=name in self.full)
         return answer
 
     def run(self, talk: Operation[T]) -> T:

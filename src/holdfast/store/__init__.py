@@ -19,7 +19,7 @@ These files describe a part of the protocol at their top:
 - stamps and fences: ``data/record.py``.
 - ``cas``, tokens, and writes that a fence has refused: ``protocol/caspaxos.py``.
 - ``update`` and ``incr``: taking turns; in a cache: ``protocol/update_queue.py``; ``protocol/cache_updates.py``.
-- a cache's reads and writes: ``protocol/register.py``, ``protocol/fast_reads.py``.
+- how a cache differs from a strict store; its fast reads: ``protocol/cache_rules.py``; ``protocol/fast_reads.py``.
 - hints; the size of requests and replies: ``data/hint.py``; ``data/batches.py``.
 - slow and silent nodes: ``transport/node_health.py``.
 - telling new servers from emptied ones, and restarts from snapshots: ``maintenance/founding.py``; ``data/beat.py``.

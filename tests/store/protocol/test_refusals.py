@@ -14,6 +14,7 @@ from holdfast.store.data.record import GRACE_MS, RecordKey
 from holdfast.store.data.requests import NodeRequest, ReadHints, StoreHints, SumRecords, WriteRecords
 from holdfast.store.maintenance.diagnosis import STEADY_MS
 from holdfast.store.maintenance.maintainer import StoreMaintainer
+from holdfast.store.protocol.register import RegisterProtocol, WriteItem
 from holdfast.store.transport.node_health import NodeHealth
 from tests.support import store_nodes
 from tests.support.store_access import MemoryAccess, Nodes, drive, place, put, serving
@@ -237,7 +238,7 @@ def test_nothing_is_sent_to_a_node_that_would_refuse_it(nodes: Nodes, map: Store
     rounds(maintainer, lambda: nodes.record("a", map, key).value == b"new" and nodes.state("a") == SERVING)
 
 
-def test_a_caches_node_that_took_no_writes_for_too_long_is_not_read_at_all(nodes: Nodes, map: StoreMap) -> None:
+def test_a_caches_node_that_took_no_writes_for_too_long_gives_only_misses(nodes: Nodes, map: StoreMap) -> None:
     """Others may have forgotten what was deleted since, and it cannot even be told to begin anew."""
 
     class Slow(MemoryAccess):
@@ -246,17 +247,22 @@ def test_a_caches_node_that_took_no_writes_for_too_long_is_not_read_at_all(nodes
 
     access = Slow(nodes, map)
     maintainer = StoreMaintainer(access)
+    key = next(key for key in (b"k%d" % number for number in range(100)) if map.sets(map.partition(key))[0][0] == "a")
+    registers = RegisterProtocol(map, access.health, wall_ms=access.now_ms, random=access.random)
+    nodes.run(registers.set(WriteItem(key, b"old"), access.now() + 2))
     nodes.refusing.add("a")
     began = nodes.now_s
 
     def goes_on(name: str, order: NodeRequest) -> None:
-        maintainer.closing = bool(access.health.barred) or nodes.now_s - began > 2 * GRACE_MS / 1000
+        maintainer.closing = nodes.now_s - began > GRACE_MS / 1000
 
     nodes.before = goes_on
     drive(maintainer.run())
-    assert list(access.health.barred) == ([] if map.strict else ["a"])
-    assert all("node a was out of touch for too long" in str(why) for why in access.health.barred.values())
-    assert nodes.now_s - began > GRACE_MS / 2000
+    assert not access.health.barred
+    assert nodes.run(registers.get(key, access.now() + 2)).value == b"old"
+    if not map.strict:
+        nodes.down.update("bc")
+        assert nodes.run(registers.get(key, access.now() + 2)).value is None
 
 
 @pytest.mark.parametrize("options", [CACHE, {}], ids=["cache", "strict"])

@@ -89,7 +89,7 @@ def _opened(client: Client | None, name: str, map: StoreMap | None) -> ShardedSt
     if map is None:
         assert client is not None
         return ShardedStore(client, name=name, within_s=WITHIN_S, keep=False)
-    if map.was_edited and len(map.nodes) == 1:
+    if map.as_cache and len(map.nodes) == 1:
         return ShardedStore.cache(map.nodes, name=name, within_s=WITHIN_S, keep=False)
     return ShardedStore(
         map.nodes, name=name, replicas=map.replicas, write=map.write, read=map.read, within_s=WITHIN_S, keep=False

@@ -43,7 +43,7 @@ class AsyncRunningStore(StoreClientState):
             await anext(self._loop_watch)
         await self._check_nodes()
         self._subscribe()
-        if self.options.keep or self._maintainer.lists.is_unsettled:
+        if self._needs_maintenance:
             self._start_task("maintenance", self._maintain())
         if self._client is not None:
             self._start_task("map", self._follow_map(map_cell.watch(self._client.session, self.map.name)))

@@ -89,10 +89,10 @@ def _write_tombstones(
 ) -> Operation[dict[RecordKey, WriteStamp]]:
     """Return the keys whose tombstones were refused, each with a stamp that outranks that tombstone."""
     registers.health.count_request()
-    run = PatientRun(registers, until)
+    run = PatientRun(registers, until, registers.map.is_cache)
     keys = list(above)
     highest = list(above.values())
-    if registers.map.strict:
+    if not run.is_cache:
         found = yield from run.read(keys, heads=True, precedes_write=True)
         highest = [highest_stamp(heads.values(), known) for heads, known in zip(found, highest, strict=True)]
     now_ms = registers.wall_ms()
@@ -103,5 +103,5 @@ def _write_tombstones(
         key: max(stamp, votes.highest)
         for key, stamp, votes in zip(keys, stamps, counts, strict=True)
         # A cache's write reads nothing first, so a record that outranks the tombstone may be an old one.
-        if not votes.won or (votes.overtaken and not registers.map.strict)
+        if not votes.won or (votes.overtaken and run.is_cache)
     }

@@ -53,7 +53,7 @@ class RunningStore(StoreClientState):
                 self.link.close()
                 raise
         self._subscribe()
-        if options.keep or self._maintainer.lists.is_unsettled:
+        if self._needs_maintenance:
             self._start_thread("maintenance", self._maintain)
         if client is not None:
             self._watch = watch = map_cell.watch(client.session, map.name)

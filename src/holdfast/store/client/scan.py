@@ -27,6 +27,7 @@ from ..data.record import Record, RecordKey, WriteStamp, newest_of
 from ..data.requests import FetchNewMap, NodeRequests, Operation, ReadRecords, RecordsReply, ScanRecords, ScanReply
 from ..maintenance.sending import NoAnswer, checked, send_all
 from ..protocol.background import StoreClient
+from ..protocol.cache_rules import doubted_before_ms, has_new_id, unproven_before_ms, without_doubtful
 
 PAGE = 500
 """About how many keys one request reads. Redis needs about a millisecond for them."""
@@ -53,6 +54,7 @@ class KeyScan:
         self._reads: list[tuple[str, set[int]]] = []
         self._cursor = 0
         self._floors: dict[str, NodeFloor] = {}  # of the nodes that have answered
+        self._doubted_ms: dict[str, int] = {}  # likewise, in a cache
         self._decided: set[RecordKey] = set()
         self._plan(range(self._map.partitions))
 
@@ -66,7 +68,7 @@ class KeyScan:
         try:
             page = yield from self._read(name)
             found = {
-                key: head
+                key: self._trusted(name, key, head)
                 for key, head in page.records
                 if key.partition in partitions and key.key.startswith(self._prefix) and key not in self._decided
             }
@@ -149,7 +151,8 @@ class KeyScan:
         return self._again(moved) if moved else moved
 
     def _read(self, name: str) -> Operation[ScanReply]:
-        answers = yield from ask({name: (ScanRecords(self._cursor, PAGE, prefix=self._prefix), ReadRecords(()))})
+        read_marker = ReadRecords((), is_cache=self._map.is_cache)
+        answers = yield from ask({name: (ScanRecords(self._cursor, PAGE, prefix=self._prefix), read_marker)})
         page, reply = self._replies(name, answers[name])
         epoch = self._check_node(name, reply)
         if epoch > self._context.map.epoch:
@@ -165,14 +168,20 @@ class KeyScan:
             keys = [key for key in found if key.partition in partitions]
             if keys:
                 asked[name] += keys
-        answers = yield from ask({name: (ReadRecords(keys, heads=True),) for name, keys in asked.items()})
+        reads = {name: (ReadRecords(keys, heads=True, is_cache=self._map.is_cache),) for name, keys in asked.items()}
+        answers = yield from ask(reads)
         later: dict[RecordKey, list[Record]] = {}
         for name, keys in asked.items():
             (reply,) = self._replies(name, answers[name])
             self._check_node(name, reply)
             for key, head in zip(keys, reply.records, strict=True):
-                later.setdefault(key, []).append(head)
+                later.setdefault(key, []).append(self._trusted(name, key, head))
         return later
+
+    def _trusted(self, name: str, key: RecordKey, head: Record) -> Record:
+        """Return the header that a read of the key would get from this node."""
+        before_ms = max(self._doubted_ms.get(name, 0), unproven_before_ms(self._map, name, key.partition))
+        return without_doubtful(head, before_ms)
 
     def _replies(self, name: str, answer: Any) -> Sequence[Any]:
         try:
@@ -183,15 +192,16 @@ class KeyScan:
     def _check_node(self, name: str, reply: RecordsReply) -> int:
         """Raise `NodeFailed` unless the records of the node count. Return its epoch."""
         marker = None if reply.marker is None else markers.unpack(reply.marker)
-        if marker is None or marker.state == markers.EMPTY:
+        if not self._map.is_cache and (marker is None or marker.state == markers.EMPTY):
             raise NodeFailed(name, f"node {name} lost its data")
-        if marker.store != self._map.store:
+        if marker is not None and marker.store != self._map.store and not has_new_id(self._map, marker):
             raise Misuse(
                 f"cannot list the keys of this store, because the server of node {name} "
                 f"{markers.belongs_elsewhere(marker.store)}"
             )
-        if not self._map.strict and self._context.health.lags(name, marker.compared_ms):
-            raise NodeFailed(name, f"node {name} was out of touch for too long")
+        if self._map.is_cache or marker is None:
+            self._doubted_ms[name] = doubted_before_ms(self._context.health, name, marker)
+            return self._map.epoch if marker is None else marker.epoch
         self._floors[name] = reply.floor
         known = merged(self._floors.values())
         # This reply may show that a node which has answered before has missed a purge.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..._util import forks, pickling
@@ -19,7 +19,7 @@ from ..data.map import Servers, StoreMap
 from ..data.requests import Operation
 from ..maintenance import map_cell
 from ..maintenance.diagnosis import counts
-from ..maintenance.maintainer import StoreMaintainer
+from ..maintenance.maintainer import FOUNDING_WITHIN_S, TROUBLE, StoreMaintainer
 from ..protocol.register import RegisterProtocol
 from ..transport.node_health import MOST_TRY_S, NodeHealth
 from ..transport.servers import NodeServers
@@ -36,6 +36,9 @@ log = get_logger("holdfast.store")
 
 BACKGROUND_S = 10.0
 """How long one operation of the background maintenance may take."""
+
+FOUNDING_POLL_S = 0.05
+"""How often a call looks whether the background maintenance has founded the store."""
 
 
 @pickling.by_name
@@ -82,6 +85,7 @@ class StoreClientState:
         founds: bool,
     ) -> None:
         self.options = options
+        map = self._as_opened(map)
         self._client = client
         self.health = NodeHealth(
             map.servers,
@@ -134,10 +138,14 @@ class StoreClientState:
             )
         if (map.epoch, len(map.done)) >= (present.epoch, len(present.done)):
             self.servers.update(map.servers)
-            self.registers.map = map
+            self.registers.map = self._as_opened(map)
             if self.cache is not None:
                 self.cache.clear()
         self._subscribe()
+
+    def _as_opened(self, map: StoreMap) -> StoreMap:
+        """Return a map from the engine with what only this client knows."""
+        return replace(map, as_cache=True) if self.options.as_cache else map
 
     async def refresh_map(self) -> None:
         if self._client is not None:
@@ -169,7 +177,8 @@ class StoreClientState:
         except HoldfastError as error:
             log.info("store %s: the check of its nodes at startup could not be completed: %s", self.map.name, error)
         diagnosis = self._maintainer.diagnosis
-        if diagnosis.unusable and not any(map(counts, diagnosis.markers.values())):
+        can_serve = any(self.map.is_cache or counts(marker) for marker in diagnosis.markers.values())
+        if diagnosis.unusable and not can_serve:
             names_by_reason: dict[str, list[str]] = {}
             for name, why in diagnosis.unusable.items():
                 names_by_reason.setdefault(why, []).append(name)
@@ -179,6 +188,18 @@ class StoreClientState:
                     for why, names in names_by_reason.items()
                 )
             )
+
+    async def wait_for_founding(self) -> None:
+        """Wait until a cache on a server that has just started can take a token. Raise `Misuse` if it never can."""
+        until = self.now() + FOUNDING_WITHIN_S
+        while self._maintainer.is_founding_due and self.now() < until:
+            await self.sleep(FOUNDING_POLL_S)
+        if why := self._maintainer.diagnosis.unfit_for_tokens:
+            raise Misuse(f"the cache {self.map.name!r} has no compare-and-set and no tokens, because {why}")
+
+    @property
+    def _needs_maintenance(self) -> bool:
+        return self.options.keep or self._maintainer.lists.is_unsettled or self._maintainer.is_founding_due
 
     def _subscribe(self) -> None:
         """Subscribe to the Redis nodes' invalidations, if there is a local cache."""
@@ -191,6 +212,8 @@ class StoreClientState:
 
     async def _maintain(self) -> None:
         try:
+            with contextlib.suppress(*TROUBLE):  # a later round, or the next program, founds the store
+                await self._maintainer.found_when_due()
             await (self._maintainer.run() if self.options.keep else self._maintainer.watch_edit())
         except Exception:
             if not self._maintainer.closing:

@@ -46,13 +46,21 @@ class ListHistory(NamedTuple):
         """Return when a list other than ``own`` was last in use, or 0."""
         return max((used_ms for listed, used_ms in self.used_ms.items() if listed != own), default=0)
 
+    @property
+    def last_repair_ms(self) -> int:
+        """The latest use of another list that any repair has made up for, or 0."""
+        return max(self.repaired_ms.values(), default=0)
+
+    def unrepaired_lists(self, own: str) -> list[str]:
+        """Return the lists other than ``own`` that were in use since the last repair."""
+        return [listed for listed, used_ms in self.used_ms.items() if listed != own and used_ms > self.last_repair_ms]
+
     def unproven(self, map: StoreMap) -> dict[int, frozenset[str]]:
         """Return the unproven nodes of each partition that has some."""
         own = list_of(map)
-        last_repair_ms = max(self.repaired_ms.values(), default=0)
-        others = [listed for listed, used_ms in self.used_ms.items() if listed != own and used_ms > last_repair_ms]
+        others = self.unrepaired_lists(own)
         # A repair deletes the records that would show which values of an absent node are outdated.
-        repaired = {name for name in map.nodes if self.repaired_ms.get(name, 0) == last_repair_ms}
+        repaired = {name for name in map.nodes if self.repaired_ms.get(name, 0) == self.last_repair_ms}
         if not others and len(repaired) == len(map.nodes):
             return {}
         placements = [_placement(listed, map.partitions) for listed in others]

@@ -3,7 +3,8 @@
 A marker contains the store, the epoch of the map, the node's state, the run ID of its server, and its *incarnation*,
 which changes when the node loses its data. An answer does not count if the marker is missing, belongs to another store,
 says that the node is empty, or comes from an earlier run of a server that does not sync each write to disk. If the
-node's epoch is later than that of the client's map, the client loads the new map and counts again.
+node's epoch is later than that of the client's map, the client loads the new map and counts again. A cache accepts
+more: see `protocol.cache_rules`.
 """
 
 from __future__ import annotations
@@ -66,6 +67,12 @@ class NodeMarker(NamedTuple):
         return self.incarnation.split("-")[1]
 
     @property
+    def stale_since_ms(self) -> int:
+        """When the node of a cache was found `STALE`, or `FOREVER_MS` if an earlier release has found that."""
+        _, _, _, *rest = self.incarnation.split("-")
+        return int(rest[0]) if rest and rest[0].isdigit() else FOREVER_MS
+
+    @property
     def is_of_cache(self) -> bool:
         """Whether the node certainly belongs to a cache. Earlier releases do not note that."""
         return self.incarnation.endswith(OF_CACHE)
@@ -74,6 +81,8 @@ class NodeMarker(NamedTuple):
 OF_CACHE = "-cache"
 """How the incarnations of a cache's nodes end."""
 
+FOREVER_MS = 2**53
+"""A time after all writes."""
 
 SYNCED = "synced"
 """The run ID of a server that syncs every write. It loses nothing in a restart, so this hides its restarts."""
@@ -89,6 +98,11 @@ STALE = "stale"
 def new_incarnation(node: str, began_as: str, random_id: str) -> str:
     """Return an incarnation for a node that starts out empty. ``began_as`` is `NEW`, `RETURNED` or `STALE`."""
     return f"{_prefix(node)}{began_as}-{random_id}"
+
+
+def as_empty(data: bytes) -> bytes:
+    """Return the packed marker of a restarted node as a cache reads it: the node may have lost writes."""
+    return unpack(data)._replace(state=EMPTY).pack()
 
 
 CACHE_FLAGS = "--replicas 2 --write 1 --read 1"

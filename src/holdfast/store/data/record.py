@@ -142,8 +142,8 @@ class Record(NamedTuple):
         return self if self.value is None else self._replace(value=b"")
 
     def cached_until_ms(self, now_ms: int, sent_ms: int) -> int:
-        """Return when the node of a cache drops this record by itself (0 for never)."""
-        if not self.expires_ms and self.value is not None:
+        """Return when the node of a cache drops this record by itself (0 for never). It never drops a token."""
+        if self.stamp.token or (not self.expires_ms and self.value is not None):
             return 0
         return now_ms + max(FREED_AFTER_MS, self.expires_ms - (sent_ms or now_ms) + GRACE_MS)
 

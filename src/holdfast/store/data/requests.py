@@ -28,6 +28,8 @@ class ReadRecords(NamedTuple):
     most_bytes: int = 0
     # Whether the read leaves the order in which Redis evicts the keys as it is.
     peeks: bool = False
+    # Whether a restarted node that has not joined again answers too, as an empty one.
+    is_cache: bool = False
 
 
 class RecordsReply(NamedTuple):
@@ -57,7 +59,7 @@ class WriteRecords(NamedTuple):
     origin: RequestOrigin
     # This may be empty, just to tell the node of a new epoch or generation.
     records: Sequence[tuple[RecordKey, Record]]
-    # The nodes of a cache drop what has ended by themselves, and have no floor.
+    # The nodes of a cache drop what has ended by themselves, have no floor, and take writes before they have joined.
     is_cache: bool = False
     # The sender's time, from which a node learns how far its own clock is ahead.
     now_ms: int = 0
@@ -156,7 +158,7 @@ class ProbeReply(NamedTuple):
     run_id: str
     # The server's error message if it currently rejects writes, and otherwise empty.
     refuses: str = ""
-    # The server's uptime, if reported. It tells whether the server is empty because it has just restarted.
+    # The uptime of an empty server, if reported. It tells whether the server is empty because it has just restarted.
     up_ms: int | None = None
     # The eviction policy, such as "allkeys-lru". It is empty if Redis never evicts, or was not asked.
     evicts: str = ""

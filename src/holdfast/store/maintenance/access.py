@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol, TypeVar
 
 from ..data.map import Servers, StoreMap
-from ..data.marker import OF_CACHE, new_incarnation
+from ..data.marker import OF_CACHE, STALE, new_incarnation
 from ..data.requests import Operation
 from ..protocol.background import StoreClient
 from .repair import CopyPage
@@ -77,7 +77,13 @@ def random_id(access: StoreAccess) -> str:
     return f"{int(access.random() * 2**53):x}"
 
 
-def next_incarnation(access: StoreAccess, node: str, began_as: str) -> str:
-    """Return a new incarnation for ``node``, which also shows whether the store is a cache."""
-    is_cache = access.map.is_editable and not access.map.strict
-    return new_incarnation(node, began_as, random_id(access)) + (OF_CACHE if is_cache else "")
+def next_incarnation(access: StoreAccess, node: str, began_as: str, stale_since_ms: int | None = None) -> str:
+    """Return a new incarnation for ``node``, which also shows whether the store is a cache.
+
+    That of a cache's `STALE` node has ``stale_since_ms``, by default the present.
+    """
+    map = access.map
+    incarnation = new_incarnation(node, began_as, random_id(access))
+    if began_as == STALE and map.is_cache:
+        incarnation += f"-{stale_since_ms or access.now_ms()}"
+    return incarnation + OF_CACHE if map.is_editable and map.is_cache else incarnation

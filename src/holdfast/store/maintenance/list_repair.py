@@ -3,6 +3,9 @@
 It deletes the strays, and each record of an unproven node that no proven node confirms. Then it copies what the
 unproven nodes lack. A stray is never handed on: the key may have been deleted since, and the tombstone evicted. A stray
 only shows that the older records of its key are outdated.
+
+If the history of the lists was lost, no node is proven. A record that all its nodes have then stays: one of them has
+got each write, if the servers were changed one at a time.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from ..data.requests import DropRecords, Operation, ScanRecords, ScanReply
 from .access import StoreAccess
 from .bookmark import Bookmark, identities
 from .diagnosis import NEW_LIST, counts
-from .list_watch import QUIET_S
+from .list_watch import LAST_WRITES_MS
 from .repair import PAGE, CopyJob, CopyPage, copy_page, read_heads, with_heads
 from .sending import send, send_each
 from .survey import NodeSurvey
@@ -36,6 +39,7 @@ class ListRepair:
         self._effort = effort
         self._map = access.map
         self._other_use_ms = survey.lists.other_use_ms
+        self._is_history_lost = survey.lists.is_history_lost
         self._markers = {name: marker for name, marker in survey.reachable.items() if counts(marker)}
 
     async def run(self) -> None:
@@ -89,7 +93,9 @@ class ListRepair:
     def _stays(self, name: str, key: RecordKey, own: Record, owners: Mapping[str, Record]) -> bool:
         if name not in owners:
             return False
-        # The last client of the other list may have written for some seconds after its last note.
-        is_after_change = own.stamp.counter / 1000 > self._other_use_ms + QUIET_S * 1000 / 2
+        is_after_change = own.stamp.counter / 1000 > self._other_use_ms + LAST_WRITES_MS
+        copies = sum(head.stamp == own.stamp for head in owners.values())
+        if self._is_history_lost and copies == self._map.replicas:
+            return True
         confirmed = [owners[owner].stamp for owner in self._map.proven(key.partition) if owner in owners]
         return own.value is None or is_after_change or own.stamp in confirmed

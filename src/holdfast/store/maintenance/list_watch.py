@@ -26,6 +26,12 @@ EXCHANGE_S = 2.0
 QUIET_S = 10.0
 """After how long without such a note a list counts as gone. If it was not, the repair is done again."""
 
+LAST_WRITES_MS = int(QUIET_S * 1000 / 2)
+"""For how long the last client of a list may write after its last note."""
+
+LOST_S = QUIET_S / 2
+"""How long the history must be missing to count as lost. A running client would have written its copy again by then."""
+
 
 class ListWatch:
     """One client's copy of the history. Only a client that ``announces`` its list counts as a user of the cache."""
@@ -37,6 +43,9 @@ class ListWatch:
         self._exchanged_at = -math.inf
         self._stores: dict[str, str] = {}  # the ID on each node at the last exchange
         self._knows_id = False
+        self._missing_since: float | None = (
+            None  # while this client's history only stands in for one that it cannot find
+        )
         self._other_seen_at = 0.0
         self.other_use_ms = 0
         """When another list was last in use, or 0."""
@@ -60,6 +69,11 @@ class ListWatch:
         exchanged_s = self._access.now_ms() / 1000 - (self._access.now() - self._exchanged_at)
         quiet_s = max(exchanged_s - self.other_use_ms / 1000, self._exchanged_at - self._other_seen_at)
         return self.is_latest and quiet_s > QUIET_S
+
+    @property
+    def is_history_lost(self) -> bool:
+        """Whether nodes are unproven only because the history was lost, and not because of a known edit."""
+        return self._history is not None and self._history.unrepaired_lists(list_of(self._access.map)) == [UNKNOWN_LIST]
 
     def unrepaired(self, names: Iterable[str]) -> list[str]:
         """Return those of these nodes that have had no repair since another list was in use."""
@@ -91,6 +105,9 @@ class ListWatch:
                 del replies[name]  # without its history, it would be taken for a node of another store
                 silent[name] = Unavailable(f"node {name} did not answer in time")
         stored = {name: list_history.unpack(data) for name, data in answers.items() if data}
+        if stored and self._missing_since is not None:
+            self._history = None
+            self._missing_since = None
         known = [history for history in self._known(stored, stores, replies) if history.store not in is_on_engine]
         if not answers or not known:
             return
@@ -101,8 +118,13 @@ class ListWatch:
         self._stores = {name: store for name, store in stores.items() if name in replies}
         has_found_cache = self._history is None and bool(stores)
         self._knows_id |= has_found_cache or len(answers) == len(access.map.nodes)
+        if not stored and self._history is None and UNKNOWN_LIST in history.used_ms:
+            self._missing_since = access.now()
         self._use(history)
-        if self._announces:
+        # Once it is stored, the `UNKNOWN_LIST` costs all clients a repair, also those that know better.
+        may_be_found = self._missing_since is not None and access.now() - self._missing_since < LOST_S
+        if self._announces and not may_be_found:
+            self._missing_since = None
             caches = {history.store for history in known}
             # A blank node gets the history before it joins, so that no client finds its marker without the proof.
             members = [name for name in answers if name not in stores or stores[name] in caches]
@@ -148,8 +170,13 @@ class ListWatch:
             self._other_seen_at = self._access.now()
         unproven = history.unproven(map)
         was_edited = other_use_ms > 0
-        if (history.store, unproven, was_edited) != (map.store, map.unproven, map.was_edited):
-            self._access.use_map(replace(map, store=history.store, unproven=unproven, was_edited=was_edited))
+        repaired_ms = history.last_repair_ms and history.last_repair_ms + LAST_WRITES_MS
+        # Only a program that has opened a cache stores a history, so an admin now knows that a single server is one.
+        as_cache = map.as_cache or map.may_be_cache
+        present = map.store, map.unproven, map.was_edited, map.repaired_ms, map.as_cache
+        if (history.store, unproven, was_edited, repaired_ms, as_cache) != present:
+            edited = replace(map, unproven=unproven, was_edited=was_edited, edited_ms=other_use_ms)
+            self._access.use_map(replace(edited, store=history.store, repaired_ms=repaired_ms, as_cache=as_cache))
 
     async def _unite(self, stores: Mapping[str, str], replies: dict[str, ProbeReply]) -> None:
         """Give this cache's ID to the nodes that got another one from a list with no server in common."""

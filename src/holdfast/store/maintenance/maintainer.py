@@ -73,6 +73,9 @@ MOST_REST_S = 30.0
 OVERDUE_S = REPAIR_MS / 2000
 """The longest random delay before a routine repair. Usually one client does it, and the others then skip it."""
 
+FOUNDING_WITHIN_S = 2 * SETTLE_S
+"""The longest wait for a founding."""
+
 LOOK_S = 20.0
 """How often a client looks for a purge or a clean-up that another program has left unfinished."""
 
@@ -120,11 +123,27 @@ class StoreMaintainer(NodeSurvey):
         self._look_at = access.now() + TURN_S  # by then, the turn of a program that this one replaces is over
 
     async def begin(self) -> None:
-        """Do the first round, with the quick steps such as founding the store. Slow work is left to `run`."""
-        await self.round()
-        # Servers that have just started may have crashed. Wait, so that their clients can notice and record the loss.
-        until = self._access.now() + 2 * SETTLE_S
-        while self._may_create_store and self.diagnosis.young_ms and self._access.now() < until:
+        """Do the first round, with the quick steps such as founding the store. Slow work is left to `run`.
+
+        A cache needs no founding for its plain calls, and leaves `found_when_due` to the background.
+        """
+        self._is_opening_cache = self._access.map.is_cache and self._may_create_store
+        try:
+            await self.round()
+        finally:
+            self._is_opening_cache = False
+        if not self._access.map.is_cache:
+            await self.found_when_due()
+
+    @property
+    def is_founding_due(self) -> bool:
+        """Whether the servers have just started. They may have crashed, and their clients need time to record that."""
+        return self._may_create_store and self.diagnosis.young_ms > 0 and not self.closing
+
+    async def found_when_due(self) -> None:
+        """Wait until the store may be founded on servers that have just started, and then do that."""
+        until = self._access.now() + FOUNDING_WITHIN_S
+        while self.is_founding_due and self._access.now() < until:
             await self._access.sleep(self.diagnosis.young_ms / 1000)
             await self.round()
 

@@ -11,7 +11,7 @@ from ...errors import Misuse, OutcomeUnknown, Unavailable
 from ..data.map import StoreMap
 from ..data.marker import NodeMarker
 from ..data.requests import Operation, ProbeNode, ProbeReply
-from ..transport.node_health import NodeHealth
+from ..transport.node_health import MOST_CONNECT_S, NodeHealth
 from .diagnosis import AGED, PUT_BACK, Diagnosis, counts
 from .founding import LATELY_S, NodeHistory
 from .sending import send_all
@@ -34,22 +34,28 @@ def probe_all(
     now_ms: int = 0,
     within_s: float = PROBE_WITHIN_S,
     with_spare: Container[str] = (),
+    is_hurried: bool = False,
 ) -> Operation[tuple[dict[str, ProbeReply], dict[str, Exception]]]:
-    """Probe these nodes, and return the replies and the errors. After a broken connection, ask again."""
+    """Probe these nodes, and return the replies and the errors. After a broken connection, ask again.
+
+    A probe that ``is_hurried`` waits only briefly for the rest, once half of the nodes have answered.
+    """
     requests = {name: [ProbeNode(map.origin, settings, now_ms, name in with_spare)] for name in names}
-    answers: dict[str, Any] = yield from send_all(requests, within_s)
+    answers: dict[str, Any] = yield from send_all(requests, within_s, enough_s=MOST_CONNECT_S if is_hurried else None)
     broken = {name: requests[name] for name, answer in answers.items() if isinstance(answer, OutcomeUnknown)}
     answers.update((yield from send_all(broken, within_s)))
     silent = {name: answer for name, answer in answers.items() if isinstance(answer, Exception)}
     return {name: answer[0] for name, answer in answers.items() if name not in silent}, silent
 
 
-def barred(diagnosis: Diagnosis) -> dict[str, Exception]:
+def barred(map: StoreMap, diagnosis: Diagnosis) -> dict[str, Exception]:
     """Return the nodes that must not count towards a quorum, each with the reason."""
     found: dict[str, Exception] = {
         name: Misuse(f"the store cannot use node {name}, because that node {why}")
         for name, why in diagnosis.unusable.items()
     }
+    if not map.strict:
+        return found  # a cache reads the others last, and gives misses for their old values
     for need in diagnosis.needs:
         if need.what == AGED:
             found[need.node] = Unavailable(

@@ -110,16 +110,11 @@ def _is_scanned(job: CopyJob, name: str, partition: int) -> bool:
     """Return whether the job has to look at the keys that this node has of the partition."""
     if name not in job.sources.get(partition, ()):
         return False
-    if _is_outranked(job.map, name, partition):
+    if job.map.is_outranked(name, partition):
         return False  # a key that only this node has may have been deleted
     targets = job.targets[partition]
     # Among settled nodes, only a key that two of them have can need a copy. The scan of the earlier node finds it.
     return not (job.eviction and job.eviction.settled.issuperset(targets) and name == targets[-1])
-
-
-def _is_outranked(map: StoreMap, name: str, partition: int) -> bool:
-    """Return whether the node is unproven for the partition, while another one is proven."""
-    return name in map.unproven.get(partition, ()) and bool(map.proven(partition))
 
 
 def _copy_keys(job: CopyJob, keys: Sequence[RecordKey], tries: int = TRIES) -> Operation[tuple[int, int]]:
@@ -228,7 +223,7 @@ def _compare(job: CopyJob, key: RecordKey, heads: Mapping[str, Record]) -> _Miss
     stamp = newest.stamp
     fence = _highest_fence(heads)
     lacking = _lacking(job, key, heads)
-    if newest.value is not None and _is_outranked(job.map, source, key.partition):
+    if newest.value is not None and job.map.is_outranked(source, key.partition):
         # An update of an absent key counts from 1, so a value that was deleted before it would seem to be newer.
         lacking = [name for name in lacking if heads[name].fence == NONE]
     if lacking and NONE < stamp < fence:

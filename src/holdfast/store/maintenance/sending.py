@@ -15,6 +15,7 @@ from ..data.requests import (
     TOO_LARGE,
     UNKNOWN_NODE,
     Answers,
+    Delay,
     NodeRefusal,
     NodeRequest,
     NodeRequests,
@@ -37,11 +38,22 @@ class NoAnswer(Unavailable):
     """Stands for the answer of a node that did not answer in time."""
 
 
-def send_all(requests: NodeRequests, within_s: float = WITHIN_S) -> Operation[dict[str, Any]]:
-    """Send requests to several nodes. Return for each node a list of replies, or an error."""
+def send_all(
+    requests: NodeRequests, within_s: float = WITHIN_S, *, enough_s: float | None = None
+) -> Operation[dict[str, Any]]:
+    """Send requests to several nodes. Return for each node a list of replies, or an error.
+
+    After ``enough_s``, the replies of half of the nodes are enough.
+    """
     if not requests:
         return {}
-    answers: Answers = yield Round(requests, partial(all_answered, len(requests)), within_s)
+
+    def overtime(delay: Delay) -> NodeRequests | None:
+        replied = sum(not isinstance(answer, Exception) for answer in delay.answers.values())
+        return None if 2 * replied >= len(requests) or delay.waited_s >= within_s else {}
+
+    round = Round(requests, partial(all_answered, len(requests)), within_s)
+    answers: Answers = yield round if enough_s is None else round._replace(within_s=enough_s, overtime=overtime)
     silence = NoAnswer("the node did not answer in time")
     return {name: answers.get(name, silence) for name in requests}
 

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from ..data.map import Server, StoreMap
 from ..data.marker import BEHIND, EMPTY, SERVING, SYNCED
+from ..protocol.cache_rules import is_only_copy
 from .diagnosis import AGED, MISSED, counts, to_fill
 from .eviction import eviction_trouble
 from .map_cell import ChangeProgress
@@ -72,6 +73,11 @@ class StoreStatus(NamedTuple):
     def promise(self) -> str:
         """The store's durability guarantee, as a sentence for users: which writes survive when nodes fail."""
         map = self.map
+        if map.strict and map.is_cache:
+            return (
+                "A cache on one server: its values may be lost when the server restarts. It then refuses cas and "
+                "tokens, until you accept the loss with `holdfast store repair --accept-loss`."
+            )
         if map.strict and any(node.evicts for node in self.nodes):
             return "Acknowledged writes can be lost, since nodes delete keys when their memory is full."
         if not map.strict:
@@ -123,11 +129,11 @@ def status_of(survey: NodeSurvey, map: StoreMap, progress: ChangeProgress | None
     """Return the status by the latest probe of ``survey``."""
     markers = survey.diagnosis.markers
     empty = [name for name, marker in markers.items() if marker.state == EMPTY]
-    lost = tuple(name for name in empty if map.strict and to_fill(map, name, markers) is None)
+    lost = tuple(name for name in empty if survey.keeps_strictly(name) and to_fill(map, name, markers) is None)
     nodes = [_node_status(survey, map, name, server) for name, server in map.servers.items()]
     present = {name for name, marker in survey.reachable.items() if counts(marker)}
     holding_up = tuple(name for name, server in map.nodes.items() if server.weight and name not in present)
-    return StoreStatus(map, nodes, progress, lost, holding_up if map.strict else ())
+    return StoreStatus(map, nodes, progress, lost, () if map.is_cache else holding_up)
 
 
 def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
@@ -160,14 +166,17 @@ def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
             )
         elif marker.state == EMPTY:
             found[name] = "is getting its data back from the other nodes"
-        elif _state(survey, name) != SERVING:
+        elif _state(survey, map, name) != SERVING:
             found[name] = "gets the writes that it missed"
     return found
 
 
-def _state(survey: NodeSurvey, name: str) -> str:
+def _state(survey: NodeSurvey, map: StoreMap, name: str) -> str:
     """Return the state of a node that has a marker. The marker may not show yet that the node has missed writes."""
-    state = survey.diagnosis.markers[name].state
+    marker = survey.diagnosis.markers[name]
+    state = marker.state
+    if state == EMPTY and map.strict and is_only_copy(map, marker):
+        return SERVING
     missed = any((need.what, need.node) == (MISSED, name) for need in survey.diagnosis.needs)
     hinted = any(name in survey.replies[holder].hinted for holder in survey.diagnosis.markers)
     return BEHIND if state == SERVING and (missed or hinted) else state
@@ -185,7 +194,7 @@ def _node_status(survey: NodeSurvey, map: StoreMap, name: str, server: Server) -
         trouble = str(survey.silent.get(name, "")).removeprefix(f"node {name}: ")
         return NodeStatus(name, server.url, server.weight, server.zone, SILENT, trouble=trouble)
     refuses = f"takes no writes: {reply.refuses}" if reply.refuses else ""
-    troubles = refuses, eviction_trouble(reply, strict=map.strict), clock_trouble(name, survey.replies)
+    troubles = refuses, eviction_trouble(reply, strict=survey.keeps_strictly(name)), clock_trouble(name, survey.replies)
     status = NodeStatus(
         name,
         server.url,
@@ -200,4 +209,4 @@ def _node_status(survey: NodeSurvey, map: StoreMap, name: str, server: Server) -
         return status
     age_s = diagnosis.ages[name] / 1000
     hinted = tuple(reply.hinted)
-    return status._replace(state=_state(survey, name), epoch=marker.epoch, age_s=age_s, hinted=hinted)
+    return status._replace(state=_state(survey, map, name), epoch=marker.epoch, age_s=age_s, hinted=hinted)

@@ -8,7 +8,20 @@ from ..data.requests import ProbeReply
 from ..transport.node_health import PROBE_S
 from .access import StoreAccess
 from .beats import put_back
-from .diagnosis import DELIVER, FILL, FOUND, JOIN, MISSED, NEW_LIST, Diagnosis, NodeNeed, counts, diagnose, reachable
+from .diagnosis import (
+    DELIVER,
+    FILL,
+    FOUND,
+    JOIN,
+    MISSED,
+    NEW_LIST,
+    PUT_BACK,
+    Diagnosis,
+    NodeNeed,
+    counts,
+    diagnose,
+    reachable,
+)
 from .eviction import eviction_trouble
 from .list_watch import ListWatch
 from .probing import ProbeMemory, barred, clock_trouble, probe_all
@@ -30,6 +43,7 @@ class NodeSurvey:
         self._may_create_store = founds
         self.closing = False
         self._runs = False
+        self._is_opening_cache = False  # then a call waits for the probes, and must not wait for a node that hangs
         self.diagnosis = Diagnosis([], {}, {}, {})
         """The result of the last check of all nodes."""
         self.replies: dict[str, ProbeReply] = {}
@@ -50,6 +64,11 @@ class NodeSurvey:
         """The markers of the nodes that are `writable`, or only full."""
         return reachable(self.replies, self.diagnosis.markers)
 
+    def keeps_strictly(self, name: str) -> bool:
+        """Return whether the node must not lose writes. A cache's empty node has no tokens to lose."""
+        map = self._access.map
+        return map.strict and (not map.is_cache or counts(self.diagnosis.markers.get(name)))
+
     async def probe(self) -> None:
         """Probe all nodes, and diagnose what they need."""
         access = self._access
@@ -57,10 +76,17 @@ class NodeSurvey:
         settings = self._memory.wants_settings(asked_at)
         # In a strict store, an eviction is a loss of data, which no spare may hide.
         with_spare = () if access.map.strict else self._memory.may_evict_marker
+        skipped = self.silent if self._is_opening_cache and self.replies else {}
         probes = probe_all(
-            access.map, access.map.servers, settings=settings, now_ms=access.now_ms(), with_spare=with_spare
+            access.map,
+            [name for name in access.map.servers if name not in skipped],
+            settings=settings,
+            now_ms=access.now_ms(),
+            with_spare=with_spare,
+            is_hurried=self._is_opening_cache,
         )
-        replies, self.silent = await access.execute(probes)
+        replies, silent = await access.execute(probes)
+        self.silent = skipped | silent
         took_s = access.now() - asked_at
         replies = self._memory.with_policies(replies, asked_at, asked=settings)
         access.learn_time({name: reply.now_ms for name, reply in replies.items()}, took_s)
@@ -102,7 +128,7 @@ class NodeSurvey:
         health = self._access.health
         map = self._access.map
         if self._runs:
-            health.barred = barred(self.diagnosis)
+            health.barred = barred(map, self.diagnosis)
             if map.is_static and map.strict:
                 health.incarnations = self._memory.incarnations
         for name, marker in self.diagnosis.markers.items():
@@ -110,7 +136,7 @@ class NodeSurvey:
             if marker.state != EMPTY:
                 health.lags(name, marker.compared_ms)
         for need in self.diagnosis.needs:
-            if need.what in (DELIVER, MISSED):
+            if need.what in (DELIVER, MISSED) or (need.what == PUT_BACK and not map.strict):
                 health.set_aside(need.node, ASIDE_S)
         for name in health.refusing.intersection(self.replies):
             if not self.replies[name].refuses:
@@ -124,8 +150,9 @@ class NodeSurvey:
         for name in self.diagnosis.markers:
             if warns and (why := clock_trouble(name, self.replies)):
                 self.warn(f"{name} clock", f"node {name} {why}")
-            if why := eviction_trouble(self.replies[name], strict=self._access.map.strict):
-                if self._access.map.strict:
+            is_strict = self.keeps_strictly(name)
+            if why := eviction_trouble(self.replies[name], strict=is_strict):
+                if is_strict:
                     self._access.health.set_aside(name, ASIDE_S)
                 if warns:
                     self.warn(f"{name} evicts", f"node {name} {why}")

@@ -6,10 +6,11 @@ comes a `NodeKey`, or a record's *name* such as ``00ff:KEY``: the partition's nu
 
 The scripts keep these invariants:
 
-- No write or promise is accepted unless the marker has the request's store, the server's run ID, and no later epoch.
+- No write or promise is accepted if the marker has another store than the request, or a later epoch.
+- Only a cache's write is accepted without a marker that has the server's run ID.
 - A write or a promise never lowers a record's stamp or fence. Freeing an expired value keeps both.
 - The marker's epoch and the numbers of the floor never fall.
-- Only a cache gives the key of a record a lifetime.
+- Only a cache gives the key of a record a lifetime, and only if the record has no token.
 
 The connection appends the server's run ID to the arguments of every script. A script with a fixed number of arguments
 names them where it unpacks them. The others have a table here.

@@ -109,6 +109,9 @@ class StoreNode:
         if origin is None or isinstance(request, requests.ProbeNode | requests.JoinStore):
             return handler(request)
         marker = self._admit(origin)
+        is_cache_write = isinstance(request, requests.WriteRecords) and request.is_cache
+        if is_cache_write and marker == NodeRefusal(requests.UNKNOWN_NODE):
+            marker = self._admit_unjoined(origin)
         return marker if isinstance(marker, NodeRefusal) else handler(request, marker)
 
     def free_expired(self, most: int = 250) -> None:
@@ -126,7 +129,9 @@ class StoreNode:
     def _read_records(self, request: requests.ReadRecords) -> requests.RecordsReply | NodeRefusal:
         marker = self._storage.get(ITSELF, _MARKER)
         if marker is not None and markers.unpack(marker).run_id != self.run_id:
-            return NodeRefusal(requests.UNKNOWN_NODE)
+            if not request.is_cache:
+                return NodeRefusal(requests.UNKNOWN_NODE)
+            marker = markers.as_empty(marker)
         found = self._stored(request.keys, request.most_bytes, heads=request.heads)
         if isinstance(found, NodeRefusal):
             return found
@@ -366,6 +371,14 @@ class StoreNode:
             marker = marker._replace(epoch=origin.epoch)
             self._write_marker(marker)
         return marker
+
+    def _admit_unjoined(self, origin: requests.RequestOrigin) -> NodeMarker | NodeRefusal:
+        """Admit a cache's write to a node that has not joined the store since it started. It counts as empty."""
+        data = self._storage.get(ITSELF, _MARKER)
+        epoch = origin.epoch if data is None else markers.unpack(data).epoch
+        if epoch > origin.epoch:
+            return NodeRefusal(requests.CLIENT_OUTDATED, str(epoch))
+        return NodeMarker(origin.store, epoch, EMPTY, "", self.run_id, 0)
 
     def _write_marker(self, marker: NodeMarker) -> bytes:
         data = marker.pack()

@@ -13,7 +13,7 @@ from ..data import beat as beats
 from ..data import floor as floors
 from ..data import record as records
 from ..data import requests
-from ..data.marker import SYNCED
+from ..data.marker import EMPTY, SYNCED
 from ..data.record import FENCED, HEAD_BYTES, KEPT, NEWER, WriteStamp, record_key, stored_key
 from ..data.requests import NodeRefusal, NodeRequest, PackedRequest
 from . import maintenance_scripts as maintenance
@@ -282,8 +282,9 @@ def _with_info(found: requests.ProbeReply, sections: Sequence[Any]) -> requests.
     used = int(info.get("used_memory", 0))
     is_nearly_full = 0 < _TIGHT * int(limit or 0) < used
     evicts = "" if limit == "0" or policy == "noeviction" else policy
+    is_empty = found.marker is None or f" {EMPTY} ".encode() in found.marker
     return found._replace(
-        up_ms=int(up_s) * 1000 if up_s and found.marker is None else None,
+        up_ms=int(up_s) * 1000 if up_s and is_empty else None,
         process=info.get("run_id", "") if found.run_id == SYNCED else "",
         evicts=evicts,
         is_evicting=bool(evicts) and used >= _EVICTING * int(limit or 0),

@@ -51,4 +51,4 @@ class StoreClient(Protocol):
 def begin_run(client: StoreClient, map: StoreMap) -> OperationRun:
     context = OperationContext(map, client.health, wall_ms=client.now_ms, random=client.random)
     client.health.count_request()
-    return PatientRun(context, client.health.now() + WITHIN_S)
+    return PatientRun(context, client.health.now() + WITHIN_S, is_cache=not map.strict)

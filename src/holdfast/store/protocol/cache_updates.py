@@ -4,20 +4,22 @@ The first of a key's nodes is its primary. A client that has read counter 7 send
 the primary then refuses any other write with that counter. The other clients read again and retry. Each accepted write
 is then copied to the other replicas.
 
-If the primary does not answer for a second, the next replica stands in. For a few seconds after a node fails or
-returns, clients may disagree about the primary, and two concurrent updates may both be accepted.
+If the primary fails, refuses writes or is silent for a second, the next replica stands in. For a few seconds after a
+node fails or returns, clients may disagree about the primary, and two concurrent updates may both be accepted.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Callable, Container, Sequence
 from typing import Any
 
 from ...errors import OutcomeUnknown, Unavailable
 from ..data.map import StoreMap
 from ..data.record import ABSENT, COPY_WRITERS, KEPT, MOST, NONE, Record, RecordKey, WriteStamp, newest_of
-from ..data.requests import Answers, NodeRequests, Operation, WriteRecords, WriteReply
+from ..data.requests import Answers, Delay, NodeRequests, Operation, WriteRecords, WriteReply
 from ..transport.node_health import NodeHealth
+from .cache_rules import CacheRead, CacheWrite
 from .operation_run import OperationRun
 from .read_tally import QuorumTally, ReadTally
 from .update_queue import needed_s
@@ -25,6 +27,9 @@ from .write_tallies import WriteTally
 
 FIRST_WAIT_S = 1.0
 """How long an update waits for the primary. If a merely slow one were passed over, updates could conflict."""
+
+PRIMARY_TRIES = 3
+"""After how many errors a cache passes over the primary. The first may only show that a connection was closed."""
 
 PATIENCE = 20
 """The factor for the timeout of requests to the primary. A node that is down still refuses the connection at once."""
@@ -48,22 +53,22 @@ def update(
     reserve_s = min(needed_s(run.context, key.partition), run.left_s / 2)
     tries = 0
     has_set_fence = False
+    refusals: dict[str, Exception] = {}
     while True:
-        primary, records = yield from _read_copies(run, key)
+        primary, records = yield from _read_copies(run, key, refusals)
         present = records[primary]
         newest = newest_of(records.values())
-        if present.stamp != newest.stamp:
-            # Another replica has a newer value, so the primary gets that value first.
-            if newest.stamp < present.fence:
-                # The primary's fence refuses the old stamp.
-                newest = newest._replace(stamp=run.context.next_stamp(present.highest))
-            yield from _write_to(run, primary, key, newest)
+        is_behind = present.stamp != newest.stamp and newest.stamp >= present.fence
+        if is_behind:
+            # Another replica has a newer value, so the primary gets that value first. If its fence would refuse the
+            # value, the update builds on the value and counts from the fence.
+            yield from _write_to(run, primary, key, newest, refusals)
         elif present.stamp == NONE and len(records) < run.context.map.replicas and not has_set_fence:
             # A replica that did not answer may still have an old tombstone, whose counter this update has to exceed.
             # Concurrent updates must all choose the same counter, so they take it from a fence on the primary.
             # With the highest writer, the fence excludes every write that has its own counter.
             fence = run.context.next_stamp(present.highest)._replace(writer=MOST)
-            yield from _write_to(run, primary, key, ABSENT._replace(fence=fence))
+            yield from _write_to(run, primary, key, ABSENT._replace(fence=fence), refusals)
             has_set_fence = True
             continue
         else:
@@ -75,8 +80,8 @@ def update(
                 return None
             # With this fence, the primary refuses every other write that has the same counter.
             record = record._replace(fence=WriteStamp(stamp.token, stamp.counter + 1, 0))
-            if (yield from _write_to(run, primary, key, record)):
-                copies = _ReplicaWrite(key, record, primary, run.generation)
+            if (yield from _write_to(run, primary, key, record, refusals)):
+                copies = (_CacheReplicaWrite if run.is_cache else _ReplicaWrite)(key, record, primary, run.generation)
                 yield from run.settle(copies)
                 if not copies.settled:
                     raise run.failed(OutcomeUnknown, "too few nodes have confirmed it", copies)
@@ -84,30 +89,40 @@ def update(
         tries += 1
         if tries >= QUICK_TRIES:
             yield from run.pause()
-        has_lost_race = present.stamp == newest.stamp
-        if run.left_s <= (reserve_s if has_lost_race else 0):
+        if run.left_s <= (0 if is_behind else reserve_s):
+            lost_races = "other clients changed the key before every attempt to write it"
+            why = "; ".join(map(str, refusals.values())) or lost_races
             raise Unavailable(
-                f"store {run.context.map.name!r}: the update timed out and nothing was written, since other "
-                "clients changed the key before every attempt to write it"
+                f"store {run.context.map.name!r}: the update timed out and nothing was written, since {why}"
             )
 
 
-def _read_copies(run: OperationRun, key: RecordKey) -> Operation[tuple[str, dict[str, Record]]]:
-    """Return the key's primary, and the records of its nodes. Raise `Unavailable` if none answers."""
+def _read_copies(
+    run: OperationRun, key: RecordKey, refusing: Container[str]
+) -> Operation[tuple[str, dict[str, Record]]]:
+    """Return the key's primary, and the records of its nodes. Raise `Unavailable` if none answers.
+
+    The nodes that are ``refusing`` this update's writes come last in a cache. The next update asks them first again, so
+    that all clients return to them at the same time.
+    """
     context = run.context
     health = context.health
     sets = context.map.sets(key.partition)
     names = list(dict.fromkeys(name for names in sets for name in names))
     run.check_reachable([key], 1)
+    failed: set[str] = set()  # a node that answers with errors counts as well, but must be passed over too
     while True:
         context.passed_over = frozenset(name for name in context.passed_over if not health.is_well(name))
-        skipped = context.passed_over.union(health.barred)
+        skipped = context.passed_over.union(health.barred, failed)
         able = [name for name in names if name not in skipped] or names
+        if run.is_cache:
+            able.sort(key=refusing.__contains__)
         # An unproven node may have a deleted value, which the update must not bring back.
-        unproven = context.map.unproven.get(key.partition, ())
-        tally = _PrimaryRead(key, [name for name in able if name not in unproven] or able)
+        proven = [name for name in able if name not in context.map.unproven.get(key.partition, ())]
+        asked = proven if able[0] in proven else able
+        tally = (_CachePrimaryRead if run.is_cache else _PrimaryRead)(key, asked)
         wait_s = run.left_s if len(able) == 1 else min(FIRST_WAIT_S, run.left_s / 2)
-        reading = context.begin(health.now() + wait_s)
+        reading = run.part(wait_s, most_tries=PRIMARY_TRIES if run.is_cache and len(able) > 1 else math.inf)
         yield from reading.settle(tally)
         if tally.settled:
             run.rest_on(reading)
@@ -115,12 +130,22 @@ def _read_copies(run: OperationRun, key: RecordKey) -> Operation[tuple[str, dict
         if len(able) == 1 or run.left_s <= 0:
             raise run.failed(Unavailable, "no node could take the update", tally)
         context.passed_over |= {able[0]}
+        if run.is_cache:
+            failed.add(able[0])
 
 
-def _write_to(run: OperationRun, name: str, key: RecordKey, record: Record) -> Operation[bool]:
-    """Return whether the node accepted the record. Raise `OutcomeUnknown` if a reply was lost."""
+def _write_to(
+    run: OperationRun, name: str, key: RecordKey, record: Record, refusals: dict[str, Exception]
+) -> Operation[bool]:
+    """Return whether the node accepted the record. Raise `OutcomeUnknown` if a reply was lost.
+
+    ``refusals`` keeps the error of each node whose latest write has failed.
+    """
     tally = _NodeWrite(name, key, record, run.generation)
+    tally.is_cache = run.is_cache
     yield from run.settle(tally)
+    refusals.pop(name, None)
+    refusals.update(tally.troubles)
     if tally.accepted is None or (tally.unknown and not tally.accepted):
         raise run.failed(
             OutcomeUnknown, "the value may or may not have been written, since a node did not answer", tally
@@ -156,6 +181,7 @@ class _PrimaryRead(ReadTally):
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         super()._count(name, replies)
         # Nodes that may be stale do no harm here, because the newest record wins.
+        self.found[0].update(self._heard[0])
         for node, keys, records in self._fallback:
             self._add(node, keys, records)
         self._fallback.clear()
@@ -167,6 +193,19 @@ class _PrimaryRead(ReadTally):
     @property
     def lacking(self) -> set[str]:
         return set() if self.settled else {self._names[0]}
+
+
+class _CachePrimaryRead(_PrimaryRead, CacheRead):
+    """The same in a cache, whose primary may be empty."""
+
+    def overtime(self, health: NodeHealth, delay: Delay) -> NodeRequests | None:
+        return {}  # all nodes that could answer have been asked
+
+    @property
+    def lacking(self) -> set[str]:
+        # A counter would start again if an empty primary decided alone, so the others get the primary's time.
+        is_awaiting_others = self._names[0] in self.empty
+        return self._sent.keys() - self._counted if is_awaiting_others else super().lacking
 
 
 class _NodeWrite(QuorumTally):
@@ -198,7 +237,7 @@ class _NodeWrite(QuorumTally):
             return {}
         self.unknown |= self._unanswered
         self._unanswered = True
-        write = WriteRecords(self._map.origin, [self._written], not self._map.strict, self.now_ms(), self._rests_on)
+        write = WriteRecords(self._map.origin, [self._written], self.is_cache, self.now_ms(), self._rests_on)
         return {self._name: (write,)}
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
@@ -233,3 +272,7 @@ class _ReplicaWrite(WriteTally):
     @property
     def settled(self) -> bool:
         return self.votes[0].won
+
+
+class _CacheReplicaWrite(_ReplicaWrite, CacheWrite):
+    """The same in a cache."""

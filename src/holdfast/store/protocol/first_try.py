@@ -15,8 +15,9 @@ from ..data.marker import SERVING, unpack
 from ..data.record import KEPT, Record, RecordKey
 from ..data.requests import Answers, NodeRequests, ReadRecords, RecordsReply, WriteRecords, WriteReply
 from ..transport.node_health import NodeHealth
+from .cache_rules import CacheWrite
 from .read_tally import ReadTally, replies_needed
-from .write_tallies import KeyedRecord, WriteTally
+from .write_tallies import WriteTally
 
 T = TypeVar("T", ReadTally, WriteTally)
 
@@ -108,20 +109,19 @@ class FirstRead(FirstTry[ReadTally]):
 
 
 class FirstWrite(FirstTry[WriteTally]):
-    def __init__(
-        self, map: StoreMap, health: NodeHealth, records: Sequence[KeyedRecord], now_ms: int, generation: int
-    ) -> None:
-        (names,) = map.sets(records[0][0].partition)
-        request = WriteRecords(map.origin, records, not map.strict, now_ms, generation)
+    """The write of one record."""
+
+    def __init__(self, map: StoreMap, health: NodeHealth, request: WriteRecords) -> None:
+        (names,) = map.sets(request.records[0][0].partition)
         super().__init__(map, health, dict.fromkeys(names, (request,)), map.write)
-        self._records = records
-        self._generation = generation
+        self._request = request
 
     def _accept(self, name: str, reply: Any) -> bool:
         return bool(reply == _STORED)
 
     def _new_tally(self) -> WriteTally:
-        tally = WriteTally(self._records, self._generation)
+        request = self._request
+        tally = (CacheWrite if request.is_cache else WriteTally)(request.records, request.generation)
         tally.begin(self.map)
         tally.take_over(self._health, self.requests)
         return tally

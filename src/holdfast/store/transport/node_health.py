@@ -71,10 +71,12 @@ class NodeVitals:
     alive_at: float = -math.inf  # when it last sent data that tells no response time
     is_slow: bool = False  # whether its latest request outlasted a try
     is_hinted: bool = False
+    connect_error: str = ""  # the latest one since it has answered
     detector: FailureDetector = field(default_factory=lambda: FailureDetector(PROBE_S))
     probed_at: float | None = None
     suspect_at: float = math.inf
     aside_until: float = -math.inf
+    empty_until: float = -math.inf
     avoid_until: float = -math.inf
     missed_at: float = -math.inf
 
@@ -174,6 +176,7 @@ class NodeHealth:
             vitals.failures = 0
             vitals.openings = 0
             vitals.is_hinted = False
+            vitals.connect_error = ""
             vitals.is_on_trial = False
             self._down.pop(name, None)
 
@@ -223,9 +226,16 @@ class NodeHealth:
     def timed_out(self, name: str) -> None:
         self._count_failure(name, FAILURES)
 
-    def failed(self, name: str) -> None:
+    def failed(self, name: str, connect_error: str = "") -> None:
         """Record that the connection to a server broke, or could not be opened."""
+        if connect_error and name in self._all:
+            self._all[name].connect_error = connect_error
         self._count_failure(name, 1)
+
+    def connect_error(self, name: str) -> str:
+        """Return why a server that is not well could not be connected to, or "" if that has not failed."""
+        vitals = self._all.get(name)
+        return "" if vitals is None else vitals.connect_error
 
     def _count_failure(self, name: str, tolerated: int) -> None:
         """Count a failure. A rest begins after ``tolerated`` failures in a row."""
@@ -265,10 +275,12 @@ class NodeHealth:
         if name in self.refusing:
             self.refusing -= {name}
 
-    def set_aside(self, name: str, for_s: float = FRESH_S) -> None:
-        """Have reads prefer other servers for a while."""
+    def set_aside(self, name: str, for_s: float = FRESH_S, *, is_empty: bool = False) -> None:
+        """Have reads prefer other servers for a while. One that ``is_empty`` comes after those that are only behind."""
         vitals = self._all.get(name)
         if vitals is not None:
+            if is_empty:
+                vitals.empty_until = self.now() + for_s
             vitals.aside_until = max(vitals.aside_until, self.now() + for_s)
             self._aside_until = max(self._aside_until, vitals.aside_until)
 
@@ -287,6 +299,11 @@ class NodeHealth:
         """Return whether the last request to a server succeeded."""
         vitals = self._all.get(name)
         return vitals is not None and not vitals.failures
+
+    def is_empty(self, name: str) -> bool:
+        """Return whether a read of a cache has lately found a server empty."""
+        vitals = self._all.get(name)
+        return vitals is not None and self.now() < vitals.empty_until
 
     def is_suspect(self, name: str) -> bool:
         """Return whether reads should avoid a server, because it does not answer or may have missed writes."""
@@ -313,6 +330,12 @@ class NodeHealth:
         self._compared_ms[name] = compared_ms = compared_ms - self.ahead_ms.get(name, 0)
         return max(self._compared_ms.values()) - compared_ms > GRACE_MS // 2
 
+    def away_until_ms(self, name: str, compared_ms: int) -> int:
+        """Return when a node that `lags` can have come back at the earliest, or 0 if it does not lag."""
+        # Another node was compared after that time, without this one.
+        until_ms = compared_ms - self.ahead_ms.get(name, 0) + GRACE_MS // 2
+        return until_ms if max(self._compared_ms.values(), default=0) > until_ms else 0
+
     def missed_s(self, name: str) -> float:
         """Return how many seconds ago a server last missed or refused a write (infinity for never)."""
         vitals = self._all.get(name)
@@ -329,17 +352,17 @@ class NodeHealth:
         if self.all_well:
             return names
         away = self._left_out()
-        return sorted(names, key=lambda name: (name in away, self.is_suspect(name)))
+        return sorted(names, key=lambda name: (name in away, self.is_suspect(name), self.is_empty(name)))
 
     def quickest(self, names: Sequence[str]) -> Sequence[str]:
         """Like `order`, but shuffled so that faster servers tend to be first."""
         away = self._left_out()
         since = self.now() - FRESH_S
 
-        def rank(name: str) -> tuple[bool, bool, float]:
+        def rank(name: str) -> tuple[bool, bool, bool, float]:
             vitals = self._all.get(name)
             usual_s = self.usual_s(name) if vitals is not None and vitals.answered_at > since else LEAST_HEDGE_S
-            return name in away, self.is_suspect(name), usual_s * (0.5 + self._random())
+            return name in away, self.is_suspect(name), self.is_empty(name), usual_s * (0.5 + self._random())
 
         return sorted(names, key=rank)
 

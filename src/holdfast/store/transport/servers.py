@@ -93,7 +93,7 @@ class NodeServers(NodeGroup[str]):
         self.identities[node] = identity
 
     def connect_failed(self, node: str, error: HoldfastError) -> None:
-        self.health.failed(node)
+        self.health.failed(node, connect_error=str(error))
 
     def connection_lost(self, node: str, generation: int, error: HoldfastError, unanswered: Sequence[Any]) -> None:
         """Note a broken connection, and any write that it left ``unanswered``.

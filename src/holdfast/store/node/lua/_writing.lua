@@ -17,7 +17,9 @@ end
 -- Store a record. Only in a cache can its key expire. `sent_ms` is the sender's time as text, or nil or '0' if unknown.
 local function write_record(prefix, key, record, is_cache, sent_ms)
   local call, min, max = redis.call, math.min, math.max
-  local _, flags, _, counter_us, writer, expires_ms = struct.unpack(RecordLayout.FIXED, record)
+  local _, flags, token, counter_us, writer, expires_ms = struct.unpack(RecordLayout.FIXED, record)
+  -- A cache on one server has tokens, which only a purge may forget.
+  is_cache = is_cache and token == 0
   local has_value = bit.band(flags, RecordLayout.DELETED) == 0
   if has_value and expires_ms == RecordLayout.NEVER then
     call('SET', key, record)

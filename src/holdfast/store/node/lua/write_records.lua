@@ -1,6 +1,6 @@
 -- Writes records by the rule of `record.accept`: unless the node has later ones, or a fence excludes them.
 -- The reply has the node's state, a text with the outcome of each record, and the highest stamp of each record that was
--- not kept. The fast path replies with the state alone. The client leaves out the vote of a node whose state is empty.
+-- not kept. The fast path replies with the state alone. In a strict store, an empty node has no vote.
 
 --#include _prefix.lua
 local prefix = prefix_of(NodeCall.MARKER_KEY)
@@ -74,7 +74,20 @@ local function accept(key, head, new)
   return NodeReply.KEPT, with_fence(new, fence)
 end
 
+-- Admit a cache's write to a node that has not joined the store since it started. It counts as empty.
+local function admit_unjoined()
+  local former = parse_marker(read_marker(prefix) or '')
+  if former and tonumber(former.epoch) > tonumber(NodeCall.EPOCH) then
+    return nil, {NodeReply.REFUSED, NodeReply.CLIENT_OUTDATED, former.epoch}
+  end
+  return {state = NodeText.EMPTY}
+end
+
 local marker, refusal = admit(prefix, NodeCall.STORE, NodeCall.EPOCH, run_id)
+if refusal and is_cache then
+  local _, why = unpack(refusal)
+  if why == NodeReply.UNKNOWN_NODE then marker, refusal = admit_unjoined() end
+end
 if refusal then return refusal end
 if not is_cache then
   if record_count == 0 then

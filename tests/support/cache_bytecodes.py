@@ -1,0 +1,40 @@
+"""Counts the bytecodes of a healthy cache's calls: ``python -m tests.support.cache_bytecodes URL URL``.
+
+It prints JSON. It uses only public names, so with ``PYTHONPATH`` it also measures an earlier release.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import sys
+import uuid
+
+import holdfast
+from tests.support.bytecodes import TRIES, counting
+
+
+def least(call):
+    totals = []
+    for _ in range(TRIES):
+        with counting() as counts:
+            call()
+        totals.append(counts.total())
+    return min(totals)
+
+
+def count(urls):
+    with holdfast.ShardedStore.cache(urls, name=uuid.uuid4().hex, within_s=60, keep=False) as cache:
+        if len(urls) == 1:
+            cache.cas("founded", b"", version=None)  # a new server is not healthy before this returns
+        return {"set": least(lambda: cache.set("k", b"v", ttl_s=60)), "get": least(lambda: cache.get("k"))}
+
+
+def main(urls):
+    gc.disable()
+    found = {"one server": count(urls[:1]), "two servers": count(urls)}
+    print(json.dumps({f"{call}, {size}": total for size, counts in found.items() for call, total in counts.items()}))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
