@@ -74,11 +74,17 @@ lookup_get_table(PyObject *self, void *closure)
     return (PyObject *)table_now(self);
 }
 
+/* Recognize a Table by its tp_dealloc. No other type has that function, and Table cannot be subclassed. */
+static int
+is_table(PyObject *value)
+{
+    return PyType_GetSlot(Py_TYPE(value), Py_tp_dealloc) == (void *)table_dealloc;
+}
+
 static int
 lookup_set_table(PyObject *self, PyObject *value, void *closure)
 {
-    /* Recognize a Table by its tp_dealloc. No other type has that function, and Table cannot be subclassed. */
-    if (value == NULL || PyType_GetSlot(Py_TYPE(value), Py_tp_dealloc) != (void *)table_dealloc) {
+    if (value == NULL || !is_table(value)) {
         PyErr_SetString(PyExc_TypeError, "_table is a Table");
         return -1;
     }
@@ -211,12 +217,33 @@ lookup_get_node(PyObject *self, PyObject *const *args, Py_ssize_t nargs, PyObjec
     return name;
 }
 
-/* Look up the slot of each key, and store the results in `slots`. Return a new reference to the Table that was used. On
- * success, the caller must free `slots->slot`. */
+/* Return a new reference to a table whose lookups skip the nodes in `exclude`, which may be NULL. */
 static Table *
-lookup_slots(PyObject *self, PyObject *keys, Slots *slots)
+table_but(PyObject *self, PyObject *exclude)
 {
-    Table *table = table_now(self);
+    int excludes = exclude ? PyObject_IsTrue(exclude) : 0;
+    if (excludes <= 0) {
+        return excludes < 0 ? NULL : table_now(self);
+    }
+    PyObject *table = PyObject_CallMethod(self, "_table_but", "(O)", exclude);
+    if (table != NULL && !is_table(table)) {
+        PyErr_SetString(PyExc_TypeError, "_table_but returns a Table");
+        Py_CLEAR(table);
+    }
+    return (Table *)table;
+}
+
+/* Parse the arguments of locate or locate_slots by `format`, and store the slot of each key in `slots`. Return a new
+ * reference to the Table that was used. On success, the caller must free `slots->slot`. */
+static Table *
+lookup_slots(PyObject *self, PyObject *args, PyObject *kwargs, const char *format, Slots *slots)
+{
+    static char *words[] = {"", "exclude", NULL};
+    PyObject *keys, *exclude = NULL;
+    if (!PyArg_ParseTupleAndKeywords(args, kwargs, format, words, &keys, &exclude)) {
+        return NULL;
+    }
+    Table *table = table_but(self, exclude);
     if (table == NULL) {
         return NULL;
     }
@@ -235,10 +262,10 @@ lookup_slots(PyObject *self, PyObject *keys, Slots *slots)
 }
 
 static PyObject *
-lookup_locate(PyObject *self, PyObject *keys)
+lookup_locate(PyObject *self, PyObject *args, PyObject *kwargs)
 {
     Slots slots = {0};
-    Table *table = lookup_slots(self, keys, &slots);
+    Table *table = lookup_slots(self, args, kwargs, "O|$O:locate", &slots);
     if (table == NULL) {
         return NULL;
     }
@@ -255,10 +282,10 @@ lookup_locate(PyObject *self, PyObject *keys)
 }
 
 static PyObject *
-lookup_locate_slots(PyObject *self, PyObject *keys)
+lookup_locate_slots(PyObject *self, PyObject *args, PyObject *kwargs)
 {
     Slots slots = {0};
-    Table *table = lookup_slots(self, keys, &slots);
+    Table *table = lookup_slots(self, args, kwargs, "O|$O:locate_slots", &slots);
     if (table == NULL) {
         return NULL;
     }
@@ -275,12 +302,13 @@ static PyMethodDef lookup_methods[] = {
      PyDoc_STR("get_node($self, /, key, *, exclude=())\n--\n\n"
                "Return the node that ``key`` lives on. If it is in ``exclude``, return the next node in the key's "
                "order.")},
-    {"locate", lookup_locate, METH_O,
-     PyDoc_STR("locate($self, keys, /)\n--\n\n"
+    {"locate", (PyCFunction)(void (*)(void))lookup_locate, METH_VARARGS | METH_KEYWORDS,
+     PyDoc_STR("locate($self, keys, /, *, exclude=())\n--\n\n"
                "Return the node of each key. All keys see the same state of the placement.\n\n"
-               "``keys`` may also be a buffer of integers, such as a numpy array.")},
-    {"locate_slots", lookup_locate_slots, METH_O,
-     PyDoc_STR("locate_slots($self, keys, /)\n--\n\n"
+               "``keys`` may also be a buffer of integers, such as a numpy array. ``exclude`` names nodes to skip, "
+               "as in `get_node`.")},
+    {"locate_slots", (PyCFunction)(void (*)(void))lookup_locate_slots, METH_VARARGS | METH_KEYWORDS,
+     PyDoc_STR("locate_slots($self, keys, /, *, exclude=())\n--\n\n"
                "Return the slot of each key's node, as a buffer of unsigned 32-bit numbers. `slots` has the names of "
                "the nodes.\n\nnumpy can use the buffer without copying it.")},
     {NULL},
@@ -451,7 +479,13 @@ static PyType_Spec native_spec = {
 static PyMemberDef table_members[] = {
     {"finder", T_OBJECT_EX, offsetof(Table, finder), READONLY},
     {"names", T_OBJECT_EX, offsetof(Table, names), READONLY},
+    {"hasher", T_OBJECT_EX, offsetof(Table, hasher), READONLY},
     {"state", T_OBJECT_EX, offsetof(Table, state), READONLY},
+    {NULL},
+};
+
+static PyGetSetDef table_getset[] = {
+    {"is_native", table_is_native, NULL, PyDoc_STR("Whether a detour around excluded nodes can run in C.")},
     {NULL},
 };
 
@@ -466,6 +500,7 @@ static PyType_Slot table_slots[] = {
     {Py_tp_dealloc, table_dealloc},
     {Py_tp_traverse, table_traverse},
     {Py_tp_members, table_members},
+    {Py_tp_getset, table_getset},
     {Py_tp_methods, table_methods},
     {0},
 };

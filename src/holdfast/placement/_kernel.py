@@ -140,12 +140,16 @@ def _warn_once() -> None:
 class Table:
     """All that a lookup needs: ``finder`` turns a key's hash into a slot, and ``names[slot]`` is its node."""
 
-    __slots__ = ("finder", "hash", "names", "state")
+    __slots__ = ("finder", "hash", "hasher", "names", "state")
+
+    is_native = False
+    """Whether a detour around excluded nodes can run in C."""
 
     def __init__(self, finder: Finder | None, names: tuple[str | None, ...], hasher: Hasher | None, state: Any) -> None:
         _warn_once()
         self.finder = finder
         self.names = names
+        self.hasher = hasher
         # The nodes' weights and zones.
         self.state = state
         self.hash: Callable[[Key], int] = hash_key if hasher is None else lambda key: hasher(key_bytes(key))
@@ -168,19 +172,21 @@ class Lookup:
         assert name is not None
         return name
 
-    def locate(self, keys: Iterable[Key]) -> list[str]:
+    def locate(self, keys: Iterable[Key], *, exclude: Iterable[str] = ()) -> list[str]:
         """Return the node to which each key belongs.
 
         All keys are looked up in the same set of nodes, even if another thread adds or removes nodes meanwhile.
-        ``keys`` may also be a buffer of integers, such as a numpy array.
+        ``keys`` may also be a buffer of integers, such as a numpy array. ``exclude`` names nodes to skip, as in
+        `get_node`.
         """
-        table = self._table
+        table = self._table_but(exclude) if exclude else self._table
         names = table.names
         return [names[slot] for slot in self._slots(table, keys)]  # type: ignore[misc]
 
-    def locate_slots(self, keys: Iterable[Key]) -> memoryview:
+    def locate_slots(self, keys: Iterable[Key], *, exclude: Iterable[str] = ()) -> memoryview:
         """Return the slot of each key's node, as unsigned 32-bit integers that numpy can use without copying."""
-        return memoryview(array("I", self._slots(self._table, keys)))
+        table = self._table_but(exclude) if exclude else self._table
+        return memoryview(array("I", self._slots(table, keys)))
 
     def _slots(self, table: Table, keys: Iterable[Key]) -> Iterator[int]:
         if isinstance(keys, str | bytes):
@@ -193,6 +199,10 @@ class Lookup:
 
     def _first_but(self, key: Key, exclude: Iterable[str]) -> str:
         """Return the node that ``key`` is assigned to when the nodes in ``exclude`` are skipped."""
+        raise NotImplementedError
+
+    def _table_but(self, exclude: Iterable[str]) -> Table:
+        """Return a table that gives each key the node that `_first_but` gives it."""
         raise NotImplementedError
 
     def _refuse_empty(self) -> Exception:

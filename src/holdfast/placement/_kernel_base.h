@@ -49,11 +49,38 @@ free_object(PyObject *op)
     Py_DECREF(type);
 }
 
-/* The base type of all finders, which are immutable. `find` is NULL if the finder is written in Python. */
+#define NO_SLOT UINT32_MAX /* an invalid slot, which means that a finder has found none */
+
+/* The slots that a search passes over. */
+typedef struct {
+    uint32_t count;             /* the number of slots */
+    const uint32_t *is_passed;  /* by slot */
+    const uint32_t *zone_of;    /* by slot; NULL if zones do not matter */
+    const uint32_t *zone_turns; /* by zone: how many of its nodes have had their turn */
+    uint32_t round;             /* a zone that has had more turns than this is passed over too */
+} Skip;
+
+static inline int
+is_skipped(const Skip *skip, uint32_t slot)
+{
+    if (skip == NULL) {
+        return 0;
+    }
+    if (slot >= skip->count || skip->is_passed[slot]) {
+        return 1;
+    }
+    return skip->zone_of != NULL && skip->zone_turns[skip->zone_of[slot]] > skip->round;
+}
+
+/* The base type of all finders, which are immutable. `find` is NULL if the finder is written in Python.
+ *
+ * `find_but` returns the first slot in a key's order that is not skipped, or NO_SLOT. It is NULL if the algorithm has
+ * no order of its own, and finds only a key's first slot. */
 typedef struct Finder {
     PyObject_HEAD
     uint32_t (*find)(const struct Finder *self, uint64_t place);
     void (*find_many)(const struct Finder *self, const uint64_t *places, uint32_t *slots, size_t count);
+    uint32_t (*find_but)(const struct Finder *self, uint64_t place, const Skip *skip);
 } Finder;
 
 /* The Python method find(key_hash) of every finder in C. */

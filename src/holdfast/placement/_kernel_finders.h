@@ -10,6 +10,7 @@
 
 #include "_kernel_base.h"
 #include "_kernel_ring.h"
+#include "_kernel_table.h"
 
 #define GOLDEN UINT64_C(0x9E3779B97F4A7C15)
 
@@ -21,6 +22,9 @@ typedef struct {
     uint32_t *narrow, *more;
     uint32_t count;
     Ring *ring;
+    Finder *first, *scores; /* NULL except in a detour */
+    uint32_t *widths;
+    uint32_t rounds;
 } Native;
 
 /* Return the next bucket that a key jumps to in jump consistent hashing. `value` is the state of the key's random
@@ -66,20 +70,27 @@ insert_slot(Inserted *inserted, size_t count, uint32_t slot, uint32_t index)
     return count + 1;
 }
 
-/* Return the first slot in the key's ranking that has a node. `jump.walk` in Python explains the ranking. */
+/* Return whether a slot has a node that is not skipped. Plain jump hashing has no `narrow`, and no empty slots. */
+static inline int
+is_open(const Native *native, uint32_t slot, const Skip *skip)
+{
+    return (native->narrow == NULL || native->narrow[slot]) && !is_skipped(skip, slot);
+}
+
+/* Return the first open slot in the key's ranking. `jump.walk` in Python explains the ranking. */
 static uint32_t
-occupied_find(const Finder *self, uint64_t place)
+occupied_find_but(const Finder *self, uint64_t place, const Skip *skip)
 {
     const Native *native = (const Native *)self;
     uint32_t found = jump_find(self, place), slots = native->count, begin = 0, end = slots < 4 ? slots : 4;
-    if (native->narrow[found]) {
+    if (is_open(native, found, skip)) {
         return found;
     }
     Inserted *inserted = NULL;
     uint32_t *order = NULL;
     size_t count = 0, room = 0;
-    found = UINT32_MAX; /* an invalid slot, returned if no slot has a node or memory runs out */
-    while (found == UINT32_MAX && begin < slots) {
+    found = NO_SLOT; /* returned if no slot is open or memory runs out */
+    while (found == NO_SLOT && begin < slots) {
         for (uint32_t index = begin; index < end; index++) {
             uint64_t value = index ? mixed(place + index * GOLDEN) : place;
             for (uint64_t bucket = 0; bucket < slots - index; bucket = jump_on(bucket, &value)) {
@@ -105,8 +116,8 @@ occupied_find(const Finder *self, uint64_t place)
             order[at] = inserted[i].slot;
             size = size < end ? size + 1 : end;
         }
-        for (; begin < end && found == UINT32_MAX; begin++) {
-            found = native->narrow[order[begin]] ? order[begin] : UINT32_MAX;
+        for (; begin < end && found == NO_SLOT; begin++) {
+            found = is_open(native, order[begin], skip) ? order[begin] : NO_SLOT;
         }
         begin = end;
         end = end < slots / 2 ? 2 * end : slots;
@@ -115,6 +126,13 @@ done:
     free(inserted);
     free(order);
     return found;
+}
+
+static uint32_t
+occupied_find(const Finder *self, uint64_t place)
+{
+    uint32_t found = jump_find(self, place);
+    return ((const Native *)self)->narrow[found] ? found : occupied_find_but(self, place, NULL);
 }
 
 /* Look up a key by Maglev hashing. `narrow` is the lookup table, in which each entry is the slot of a node. */
@@ -126,15 +144,19 @@ entries_find(const Finder *self, uint64_t place)
 }
 
 /* Look up a key with `count` probes, by the rules in `multiprobe.py`. */
-static uint32_t
-nearest_find(const Finder *self, uint64_t place)
+static inline uint32_t
+nearest_find_but(const Finder *self, uint64_t place, const Skip *skip)
 {
     const Ring *ring = ((const Native *)self)->ring;
     uint64_t nearest = UINT64_MAX;
     size_t found = SIZE_MAX;
     for (uint32_t i = 0; i < ((const Native *)self)->count; i++) {
         uint64_t probe = mixed(place + i * GOLDEN);
-        size_t index = ring_position(ring, probe), at = index < (size_t)ring->count ? index : 0;
+        size_t index = skip ? ring_position_but(ring, probe, skip) : ring_position(ring, probe);
+        if (skip && index == SIZE_MAX) {
+            return NO_SLOT;
+        }
+        size_t at = index < (size_t)ring->count ? index : 0;
         uint64_t distance = ring->points[at] - probe; /* wraps around at 2**64, as the ring does */
         if (distance < nearest || found == SIZE_MAX) {
             nearest = distance;
@@ -144,21 +166,38 @@ nearest_find(const Finder *self, uint64_t place)
     return ring->owners[found];
 }
 
+static uint32_t
+nearest_find(const Finder *self, uint64_t place)
+{
+    return nearest_find_but(self, place, NULL);
+}
+
 /* -- rendezvous hashing. `wide` has the nodes' seeds and `narrow` their slots, both sorted by node name. */
 
 /* Look up a key when all weights are equal: the node with the highest hash of key and seed wins. */
-static uint32_t
-highest_find(const Finder *self, uint64_t place)
+static inline uint32_t
+highest_find_but(const Finder *self, uint64_t place, const Skip *skip)
 {
     const Native *native = (const Native *)self;
     uint64_t best = 0;
     uint32_t found = 0;
-    for (uint32_t i = 0; i < native->count; i++) {
-        uint64_t number = mixed(place ^ native->wide[i]);
+    while (is_skipped(skip, native->narrow[found])) {
+        if (++found == native->count) {
+            return NO_SLOT;
+        }
+    }
+    for (uint32_t i = found; i < native->count; i++) {
+        uint64_t number = is_skipped(skip, native->narrow[i]) ? 0 : mixed(place ^ native->wide[i]);
         found = number > best ? i : found;
         best = number > best ? number : best;
     }
     return native->narrow[found];
+}
+
+static uint32_t
+highest_find(const Finder *self, uint64_t place)
+{
+    return highest_find_but(self, place, NULL);
 }
 
 /* Return -log2(value / 2**64) in units of 2**-47, exactly like `scores.minus_log2` in Python. `table` is the table of
@@ -183,14 +222,17 @@ minus_log2(const uint64_t *table, uint64_t value)
 }
 
 /* Look up a key when the weights in `real` differ: the node with the lowest weighted score wins. */
-static uint32_t
-lightest_find(const Finder *self, uint64_t place)
+static inline uint32_t
+lightest_find_but(const Finder *self, uint64_t place, const Skip *skip)
 {
     const Native *native = (const Native *)self;
     double best = 0;
     uint64_t highest = 0;
     uint32_t found = UINT32_MAX;
     for (uint32_t i = 0; i < native->count; i++) {
+        if (is_skipped(skip, native->narrow[i])) {
+            continue;
+        }
         uint64_t number = mixed(place ^ native->wide[i]);
         double score = minus_log2(native->wide + native->count, number) / native->real[i];
         if (found == UINT32_MAX || score < best || (score == best && number > highest)) {
@@ -199,7 +241,13 @@ lightest_find(const Finder *self, uint64_t place)
             found = i;
         }
     }
-    return native->narrow[found];
+    return found == UINT32_MAX ? NO_SLOT : native->narrow[found];
+}
+
+static uint32_t
+lightest_find(const Finder *self, uint64_t place)
+{
+    return lightest_find_but(self, place, NULL);
 }
 
 /* Look up a key by AnchorHash. `narrow` and `more` are the arrays A and K of the paper cited in anchor.py. */
@@ -221,6 +269,71 @@ anchor_find(const Finder *self, uint64_t place)
     return bucket;
 }
 
+/* -- a detour: the lookup of the finder `first`, around excluded nodes. It must agree with
+ * `PlacementView._preference` in Python.
+ *
+ * `narrow[slot]` is 1 if the node is excluded. If the nodes have zones, `more[slot]` is the number of the node's zone,
+ * and `widths` has the number of nodes in each of the `rounds` that `zones.py` describes. */
+
+/* Return the first slot in a key's order that is not skipped. The slots that `first` does not rank come last, in the
+ * order of their rendezvous scores. */
+static uint32_t
+detour_next(const Native *detour, uint64_t place, const Skip *skip)
+{
+    const Finder *first = detour->first;
+    uint32_t slot = first->find_but ? first->find_but(first, place, skip) : first->find(first, place);
+    return is_skipped(skip, slot) ? detour->scores->find_but(detour->scores, place, skip) : slot;
+}
+
+/* Go through a key's nodes in rounds, one node of each zone in a round, and return the first that is not excluded. */
+static uint32_t
+detour_over_zones(const Native *detour, uint64_t place)
+{
+    /* This may run without the GIL, in several threads at once, so each key has its own memory from calloc. */
+    uint32_t *is_passed = calloc(detour->count, 2 * sizeof *is_passed);
+    if (is_passed == NULL) {
+        return NO_SLOT;
+    }
+    uint32_t *zone_turns = is_passed + detour->count;
+    Skip skip = {.count = detour->count, .is_passed = is_passed, .zone_of = detour->more, .zone_turns = zone_turns};
+    uint32_t found = NO_SLOT;
+    for (; skip.round < detour->rounds; skip.round++) {
+        for (uint32_t turn = 0; turn < detour->widths[skip.round]; turn++) {
+            uint32_t slot = detour_next(detour, place, &skip);
+            if (slot == NO_SLOT || !detour->narrow[slot]) {
+                found = slot;
+                goto done;
+            }
+            is_passed[slot] = 1;
+            zone_turns[detour->more[slot]]++;
+        }
+    }
+done:
+    free(is_passed);
+    return found;
+}
+
+static void
+detour_find_many(const Finder *self, const uint64_t *places, uint32_t *slots, size_t count)
+{
+    const Native *detour = (const Native *)self;
+    const Skip excluded = {.count = detour->count, .is_passed = detour->narrow};
+    detour->first->find_many(detour->first, places, slots, count);
+    for (size_t i = 0; i < count; i++) {
+        if (is_skipped(&excluded, slots[i])) {
+            slots[i] = detour->more ? detour_over_zones(detour, places[i]) : detour_next(detour, places[i], &excluded);
+        }
+    }
+}
+
+static uint32_t
+detour_find(const Finder *self, uint64_t place)
+{
+    uint32_t slot;
+    detour_find_many(self, &place, &slot, 1);
+    return slot;
+}
+
 /* -- making a finder */
 
 static void
@@ -239,7 +352,10 @@ native_dealloc(PyObject *op)
     PyMem_Free(native->real);
     PyMem_Free(native->narrow);
     PyMem_Free(native->more);
+    PyMem_Free(native->widths);
     Py_XDECREF((PyObject *)native->ring);
+    Py_XDECREF((PyObject *)native->first);
+    Py_XDECREF((PyObject *)native->scores);
     free_object(op);
 }
 
@@ -285,6 +401,7 @@ native_jump(Native *native, PyObject *args)
     }
     native->count = slots;
     native->base.find = jump_find;
+    native->base.find_but = occupied_find_but;
     return 0;
 }
 
@@ -297,6 +414,7 @@ native_occupied(Native *native, PyObject *args)
     }
     native->narrow = narrow_copy(slots, &native->count, 2);
     native->base.find = occupied_find;
+    native->base.find_but = occupied_find_but;
     return native->narrow ? 0 : -1;
 }
 
@@ -327,6 +445,7 @@ native_nearest(Native *native, PyObject *args, PyTypeObject *ring_type)
     native->ring = (Ring *)Py_NewRef(ring);
     native->count = probes;
     native->base.find = nearest_find;
+    native->base.find_but = nearest_find_but;
     return 0;
 }
 
@@ -360,6 +479,7 @@ native_best(Native *native, PyObject *args)
         native->wide[i] = i < seeds.count ? number_at(&seeds, i) : number_at(&logs, i - seeds.count);
     }
     native->base.find = given_weights == Py_None ? highest_find : lightest_find;
+    native->base.find_but = given_weights == Py_None ? highest_find_but : lightest_find_but;
     if (given_weights != Py_None) {
         weights = PySequence_Tuple(given_weights);
         if (weights == NULL || PyTuple_Size(weights) != seeds.count) {
@@ -397,6 +517,38 @@ native_anchor(Native *native, PyObject *args)
     return native->more ? 0 : -1;
 }
 
+/* native("detour", table, scores, is_excluded, zone_of, widths): set up a detour for the finder of `table`. `scores` is
+ * the result of native("best"). `zone_of` and `widths` are None if no node has a zone. */
+static int
+native_detour(Native *native, PyObject *args, const Module *module)
+{
+    Table *table;
+    Finder *scores;
+    PyObject *is_excluded, *zone_of, *widths;
+    if (!PyArg_ParseTuple(
+            args, "O!O!OOO:detour", module->table, &table, module->native, &scores, &is_excluded, &zone_of, &widths)) {
+        return -1;
+    }
+    if (table->native == NULL || scores->find_but == NULL) {
+        PyErr_SetString(PyExc_ValueError, "a detour needs a finder in C, and scores that order all slots");
+        return -1;
+    }
+    native->first = (Finder *)Py_NewRef((PyObject *)table->native);
+    native->scores = (Finder *)Py_NewRef((PyObject *)scores);
+    native->base.find = detour_find;
+    native->base.find_many = detour_find_many;
+    native->narrow = narrow_copy(is_excluded, &native->count, 2);
+    if (native->narrow == NULL) {
+        return -1;
+    }
+    if (zone_of == Py_None) {
+        return 0;
+    }
+    native->more = narrow_copy(zone_of, &native->count, native->count);
+    native->widths = native->more ? narrow_copy(widths, &native->rounds, UINT32_MAX) : NULL;
+    return native->widths ? 0 : -1;
+}
+
 /* native(kind, *state): return a C finder for the algorithm `kind`, with `state` as its data. Return None if this
  * machine does not compute doubles in exactly IEEE double precision. Its results could then differ from those of other
  * machines. */
@@ -432,6 +584,9 @@ kernel_native(PyObject *self, PyObject *args)
         }
         else if (PyUnicode_CompareWithASCIIString(kind, "anchor") == 0) {
             failed = native_anchor(native, state);
+        }
+        else if (PyUnicode_CompareWithASCIIString(kind, "detour") == 0) {
+            failed = native_detour(native, state, module);
         }
         else {
             PyErr_Format(PyExc_ValueError, "there is no finder %R in C", kind);

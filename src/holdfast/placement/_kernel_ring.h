@@ -56,6 +56,29 @@ ring_find(const Finder *self, uint64_t place)
     return ring->owners[ring_position(ring, place)];
 }
 
+/* Return the index of the first point at or after `place` whose owner is not skipped, or SIZE_MAX if there is none.
+ * The search wraps around at the end of the ring. */
+static inline size_t
+ring_position_but(const Ring *ring, uint64_t place, const Skip *skip)
+{
+    size_t at = ring_position(ring, place);
+    for (Py_ssize_t left = ring->count; left > 0; left--, at++) {
+        at = at < (size_t)ring->count ? at : 0;
+        if (!is_skipped(skip, ring->owners[at])) {
+            return at;
+        }
+    }
+    return SIZE_MAX;
+}
+
+static uint32_t
+ring_find_but(const Finder *self, uint64_t place, const Skip *skip)
+{
+    const Ring *ring = (const Ring *)self;
+    size_t at = ring_position_but(ring, place, skip);
+    return at == SIZE_MAX ? NO_SLOT : ring->owners[at];
+}
+
 /* Look up many hashes. A large ring does not fit in the CPU cache, so prefetch the data for a group of hashes before
  * searching for any of them. */
 static void
@@ -115,6 +138,7 @@ ring_alloc(PyTypeObject *type, Py_ssize_t count, uint64_t **points, uint32_t **o
     }
     ring->base.find = ring_find;
     ring->base.find_many = ring_find_many;
+    ring->base.find_but = ring_find_but;
     ring->count = count;
     ring->shift = 64 - bits;
     ring->guide = PyMem_Malloc((((size_t)1 << bits) + 1) * sizeof *ring->guide);

@@ -3,6 +3,8 @@
 #ifndef HOLDFAST_KERNEL_TABLE_H
 #define HOLDFAST_KERNEL_TABLE_H
 
+#include <float.h>
+
 #include "_kernel_base.h"
 #include "_kernel_hash.h"
 
@@ -226,6 +228,12 @@ name_at(const Table *table, uint32_t slot)
         return Py_NewRef(table->name[slot]);
     }
     return PyErr_Format(PyExc_IndexError, "the finder gave slot %u, where no node is", (unsigned)slot);
+}
+
+static PyObject *
+table_is_native(PyObject *self, void *closure)
+{
+    return PyBool_FromLong(((Table *)self)->native != NULL && FLT_EVAL_METHOD == 0); /* see kernel_native */
 }
 
 static PyObject *

@@ -14,7 +14,7 @@ from types import MappingProxyType
 from typing import Any, ClassVar, NamedTuple, cast
 
 from ..errors import Misuse, Unsupported, shown
-from ._kernel import Lookup, Table, xxh64
+from ._kernel import Lookup, Table, native, xxh64
 from .data import VERSION, checked_exclude, node_data
 from .hashing import Key, is_whole, key_bytes
 from .node import Node
@@ -38,6 +38,20 @@ class ChangedArc(NamedTuple):
     new: tuple[str, ...]
 
 
+class Detour(NamedTuple):
+    """A table whose finder, in C, skips the ``excluded`` nodes."""
+
+    excluded: frozenset[str]
+    table: Table
+
+
+class _SlotIsHash:
+    """The finder for a table whose hash function returns a key's slot."""
+
+    def find(self, key_hash: int) -> int:
+        return key_hash
+
+
 @dataclass(slots=True)
 class PlacementState:
     """The nodes of a placement, and their zones."""
@@ -49,6 +63,8 @@ class PlacementState:
     """None until the small zones are first needed."""
     scores: Scores | None = None
     """The rendezvous scores that order a key's replicas. None until they are first needed."""
+    detour: Detour | None = None
+    """The latest detour. It takes a pass over all nodes to make one, and an outage lasts for many batches."""
 
 
 class PlacementView(Lookup):
@@ -102,10 +118,7 @@ class PlacementView(Lookup):
         if not state.nodes:
             raise self._refuse_empty()
         if not left:
-            raise Misuse(
-                "cannot look up which node stores the key, because every node is excluded: remove at least one node "
-                "from exclude="
-            )
+            raise _refuse_all_excluded()
         if not 1 <= n <= left:
             without = " that are not excluded" if excluded else ""
             raise Misuse(
@@ -157,11 +170,7 @@ class PlacementView(Lookup):
         for slot in first:
             seen.add(slot)
             yield slot
-        state: PlacementState = table.state
-        if state.scores is None:
-            # Another thread may compute the scores at the same time, but gets equal ones.
-            state.scores = Scores(table.names, state.nodes)
-        for slot in state.scores.walk(key_hash):
+        for slot in _scores_of(table).walk(key_hash):
             if slot not in seen:
                 yield slot
 
@@ -206,6 +215,35 @@ class PlacementView(Lookup):
 
     def _first_but(self, key: Key, exclude: Iterable[str]) -> str:
         return self.get_nodes(key, 1, exclude=exclude)[0]
+
+    def _table_but(self, exclude: Iterable[str]) -> Table:
+        table = self._table
+        state: PlacementState = table.state
+        excluded = frozenset(name for name in checked_exclude(exclude) if name in state.nodes)
+        if not excluded:
+            return table
+        if len(excluded) == len(state.nodes):
+            raise _refuse_all_excluded()
+        if not table.is_native:
+            return self._detour_in_python(table, excluded)
+        # Another thread may replace the detour, so it is read only once.
+        detour = state.detour
+        if detour is None or detour.excluded != excluded:
+            detour = state.detour = Detour(excluded, _detour_in_c(table, excluded))
+        return detour.table
+
+    def _detour_in_python(self, table: Table, excluded: frozenset[str]) -> Table:
+        assert table.finder is not None
+        find = table.finder.find
+
+        # This takes the place of the hash function, because pymemcache's order of nodes needs the whole key.
+        def slot_of(key: bytes) -> int:
+            slot = find(table.hash(key))
+            if table.names[slot] not in excluded:
+                return slot
+            return table.names.index(next(self._preference(table, key, excluded)))
+
+        return Table(_SlotIsHash(), table.names, slot_of, None)
 
     def _refuse_empty(self) -> Misuse:
         return Misuse("there are no nodes: call add_node first")
@@ -292,3 +330,28 @@ class PlacementView(Lookup):
 
     def _history_data(self, table: Table) -> dict[str, Any]:
         return {"slots": list(table.names)} if self.ordered else {}
+
+
+def _scores_of(table: Table) -> Scores:
+    state: PlacementState = table.state
+    if state.scores is None:
+        # Another thread may compute the scores at the same time, but gets equal ones.
+        state.scores = Scores(table.names, state.nodes)
+    return state.scores
+
+
+def _detour_in_c(table: Table, excluded: frozenset[str]) -> Table:
+    zones: Zones | None = table.state.zones
+    is_excluded = [name in excluded for name in table.names]
+    zone_of = None if zones is None else zones.numbers(table.names)
+    widths = None if zones is None else zones.widths()
+    finder = native("detour", table, _scores_of(table).native(), is_excluded, zone_of, widths)
+    # The state keeps this table. A reference back would keep a replaced ring in memory until the next collection.
+    return Table(finder, table.names, table.hasher, None)
+
+
+def _refuse_all_excluded() -> Misuse:
+    return Misuse(
+        "cannot look up which node stores the key, because every node is excluded: remove at least one node "
+        "from exclude="
+    )

@@ -44,6 +44,15 @@ class Zones:
             small.add(zone)
         return {name: node for name, node in nodes.items() if self.of_node[name] in small}
 
+    def numbers(self, names: tuple[str | None, ...]) -> list[int]:
+        """Return a number for the zone of each node in ``names``, counted from 0. An empty slot gets 0."""
+        number_of = {zone: number for number, zone in enumerate(self.sizes)}
+        return [0 if name is None else number_of[self.of_node[name]] for name in names]
+
+    def widths(self) -> list[int]:
+        """Return the number of nodes in each round."""
+        return list(_widths(self.by_size))
+
     def spread(self, order: Iterator[str], small: Zones, small_spread: Iterator[str]) -> Iterator[str]:
         """Yield all nodes of ``order`` in rounds.
 
