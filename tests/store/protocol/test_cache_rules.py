@@ -289,3 +289,12 @@ def test_a_plain_write_with_a_short_lifetime_keeps_the_token_of_its_key(nodes):
     put(program, 5)
     nodes.run(program.registers.set(WriteItem(b"k", b"v", nodes.now_ms() + 1), program.now() + 2))
     assert nodes.boxes["a"].until_ms("records", b"%04x:k" % program.map.partition(b"k")) == 0
+
+
+def test_a_read_of_many_keys_finds_what_only_an_empty_twin_has(nodes):
+    program = Program(nodes, "abc")
+    lose(nodes, "restart", "abc")
+    program.write(b"v")
+    program.read()
+    nodes.lose_memory("a")
+    assert program.read() == {b"v"}

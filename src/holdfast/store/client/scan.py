@@ -26,8 +26,8 @@ from ..data.floor import NodeFloor, merged, missed_purge
 from ..data.record import Record, RecordKey, WriteStamp, newest_of
 from ..data.requests import FetchNewMap, NodeRequests, Operation, ReadRecords, RecordsReply, ScanRecords, ScanReply
 from ..maintenance.sending import NoAnswer, checked, send_all
-from ..protocol.background import StoreClient
-from ..protocol.cache_rules import doubted_before_ms, has_new_id, unproven_before_ms, without_doubtful
+from ..protocol.background import WITHIN_S, StoreClient
+from ..protocol.cache_rules import SCAN_WAIT_S, doubted_before_ms, has_new_id, unproven_before_ms, without_doubtful
 
 PAGE = 500
 """About how many keys one request reads. Redis needs about a millisecond for them."""
@@ -50,6 +50,7 @@ class KeyScan:
         self._copied = copied
         self._map = context.map
         self._failed: dict[str, Exception] = {}
+        self._late: set[str] = set()  # the nodes of a cache that have been silent for `SCAN_WAIT_S`
         # The nodes still to scan, each with the partitions to list from it.
         self._reads: list[tuple[str, set[int]]] = []
         self._cursor = 0
@@ -110,7 +111,8 @@ class KeyScan:
         able.sort(key=lambda name: not health.is_current(name))
         chosen: defaultdict[str, set[int]] = defaultdict(set)
         for partition in partitions:
-            names = [name for name in able if name in map.sets(partition)[0]][:needed]
+            owners = [name for name in able if name in map.sets(partition)[0]]
+            names = ([name for name in owners if name not in self._late] or owners)[:needed]
             if len(names) < (needed if map.strict else 1):
                 why = "; ".join(str(error) for error in self._failed.values())
                 raise Unavailable(
@@ -135,7 +137,10 @@ class KeyScan:
 
     def _fail(self, error: NodeFailed) -> frozenset[int]:
         """Give up a node. Plan its partitions anew, and return them."""
-        self._failed[error.node] = error
+        if isinstance(error, _NodeLate):
+            self._late.add(error.node)
+        else:
+            self._failed[error.node] = error
         read = frozenset(partition for name, planned in self._reads if name == error.node for partition in planned)
         return self._again(read)
 
@@ -152,7 +157,7 @@ class KeyScan:
 
     def _read(self, name: str) -> Operation[ScanReply]:
         read_marker = ReadRecords((), is_cache=self._map.is_cache)
-        answers = yield from ask({name: (ScanRecords(self._cursor, PAGE, prefix=self._prefix), read_marker)})
+        answers = yield from self._ask({name: (ScanRecords(self._cursor, PAGE, prefix=self._prefix), read_marker)})
         page, reply = self._replies(name, answers[name])
         epoch = self._check_node(name, reply)
         if epoch > self._context.map.epoch:
@@ -169,7 +174,7 @@ class KeyScan:
             if keys:
                 asked[name] += keys
         reads = {name: (ReadRecords(keys, heads=True, is_cache=self._map.is_cache),) for name, keys in asked.items()}
-        answers = yield from ask(reads)
+        answers = yield from self._ask(reads)
         later: dict[RecordKey, list[Record]] = {}
         for name, keys in asked.items():
             (reply,) = self._replies(name, answers[name])
@@ -177,6 +182,15 @@ class KeyScan:
             for key, head in zip(keys, reply.records, strict=True):
                 later.setdefault(key, []).append(self._trusted(name, key, head))
         return later
+
+    def _ask(self, requests: NodeRequests) -> Operation[dict[str, Any]]:
+        if self._map.strict or self._late.intersection(requests):
+            return (yield from ask(requests))
+        answers = yield from ask(requests, SCAN_WAIT_S)
+        for name, answer in answers.items():
+            if isinstance(answer, NoAnswer):
+                raise _NodeLate(name, str(answer))
+        return answers
 
     def _trusted(self, name: str, key: RecordKey, head: Record) -> Record:
         """Return the header that a read of the key would get from this node."""
@@ -212,17 +226,17 @@ class KeyScan:
         return marker.epoch
 
 
-def ask(requests: NodeRequests) -> Operation[dict[str, Any]]:
+def ask(requests: NodeRequests, within_s: float = WITHIN_S) -> Operation[dict[str, Any]]:
     """Send reads to several nodes. One that fails without a timeout is retried once: its connection may have been
     closed.
     """
-    answers = yield from send_all(requests)
+    answers = yield from send_all(requests, within_s)
     broken = {
         name: requests[name]
         for name, answer in answers.items()
         if isinstance(answer, Exception) and not isinstance(answer, NoAnswer)
     }
-    answers.update((yield from send_all(broken)))
+    answers.update((yield from send_all(broken, within_s)))
     return answers
 
 
@@ -232,3 +246,7 @@ class NodeFailed(Unavailable):
     def __init__(self, node: str, why: str) -> None:
         super().__init__(why)
         self.node = node
+
+
+class _NodeLate(NodeFailed):
+    """Raised if a node of a cache has been silent for `SCAN_WAIT_S`."""

@@ -94,7 +94,7 @@ class StoreClientState:
             max_ejected=options.max_ejected,
             most_try_s=options.try_s,
         )
-        self.servers = NodeServers(map.name, self.health, asynchronous=asynchronous)
+        self.servers = NodeServers(map.name, self.health, asynchronous=asynchronous, is_cache=map.is_cache)
         self.servers.update(map.servers)
         self.time = NodeTime(wall, now)
         self.registers = RegisterProtocol(

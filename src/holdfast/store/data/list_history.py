@@ -23,6 +23,12 @@ LAYOUT = 1
 MOST_LISTS = 16
 """How many of the latest lists are remembered."""
 
+QUIET_S = 10.0
+"""After how long without a note of its use a list counts as gone. If it was not, the repair is done again."""
+
+LAST_WRITES_MS = int(QUIET_S * 1000 / 2)
+"""For how long the last client of a list may write after its last note."""
+
 UNKNOWN_LIST = json.dumps([1, [("?", 1.0, None)]])
 """Stands for the lists of a history that was lost. It has no real node, so it leaves all nodes unproven."""
 

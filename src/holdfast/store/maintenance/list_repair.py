@@ -16,12 +16,12 @@ from dataclasses import replace
 from functools import partial
 
 from ...errors import Unavailable
+from ..data.list_history import LAST_WRITES_MS
 from ..data.record import NONE, Record, RecordKey, WriteStamp
 from ..data.requests import DropRecords, Operation, ScanRecords, ScanReply
 from .access import StoreAccess
 from .bookmark import Bookmark, identities
 from .diagnosis import NEW_LIST, counts
-from .list_watch import LAST_WRITES_MS
 from .repair import PAGE, CopyJob, CopyPage, copy_page, read_heads, with_heads
 from .sending import send, send_each
 from .survey import NodeSurvey

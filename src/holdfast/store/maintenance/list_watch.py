@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from ...errors import Misuse, Unavailable
 from ..data import list_history
-from ..data.list_history import UNKNOWN_LIST, ListHistory, list_of, merged
+from ..data.list_history import LAST_WRITES_MS, QUIET_S, UNKNOWN_LIST, ListHistory, list_of, merged
 from ..data.map import static_id
 from ..data.marker import EMPTY, NEW, unpack
 from ..data.requests import JoinStore, KeepBookmark, NodeRequest, ProbeReply, ReadBookmark
@@ -22,12 +22,6 @@ HISTORY = "lists"
 
 EXCHANGE_S = 2.0
 """How often a client reads the history, and one client of each list notes in it that the list is in use."""
-
-QUIET_S = 10.0
-"""After how long without such a note a list counts as gone. If it was not, the repair is done again."""
-
-LAST_WRITES_MS = int(QUIET_S * 1000 / 2)
-"""For how long the last client of a list may write after its last note."""
 
 LOST_S = QUIET_S / 2
 """How long the history must be missing to count as lost. A running client would have written its copy again by then."""

@@ -38,7 +38,7 @@ def probe_all(
 ) -> Operation[tuple[dict[str, ProbeReply], dict[str, Exception]]]:
     """Probe these nodes, and return the replies and the errors. After a broken connection, ask again.
 
-    A probe that ``is_hurried`` waits only briefly for the rest, once half of the nodes have answered.
+    A probe that ``is_hurried`` waits only briefly for the rest, once a node has answered.
     """
     requests = {name: [ProbeNode(map.origin, settings, now_ms, name in with_spare)] for name in names}
     answers: dict[str, Any] = yield from send_all(requests, within_s, enough_s=MOST_CONNECT_S if is_hurried else None)

@@ -43,14 +43,14 @@ def send_all(
 ) -> Operation[dict[str, Any]]:
     """Send requests to several nodes. Return for each node a list of replies, or an error.
 
-    After ``enough_s``, the replies of half of the nodes are enough.
+    After ``enough_s``, one reply is enough.
     """
     if not requests:
         return {}
 
     def overtime(delay: Delay) -> NodeRequests | None:
-        replied = sum(not isinstance(answer, Exception) for answer in delay.answers.values())
-        return None if 2 * replied >= len(requests) or delay.waited_s >= within_s else {}
+        has_reply = not all(isinstance(answer, Exception) for answer in delay.answers.values())
+        return None if has_reply or delay.waited_s >= within_s else {}
 
     round = Round(requests, partial(all_answered, len(requests)), within_s)
     answers: Answers = yield round if enough_s is None else round._replace(within_s=enough_s, overtime=overtime)

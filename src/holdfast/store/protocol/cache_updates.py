@@ -16,10 +16,10 @@ from typing import Any
 
 from ...errors import OutcomeUnknown, Unavailable
 from ..data.map import StoreMap
-from ..data.record import ABSENT, COPY_WRITERS, KEPT, MOST, NONE, Record, RecordKey, WriteStamp, newest_of
+from ..data.record import COPY_WRITERS, KEPT, MOST, NONE, Record, RecordKey, WriteStamp, newest_of
 from ..data.requests import Answers, Delay, NodeRequests, Operation, WriteRecords, WriteReply
 from ..transport.node_health import NodeHealth
-from .cache_rules import CacheRead, CacheWrite
+from .cache_rules import CacheRead, CacheWrite, is_too_old_to_update, primaries_in_turn
 from .operation_run import OperationRun
 from .read_tally import QuorumTally, ReadTally
 from .update_queue import needed_s
@@ -59,16 +59,18 @@ def update(
         present = records[primary]
         newest = newest_of(records.values())
         is_behind = present.stamp != newest.stamp and newest.stamp >= present.fence
+        # A replica that did not answer may still have an old tombstone, whose counter this update has to exceed.
+        may_meet_tombstone = present.stamp == NONE and len(records) < run.context.map.replicas
+        is_too_old = is_too_old_to_update(run.context.map, key.partition, present.highest, run.context.wall_ms())
         if is_behind:
             # Another replica has a newer value, so the primary gets that value first. If its fence would refuse the
             # value, the update builds on the value and counts from the fence.
             yield from _write_to(run, primary, key, newest, refusals)
-        elif present.stamp == NONE and len(records) < run.context.map.replicas and not has_set_fence:
-            # A replica that did not answer may still have an old tombstone, whose counter this update has to exceed.
+        elif (may_meet_tombstone or is_too_old) and not has_set_fence:
             # Concurrent updates must all choose the same counter, so they take it from a fence on the primary.
             # With the highest writer, the fence excludes every write that has its own counter.
             fence = run.context.next_stamp(present.highest)._replace(writer=MOST)
-            yield from _write_to(run, primary, key, ABSENT._replace(fence=fence), refusals)
+            yield from _write_to(run, primary, key, present._replace(fence=fence), refusals)
             has_set_fence = True
             continue
         else:
@@ -110,17 +112,17 @@ def _read_copies(
     sets = context.map.sets(key.partition)
     names = list(dict.fromkeys(name for names in sets for name in names))
     run.check_reachable([key], 1)
-    failed: set[str] = set()  # a node that answers with errors counts as well, but must be passed over too
+    turns: list[str] = []
     while True:
         context.passed_over = frozenset(name for name in context.passed_over if not health.is_well(name))
-        skipped = context.passed_over.union(health.barred, failed)
-        able = [name for name in names if name not in skipped] or names
         if run.is_cache:
-            able.sort(key=refusing.__contains__)
-        # An unproven node may have a deleted value, which the update must not bring back.
-        proven = [name for name in able if name not in context.map.unproven.get(key.partition, ())]
-        asked = proven if able[0] in proven else able
-        tally = (_CachePrimaryRead if run.is_cache else _PrimaryRead)(key, asked)
+            usable = [name for name in names if name not in health.barred] or names
+            usable = sorted(usable, key=refusing.__contains__)
+            turns = turns[1:] or primaries_in_turn(health, usable, context.passed_over)
+            able = turns
+        else:
+            able = [name for name in names if name not in context.passed_over.union(health.barred)] or names
+        tally = (_CachePrimaryRead if run.is_cache else _PrimaryRead)(key, list(dict.fromkeys(able)))
         wait_s = run.left_s if len(able) == 1 else min(FIRST_WAIT_S, run.left_s / 2)
         reading = run.part(wait_s, most_tries=PRIMARY_TRIES if run.is_cache and len(able) > 1 else math.inf)
         yield from reading.settle(tally)
@@ -130,8 +132,6 @@ def _read_copies(
         if len(able) == 1 or run.left_s <= 0:
             raise run.failed(Unavailable, "no node could take the update", tally)
         context.passed_over |= {able[0]}
-        if run.is_cache:
-            failed.add(able[0])
 
 
 def _write_to(

@@ -55,8 +55,9 @@ class NodeServers(NodeGroup[str]):
     # Otherwise the first write or `get_many` would fail with NOSCRIPT, and have to be sent again.
     preloaded = (scripts.WRITE_RECORDS, scripts.READ_BOUNDED)
 
-    def __init__(self, name: str, health: NodeHealth, *, asynchronous: bool) -> None:
+    def __init__(self, name: str, health: NodeHealth, *, asynchronous: bool, is_cache: bool = False) -> None:
         self.name = name
+        self._is_cache = is_cache
         self.health = health
         self.generations: dict[str, int] = {}
         self.targets: dict[str, RedisTarget] = {}
@@ -102,7 +103,9 @@ class NodeServers(NodeGroup[str]):
         """
         if self.generations[node] == generation:
             self.generations[node] = generation + 1
-            self.health.failed(node)
+            # Otherwise the next write would skip a server that has long been back, and succeed on one node.
+            if unanswered or not self._is_cache:
+                self.health.failed(node)
         if any(getattr(request, "script", None) is scripts.WRITE_RECORDS for request in unanswered):
             self.health.missed_write(node)
 
