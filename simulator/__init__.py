@@ -8,6 +8,7 @@ Each run uses virtual time. Its settings and faults are generated from a random 
 * ``workloads`` say what clients do, ``backends`` are the engines, and ``protocols`` pairs them.
 * ``nemesis`` injects faults, and ``evictor`` evicts claims.
 * ``checks`` has the checks that need to see inside a run.
+* ``days`` holds the cache and the router to what a bare ring serves.
 * ``runner`` executes many runs, and ``reach`` measures which lines they ran.
 * ``shrink`` simplifies a failing run, ``beliefs`` finds where a client first was wrong, and ``story`` explains it.
 """
