@@ -231,7 +231,7 @@ def test_there_is_no_current_try_outside_send(fleet: Fleet) -> None:
 
 def test_all_tries_share_one_deadline(fleet: Fleet) -> None:
     fleet.open(timeout_s=5, tries=5)
-    fleet.hang(*FIVE)
+    fleet.errors = {node: ConnectionResetError() for node in FIVE}  # so many timeouts would suggest an overload
     left: list[float] = []
 
     def wait(_: str) -> None:

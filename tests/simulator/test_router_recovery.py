@@ -35,14 +35,16 @@ def test_routers_come_back_after_a_spike(seed: int, nodes: dict[str, Any]) -> No
 
 @pytest.mark.parametrize("callers", [WORKERS, WORKERS | {"hasty": 0.2}, {"hasty": 0.2}], ids=str)
 @pytest.mark.parametrize("seed", seeds(4, in_ci={1}))
-def test_many_routers_and_mixed_timeouts_come_back_after_a_spike(
-    seed: int, callers: dict[str, Any], request: pytest.FixtureRequest
-) -> None:
-    if (seed, callers) == (2, WORKERS):
-        reason = "each router retries until it has met the overload itself, so two calls fail up to 2 s too late"
-        request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
+def test_many_routers_and_mixed_timeouts_come_back_after_a_spike(seed: int, callers: dict[str, Any]) -> None:
     scene = Scene(seed, spike=2, **callers)
     bare = [call for call in run(scene, is_routed=False) if call.client != HASTY]
+    assert_comes_back(scene, max(call.began_at for call in bare if call.outcome != comes_back.SERVED))
+
+
+@pytest.mark.parametrize("seed", seeds(6, in_ci={3}))
+def test_hedges_do_not_keep_an_overload_going(seed: int) -> None:
+    scene = Scene(seed, routers=4, deadline_s=1, hedge_s=0.5, spike=2, lasts_s=30)
+    bare = run(scene, is_routed=False)
     assert_comes_back(scene, max(call.began_at for call in bare if call.outcome != comes_back.SERVED))
 
 
