@@ -79,7 +79,9 @@ class _Clock(selectors.SelectSelector):
         return []
 
 
-class _Loop(asyncio.SelectorEventLoop):
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """An event loop whose time begins at 0, and passes only while all tasks wait."""
+
     def __init__(self) -> None:
         self._virtual = _Clock()
         super().__init__(self._virtual)
@@ -180,7 +182,7 @@ def run(scene: Scene, *, is_routed: bool = True) -> list[Call]:
     async def main() -> list[Call]:
         return await _Run(scene).load(is_routed)
 
-    with asyncio.Runner(loop_factory=_Loop) as runner:
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(main())
 
 
