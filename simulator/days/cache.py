@@ -147,8 +147,9 @@ class _Run:
             self._disturbed_at = self._servers.now()
         if is_edit:
             if self._is_edit_unrepaired:
-                self._promises = Promises()  # the guide asks for a repair between two edits
+                self._promises.forget_all()  # the guide asks for a repair between two edits
             self._is_edit_unrepaired = True
+            self._promises.added(set(step.servers).difference(self._listed))
             self._listed = step.servers
             self._map = _first_map(self._open())
             self._promises.moved(self._nodes_of)
@@ -177,12 +178,16 @@ class _Run:
 
     def _call(self, cache: ShardedStore, verb: str) -> None:
         keys = self._keys_for(verb)
+        map_before = _present_map(cache)
         began = self._servers.now()
         error = self._try(cache, verb, keys)
         took_s = self._servers.now() - began
-        map = cache._running.map if cache._running else _first_map(cache)
+        map = _present_map(cache)
         partitions = range(map.partitions) if verb == "keys" else [map.partition(key) for key in keys]
         is_served, plain_s = self._scan_plainly(map) if verb == "keys" else self._call_plainly(map, partitions)
+        if verb != "keys" and any(map.sets(partition) != map_before.sets(partition) for partition in partitions):
+            # The end of an edit has changed the order during the call, which may have followed either one.
+            plain_s = max(plain_s, self._call_plainly(map_before, partitions)[1])
         if not is_served:
             return
         self.outcome.calls += 1
@@ -290,6 +295,10 @@ def _first_map(cache: ShardedStore) -> StoreMap:
     """Return the cache's list of servers. Unlike `ShardedStore.map`, this does not connect."""
     assert cache._map is not None
     return cache._map
+
+
+def _present_map(cache: ShardedStore) -> StoreMap:
+    return cache._running.map if cache._running else _first_map(cache)
 
 
 def _nodes(map: StoreMap, key: str) -> set[str]:

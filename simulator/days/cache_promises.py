@@ -3,7 +3,7 @@
 * **Read-back.** A write is *calm* if one list is in use, and nothing has happened for `CALM_S`. Every process reads a
   calm write, until the next event on the key's servers.
 * **Survival.** If both of the key's nodes took a calm write, it is still read after any events on one of them, and
-  after an edit that keeps the other one. This ends when all servers have lost data since the last repair.
+  after an edit that keeps the other one. This ends when no server is left that the last repair has filled.
 * **Repair.** Once all servers have been up for `REPAIR_S` beside a process with ``keep=True``, each write that a node
   has kept counts as a calm one on both nodes. So a deleted value does not return, even if that node fails next.
 
@@ -46,7 +46,7 @@ class Promises:
 
     def __init__(self) -> None:
         self._writes: dict[str, Write] = {}
-        self._emptied: set[str] = set()  # the servers that have lost data since the last repair
+        self._emptied: set[str] = set()  # the servers that were added or have lost data since the last repair
 
     def written(self, key: str, value: bytes | None, nodes: set[str], away: Collection[str], *, is_calm: bool) -> None:
         keepers = nodes.difference(away)
@@ -56,6 +56,9 @@ class Promises:
     def forget(self, key: str) -> None:
         """Promise nothing about a key, as after a write that has failed."""
         self._writes.pop(key, None)
+
+    def forget_all(self) -> None:
+        self._writes.clear()
 
     def due(self, key: str, nodes: set[str], away: Collection[str]) -> Write | None:
         """Return the write that a read from ``nodes`` must find, or None if nothing is promised."""
@@ -71,13 +74,16 @@ class Promises:
     def lost(self, servers: Collection[str], listed: Collection[str]) -> None:
         self._emptied.update(servers)
         if self._emptied.issuperset(listed):
-            self._writes = {}  # no node may be left to fill the others, and then the cache is founded anew
+            self.forget_all()  # no node may be left to fill the others, and then the cache is founded anew
         for write in self._writes.values():
             write.lose(servers)
 
     def evicted(self, servers: Collection[str], nodes_of: Callable[[str], set[str]]) -> None:
         """Note an eviction. It shows in no marker, and no repair undoes it, so one node's is enough for a miss."""
         self._writes = {key: write for key, write in self._writes.items() if nodes_of(key).isdisjoint(servers)}
+
+    def added(self, servers: Collection[str]) -> None:
+        self._emptied.update(servers)
 
     def moved(self, nodes_of: Callable[[str], set[str]]) -> None:
         for key, write in self._writes.items():

@@ -24,7 +24,7 @@ def test_no_day_is_red(first: int) -> None:
     assert sum(outcome.promised_reads for outcome in outcomes.values()) > 20 * SHARE
 
 
-@pytest.mark.parametrize("seed", [40, 107, 167, 196, 302, 503, 505, 585, 706, 771, 773, 973])
+@pytest.mark.parametrize("seed", [40, 107, 167, 196, 302, 503, 505, 585, 706, 771, 773, 973, 1576, 1799, 1835, 1956])
 def test_days_that_have_shown_a_fault_are_not_red(seed: int) -> None:
     assert not failures(draw(seed))
 

@@ -85,7 +85,12 @@ class NodeSurvey:
             with_spare=with_spare,
             is_hurried=self._is_opening_cache,
         )
+        store = access.map.store
         replies, silent = await access.execute(probes)
+        if access.map.store != store:
+            # A call has learned the cache's new ID meanwhile. By these older replies, its nodes would seem foreign.
+            await self.probe()
+            return
         self.silent = skipped | silent
         took_s = access.now() - asked_at
         replies = self._memory.with_policies(replies, asked_at, asked=settings)
