@@ -13,7 +13,7 @@ from simulator.days.cache import draw, failures, run
 from simulator.days.cache_drawing import QUIET, STOP, Step
 from simulator.days.real_servers import real_servers
 
-SHARE = 20
+SHARE = 10
 
 
 @pytest.mark.parametrize("first", range(1, 101, SHARE))
