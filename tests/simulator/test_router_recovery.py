@@ -84,6 +84,17 @@ def test_routers_come_back_if_a_node_breaks_in_a_spike(seed: int, refuses: bool)
     assert_comes_back(scene, TROUBLE_AT + SPIKE_S + scene.queue_s)
 
 
+@pytest.mark.parametrize("seed", [pytest.param(seed, marks=pytest.mark.slow) for seed in (1, 3, 4)])
+def test_many_routers_come_back_after_a_spike_in_which_a_node_dies(seed: int) -> None:
+    scene = Scene(seed, routers=100, spike=2, broken=1, refuses=True, lasts_s=60)
+    assert served_share(run(scene), since=45) == 1
+
+
+def test_the_keys_of_a_dead_node_do_not_bring_down_nodes_that_are_nearly_full() -> None:
+    scene = Scene(seed=1, routers=2, load=0.9, broken=1, refuses=True, lasts_s=35)
+    assert served_share(run(scene), since=20) >= 0.8 * served_share(run(scene, is_routed=False), since=20)
+
+
 def test_a_node_that_is_slow_but_in_time_stands_in_for_a_hung_one() -> None:
     scene = Scene(seed=0, nodes=2, load=0.2, broken=1, latency_s=(0, 0.7 * TRY_S))
     assert served_share(run(scene), since=10) == 1

@@ -29,7 +29,7 @@ class RouteEvent(NamedTuple):
         failed     a try failed, or a hedge answered first
         retried    the node gets a call that another has failed
         hedged     the node gets a call that another is slow to answer
-        throttled  a retry or a hedge had no budget, or only busy nodes
+        throttled  a retry or a hedge was withheld, for lack of budget or in an overload
         spilled    the node was skipped for its load
         avoided    the node gets only trials from now on
         restored   the node is no longer avoided
