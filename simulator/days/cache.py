@@ -11,6 +11,9 @@ server. A scan gives each server its three tries, and is served if any server an
 
 It is also red if a result breaks one of the `cache_promises`. The servers always have room.
 
+**``fail_fast`` waits for no hung node**, so it refuses calls until its next trial, a second at most. Such a day is red
+too, and its lines begin with "refused".
+
 **The cache has no third try.** If both nodes of a key are away, it raises an error even though the loop's third server
 is up. Such calls are counted as `Outcome.third_tries`, and always reported, but make no day red.
 """
@@ -18,6 +21,7 @@ is up. Such calls are counted as `Outcome.third_tries`, and always reported, but
 from __future__ import annotations
 
 import gc
+import math
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, closing
@@ -27,6 +31,7 @@ from typing import Protocol
 
 from holdfast import HoldfastError, ShardedStore
 from holdfast.store.data.map import StoreMap
+from holdfast.store.protocol.operation_run import TRIAL_EVERY_S
 
 from ..simulation import quiet
 from .cache_drawing import (
@@ -79,7 +84,7 @@ class Outcome:
     """What a day has shown."""
 
     failures: list[str] = field(default_factory=list[str])
-    """Each line begins with "failed", "slow" or "wrong"."""
+    """Each line begins with "failed", "refused", "slow" or "wrong"."""
     calls: int = 0
     """How many calls the plain way has served."""
     third_tries: int = 0
@@ -99,6 +104,8 @@ class _Run:
         self._map = _first_map(self._open())
         self._processes = [self._open() for _ in range(day.processes)]
         self._away: set[str] = set()
+        self._hung: set[str] = set()
+        self._hang_ended_at = -math.inf
         self._has_two_lists = False
         self._is_edit_unrepaired = False
         self._disturbed_at = -CALM_S + servers.now()
@@ -131,6 +138,11 @@ class _Run:
         if step.event in (QUIET, SAVE):
             return
         self._disturbed_at = self._servers.now()
+        if step.event == HANG:
+            self._hung.update(step.servers)
+        elif step.event != EVICT and self._hung.intersection(step.servers):
+            self._hung.difference_update(step.servers)
+            self._hang_ended_at = self._servers.now()
         if step.event in (STOP, HANG):
             self._away.update(step.servers)
             self._promises.interrupted(step.servers)
@@ -194,7 +206,9 @@ class _Run:
         if error and any(self._away.issuperset(map.sets(partition)[0]) for partition in partitions):
             self.outcome.third_tries += 1
         elif error:
-            self._fail("failed", f"{verb} raised {type(error).__name__}: {error}")
+            follows_hang = bool(self._hung) or began - self._hang_ended_at <= TRIAL_EVERY_S
+            is_refusal = self._day.fail_fast and follows_hang and "too few nodes answer;" in str(error)
+            self._fail("refused" if is_refusal else "failed", f"{verb} raised {type(error).__name__}: {error}")
         elif took_s > plain_s + FAR_LONGER_S:
             self._fail("slow", f"{verb} took {took_s:.2f} s, and the plain way {plain_s:.2f} s")
 

@@ -211,7 +211,7 @@ def _scaled(grace_ms: int) -> Drawn:
         (GRACE, grace_ms),
         ("lua.GRACE_MS", grace_ms),
         ("store.maintenance.diagnosis.REPAIR_MS", grace_ms // 6),
-        ("store.maintenance.maintainer.OVERDUE_S", grace_ms / 12_000),
+        ("store.maintenance.diagnosis.MOST_OVERDUE_MS", grace_ms // 12),
     )
 
 

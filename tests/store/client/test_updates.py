@@ -207,11 +207,6 @@ def test_a_fence_of_a_cache_holds_no_later_write_back() -> None:
 # -- failing fast
 
 
-def asking_s_of(options: dict[str, int]) -> float:
-    """Return how long a call may take on nodes that are given up. Only a cache asks them, since they may be back."""
-    return 0.01 if options is CACHE else 0.0
-
-
 @pytest.mark.parametrize("options", [CACHE, {}])
 def test_only_the_first_operation_waits_for_nodes_that_do_not_answer(options: dict[str, int]) -> None:
     nodes = Nodes("abcde", **options)
@@ -232,17 +227,15 @@ def test_only_the_first_operation_waits_for_nodes_that_do_not_answer(options: di
 
     assert took_s() >= 2.0
     assert 0 < took_s() <= 2 * TRIAL_S
-    asking_s = asking_s_of(options)
-    assert max(took_s() for _ in range(5)) <= asking_s
+    assert [took_s() for _ in range(5)] == [0.0] * 5
     assert others
     for key in others:
         assert client.run(client.registers.get(key, client.until())).value is None, "enough nodes have this key"
     nodes.now_s += TRIAL_EVERY_S
     assert 0 < took_s() <= 2 * TRIAL_S
-    assert took_s() <= asking_s
+    assert took_s() == 0.0
     nodes.down.clear()
-    if options is not CACHE:
-        nodes.now_s += TRIAL_EVERY_S
+    nodes.now_s += TRIAL_EVERY_S
     assert value_of(client) == b"1"
     assert value_of(client) == b"1"
 
@@ -293,4 +286,4 @@ def test_the_check_before_a_scan_fails_fast_if_any_key_cannot_be_read(options: d
         began = nodes.now_s
         with pytest.raises(Unavailable):
             client.run(client.registers.check_quorums(client.until()))
-    assert nodes.now_s - began <= asking_s_of(options)
+    assert nodes.now_s == began

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from holdfast.errors import Misuse, Unavailable, Unsupported
-from holdfast.store.data.marker import EMPTY, SERVING, STALE
+from holdfast.store.data.marker import SERVING, STALE
 from holdfast.store.data.record import GRACE_MS
 from holdfast.store.data.requests import KeepBookmark, ReadBookmark
 from holdfast.store.maintenance.list_watch import HISTORY
@@ -75,7 +75,8 @@ def test_an_empty_node_is_asked_last(nodes):
 
 @pytest.mark.parametrize("value", [b"new", b"x" * 1000, None])
 @pytest.mark.parametrize("evicts", [False, True])
-def test_what_an_empty_node_took_alone_outlasts_the_return_of_its_twin(nodes, value, evicts):
+@pytest.mark.parametrize("writer_ends", [False, True])
+def test_what_an_empty_node_took_alone_outlasts_the_return_of_its_twin(nodes, value, evicts, writer_ends):
     program = Program(nodes, "ab")
     program.write(b"old")
     nodes.lose_memory("a")
@@ -86,6 +87,8 @@ def test_what_an_empty_node_took_alone_outlasts_the_return_of_its_twin(nodes, va
         nodes.evicting = dict.fromkeys("ab", "allkeys-lru")
         nodes.full.update("ab")
         nodes.now_s += SETTINGS_S
+    if writer_ends:
+        program = Program(nodes, "ab")
     run(program, for_s=60)
     assert program.replicas() == {value}
 
@@ -267,7 +270,6 @@ def test_a_program_that_starts_just_after_the_restart_of_a_single_server_hides_n
     starting = Program(nodes, "a")
     starting.write(b"v")
     assert nodes.now_s - began < 1
-    assert nodes.state("a") == EMPTY
     run(starting, running)
     with pytest.raises(Unavailable):
         put(starting, 3)
@@ -298,3 +300,40 @@ def test_a_read_of_many_keys_finds_what_only_an_empty_twin_has(nodes):
     program.read()
     nodes.lose_memory("a")
     assert program.read() == {b"v"}
+
+
+def test_a_young_single_server_gets_no_marker_that_an_earlier_release_would_found_at_once(nodes):
+    nodes.lose_memory("a")
+    Program(nodes, "a").write(b"v")
+    assert nodes.marker("a") is None
+    assert Program(nodes, "ab").read() == {b"v"}
+
+
+@pytest.mark.parametrize("value", [b"new", None])
+@pytest.mark.parametrize("alone", "ab")
+@pytest.mark.parametrize("twin_returns_by", ["snapshot", "restart"])
+def test_what_a_node_took_before_it_joined_reaches_a_twin_that_returns_empty(nodes, value, alone, twin_returns_by):
+    program = Program(nodes, "ab")
+    program.write(b"old")
+    twin = "ab".replace(alone, "")
+    nodes.lose_memory(alone)
+    nodes.down.add(twin)
+    program.write(value)
+    lose(nodes, twin_returns_by, twin)
+    nodes.down.clear()
+    later = Program(nodes, "ab")
+    run(later)
+    assert later.replicas() == {value}
+
+
+def test_a_write_that_a_node_refuses_the_connection_for_leaves_a_hint(nodes):
+    Program(nodes, "ab").write(b"old")
+    nodes.down.add("a")
+    short_lived = Program(nodes, "ab")
+    short_lived.health.failed("a", connect_error="connection refused")
+    nodes.now_s += 1  # the node's rest is over, so the write tests it
+    short_lived.write(None)
+    nodes.down.clear()
+    later = Program(nodes, "ab")
+    run(later)
+    assert later.replicas() == {None}

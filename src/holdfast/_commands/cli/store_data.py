@@ -70,7 +70,8 @@ def _existing(map: StoreMap) -> StoreMap:
     mistyped name would look like an empty store.
     """
     status = StoreAdmin(None, map.name, map=map).status(passive=True)
-    if all(node.state == WITHOUT_MARKER for node in status.nodes):
+    has_history = status.map.as_cache
+    if not has_history and all(node.state == WITHOUT_MARKER for node in status.nodes):
         raise Misuse(
             f"these nodes do not know a store named {map.name!r}: check the store's name. If all nodes were "
             f"restarted, they may have lost their data; check their state with {map.command('status')}"

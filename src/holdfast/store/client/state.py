@@ -191,6 +191,12 @@ class StoreClientState:
 
     async def wait_for_founding(self) -> None:
         """Wait until a cache on a server that has just started can take a token. Raise `Misuse` if it never can."""
+        if self._maintainer.diagnosis.unfit_for_tokens:
+            # An operator may have changed the policy since. A maintainer of its own keeps this call out of races.
+            maintainer = StoreMaintainer(self)
+            await maintainer.begin()
+            await maintainer.found_when_due()
+            self._maintainer.diagnosis = maintainer.diagnosis
         until = self.now() + FOUNDING_WITHIN_S
         while self._maintainer.is_founding_due and self.now() < until:
             await self.sleep(FOUNDING_POLL_S)

@@ -80,7 +80,7 @@ def random_id(access: StoreAccess) -> str:
 def next_incarnation(access: StoreAccess, node: str, began_as: str, stale_since_ms: int | None = None) -> str:
     """Return a new incarnation for ``node``, which also shows whether the store is a cache.
 
-    That of a cache's `STALE` node has ``stale_since_ms``, by default the present.
+    The incarnation of a cache's `STALE` node includes ``stale_since_ms``, by default the present.
     """
     map = access.map
     incarnation = new_incarnation(node, began_as, random_id(access))

@@ -39,7 +39,6 @@ class ListRepair:
         self._effort = effort
         self._map = access.map
         self._other_use_ms = survey.lists.other_use_ms
-        self._is_history_lost = survey.lists.is_history_lost
         self._markers = {name: marker for name, marker in survey.reachable.items() if counts(marker)}
 
     async def run(self) -> None:
@@ -56,7 +55,7 @@ class ListRepair:
         writable = survey.writable
         sources = {partition: self._owners(partition) for partition in self._map.unproven}
         targets = {partition: [name for name in names if name in writable] for partition, names in sources.items()}
-        job = CopyJob(replace(self._map, unproven={}), sources, targets, self._access)
+        job = CopyJob(replace(self._map, unproven={}, is_history_lost=False), sources, targets, self._access)
         for name in job.scanned:
             await scan(f"copy {name}", partial(copy_page, job, name))
         await survey.lists.note_repair(self._markers, self._other_use_ms)
@@ -95,7 +94,7 @@ class ListRepair:
             return False
         is_after_change = own.stamp.counter / 1000 > self._other_use_ms + LAST_WRITES_MS
         copies = sum(head.stamp == own.stamp for head in owners.values())
-        if self._is_history_lost and copies == self._map.replicas:
+        if self._map.is_history_lost and copies == self._map.replicas:
             return True
         confirmed = [owners[owner].stamp for owner in self._map.proven(key.partition) if owner in owners]
         return own.value is None or is_after_change or own.stamp in confirmed

@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 from ...errors import Misuse, Unavailable
 from ..data import list_history
@@ -63,11 +64,6 @@ class ListWatch:
         exchanged_s = self._access.now_ms() / 1000 - (self._access.now() - self._exchanged_at)
         quiet_s = max(exchanged_s - self.other_use_ms / 1000, self._exchanged_at - self._other_seen_at)
         return self.is_latest and quiet_s > QUIET_S
-
-    @property
-    def is_history_lost(self) -> bool:
-        """Whether nodes are unproven only because the history was lost, and not because of a known edit."""
-        return self._history is not None and self._history.unrepaired_lists(list_of(self._access.map)) == [UNKNOWN_LIST]
 
     def unrepaired(self, names: Iterable[str]) -> list[str]:
         """Return those of these nodes that have had no repair since another list was in use."""
@@ -138,7 +134,8 @@ class ListWatch:
         """Return the histories of those ``stores`` that certainly are caches."""
         map = self._access.map
         now_ms = self._access.now_ms()
-        present = set(stores.values()) or {map.store}
+        # A single young server takes writes before it gets a marker, so then only its history has the ID.
+        present = set(stores.values()) or {history.store for history in stored.values()} or {map.store}
         own = self._history or ListHistory(now_ms, map.store, {}, {})
         known = [history for history in (*stored.values(), own) if history.store in present]
         # Earlier releases store no history. But an ID is a hash of the founding list, so it can confirm a candidate.
@@ -167,10 +164,16 @@ class ListWatch:
         repaired_ms = history.last_repair_ms and history.last_repair_ms + LAST_WRITES_MS
         # Only a program that has opened a cache stores a history, so an admin now knows that a single server is one.
         as_cache = map.as_cache or map.may_be_cache
-        present = map.store, map.unproven, map.was_edited, map.repaired_ms, map.as_cache
-        if (history.store, unproven, was_edited, repaired_ms, as_cache) != present:
-            edited = replace(map, unproven=unproven, was_edited=was_edited, edited_ms=other_use_ms)
-            self._access.use_map(replace(edited, store=history.store, repaired_ms=repaired_ms, as_cache=as_cache))
+        learned: dict[str, Any] = {
+            "store": history.store,
+            "unproven": unproven,
+            "was_edited": was_edited,
+            "repaired_ms": repaired_ms,
+            "is_history_lost": history.unrepaired_lists(list_of(map)) == [UNKNOWN_LIST],
+            "as_cache": as_cache,
+        }
+        if any(getattr(map, name) != value for name, value in learned.items()):
+            self._access.use_map(replace(map, edited_ms=other_use_ms, **learned))
 
     async def _unite(self, stores: Mapping[str, str], replies: dict[str, ProbeReply]) -> None:
         """Give this cache's ID to the nodes that got another one from a list with no server in common."""

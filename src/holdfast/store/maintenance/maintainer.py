@@ -38,6 +38,7 @@ from .diagnosis import (
     FOUND,
     JOIN,
     MISSED,
+    MOST_OVERDUE_MS,
     NEW_LIST,
     OVERDUE,
     PURGE,
@@ -69,9 +70,6 @@ MOST_DELAY_S = 2.0
 
 MOST_REST_S = 30.0
 """The longest pause between two attempts at work that does not help."""
-
-OVERDUE_S = REPAIR_MS / 2000
-"""The longest random delay before a routine repair. Usually one client does it, and the others then skip it."""
 
 FOUNDING_WITHIN_S = 2 * SETTLE_S
 """The longest wait for a founding."""
@@ -213,7 +211,7 @@ class StoreMaintainer(NodeSurvey):
             # The delay counts from when the repair became due, or programs with short lives would rarely reach its end.
             ages_ms = [self.diagnosis.ages[name] for name in self._helpers()]
             overdue_s = (max(ages_ms, default=REPAIR_MS) - REPAIR_MS) / 1000
-            return max(chance * MOST_DELAY_S, chance * OVERDUE_S - overdue_s)
+            return max(chance * MOST_DELAY_S, chance * MOST_OVERDUE_MS / 1000 - overdue_s)
         # Clients skip a node that has returned until their next probe, so an earlier copy would have to be repeated.
         # An empty node counts as claimed when it has just joined.
         return {FILL: CLAIMED_MS / 1000, REPAIR: PROBE_S}.get(need.what, 0.0) + chance * MOST_DELAY_S

@@ -15,7 +15,7 @@ from ..data.marker import BEHIND, EMPTY, RETURNED, SERVING, STALE, NodeMarker, u
 from ..data.requests import ChangeState, JoinStore, ProbeNode, ProbeReply
 from .access import StoreAccess, next_incarnation
 from .barrier import raise_floors
-from .diagnosis import diagnose
+from .diagnosis import diagnose, least_age_ms
 from .probing import probe
 from .sending import send, send_each
 
@@ -33,7 +33,10 @@ async def serve(access: StoreAccess, map: StoreMap, name: str, incarnation: str,
 
 async def serve_all(access: StoreAccess, map: StoreMap, markers: Mapping[str, NodeMarker]) -> None:
     """Let all nodes of a new store serve."""
-    changes = {name: ChangeState(map.origin, marker.incarnation, SERVING, age_ms=0) for name, marker in markers.items()}
+    age_ms = least_age_ms(map)
+    changes = {
+        name: ChangeState(map.origin, marker.incarnation, SERVING, age_ms=age_ms) for name, marker in markers.items()
+    }
     await access.execute(send_each(changes))
 
 

@@ -112,6 +112,8 @@ def _is_scanned(job: CopyJob, name: str, partition: int) -> bool:
         return False
     if job.map.is_outranked(name, partition):
         return False  # a key that only this node has may have been deleted
+    if job.map.is_history_lost:
+        return False  # the `ListRepair` would take a copy for a confirmation
     targets = job.targets[partition]
     # Among settled nodes, only a key that two of them have can need a copy. The scan of the earlier node finds it.
     return not (job.eviction and job.eviction.settled.issuperset(targets) and name == targets[-1])
