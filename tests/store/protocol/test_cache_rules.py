@@ -254,7 +254,7 @@ def test_a_cache_on_one_server_refuses_tokens_after_a_loss_until_it_is_accepted(
         put(running, 3)
     run(running, for_s=60)
     for program in (running, Program(nodes, "a")):
-        with pytest.raises(Unavailable):
+        with pytest.raises(Unavailable, match="--accept-loss"):
             put(program, 3)
         assert program.read() == {b"v"}
     drive(accept_loss(running))
