@@ -1,7 +1,7 @@
 -- Replace a job of APScheduler's RedisJobStore, or remove it if no new state is given.
 -- Returns 1, or 0 without a change if the job is no longer as it was read.
-local jobs, run_times = KEYS[1], KEYS[2]
-local id, old_state, new_state, next_run_time = ARGV[1], ARGV[2], ARGV[3], ARGV[4]
+local jobs, run_times = unpack(KEYS)
+local id, old_state, new_state, next_run_time = unpack(ARGV)
 
 if redis.call('HGET', jobs, id) ~= old_state then
   return 0
