@@ -116,8 +116,8 @@ PAGES: dict[Page, list[Names]] = {
     ],
     Page("barriers", "Barriers, latches and worker ids"): [both_apis("parties", "Barrier* Latch* WorkerId*")],
     Page("errors", "Errors"): [
-        top("errors", "HoldfastError AcquireTimeout RateLimited LeaseLost StaleToken Unavailable OutcomeUnknown"),
-        top("errors", "Unsupported Misuse"),
+        top("errors", "HoldfastError TransientError* AcquireTimeout RateLimited LeaseLost StaleToken Unavailable"),
+        top("errors", "OutcomeUnknown Unsupported Misuse"),
     ],
     Page("placement", "Placement"): [
         top("placement", "Placement* Node HashRing Rendezvous Jump Maglev MultiProbe Anchor Choose BoundedLoads"),
