@@ -64,6 +64,7 @@ PHRASES = {
     "an ``async with": "a ``with",
     r"\basync (?=def|with|for)": "",
     r"\bAsync(?=[A-Z])|\basync_(?=[a-z])": "",
+    "AbstractAsyncContextManager": "AbstractContextManager",
     r"\b__a(?=enter__|exit__)": "__",
     r"\baclose\b": "close",
     r"Awaitable\[([^][]*)\]": r"\1",

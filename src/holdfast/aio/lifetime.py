@@ -107,7 +107,7 @@ class AsyncClientBase(CommonClient):
         try:
             await self._close_here()
         finally:
-            with _shield():
+            with shield():
                 for other_loop, session in list(self._live.items()):
                     may_finish = self._spares_work and runtime_of(session).has_work()
                     if not may_finish:
@@ -221,7 +221,7 @@ async def _wait_until(condition: Callable[[], bool], timeout_s: float) -> None:
         await sleep(0.001)
 
 
-def _shield() -> contextlib.AbstractContextManager[object]:
+def shield() -> contextlib.AbstractContextManager[object]:
     """Return a context manager that keeps cancel scopes from cancelling the running task."""
     return anyio_shield() if _is_on_asyncio() else imported("trio").CancelScope(shield=True)
 
