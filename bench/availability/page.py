@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 
 from ..common import aims, pages
 from ..common.parts import Origin, Results
@@ -18,6 +18,7 @@ from .trial import Outcome
 
 AIM_FACTOR = 1.25
 AIM_MARGIN_S = 1.0
+"""The router and the cache should lose at most AIM_FACTOR times a bare ring's seconds, plus this margin."""
 
 
 def cell(downtime: Downtime) -> str:
@@ -27,6 +28,14 @@ def cell(downtime: Downtime) -> str:
     if downtime.before_s:
         text += f" ({downtime.before_s:.1f} before the fault)"
     return text
+
+
+def _harm_cell(harm: safety.Harm) -> str:
+    """Return second holders/stale writes. A service that stayed down could do no harm, so it gets no zeros."""
+    is_harmless = not (harm.second_holders or harm.stale_writes)
+    if is_harmless and not harm.downtime.is_back:
+        return "no service"
+    return f"{harm.second_holders}/{harm.stale_writes}"
 
 
 def _table(results: Results, downtime_of: Callable[[Outcome], Downtime]) -> str:
@@ -47,12 +56,16 @@ def _safety_table(results: Results, cell_of: Callable[[safety.Harm], str]) -> st
     return table(["contender", *columns], rows)
 
 
-def _hashing_table(results: Results) -> str:
-    titles = list(HASHING_CONTENDERS)
+def _range(trials: Sequence[Downtime]) -> str:
+    totals = [trial.total_s for trial in trials]
+    return f"{min(totals):.1f} to {max(totals):.1f}"
+
+
+def _hashing_table(results: Results, titles: Collection[str], cell_of: Callable[[Sequence[Downtime]], str]) -> str:
     rows = []
     for name, fault in HASHING_FAULTS.items():
         if trials := results.get(f"hashing-{name}"):
-            rows.append([fault.title, *(cell(median(trials[title])) if title in trials else "–" for title in titles)])
+            rows.append([fault.title, *(cell_of(trials[title]) if title in trials else "–" for title in titles)])
     return table(["fault", *titles], rows)
 
 
@@ -63,15 +76,9 @@ def _hashing_aims(results: Results) -> Iterator[aims.Aim]:
             if title in trials and bare_ring in trials:
                 limit_s = AIM_FACTOR * median(trials[bare_ring]).total_s + AIM_MARGIN_S
                 middle = median(trials[title])
-                totals = [trial.total_s for trial in trials[title]]
-                reached = f"{middle.total_s:.1f} s ({min(totals):.1f} to {max(totals):.1f})"
+                reached = f"{middle.total_s:.1f} s ({_range(trials[title])})"
                 holds = middle.is_back and middle.total_s <= limit_s
                 yield aims.Aim(f"{title}, {fault.title}", f"at most {limit_s:.1f} s", reached, holds)
-
-
-def _verdicts(results: Results) -> str:
-    rows = [aim.cells() for aim in _hashing_aims(results)]
-    return table(["contender and fault", "limit", "median (range)", "verdict"], rows, words=4)
 
 
 def section_of(part: str) -> str:
@@ -87,10 +94,11 @@ def _tables(results: Results) -> dict[str, str]:
         tables["locking"] = _table(results, lambda outcome: outcome.locking)
         tables["plain"] = _table(results, lambda outcome: outcome.plain)
     if "locks-safety" in sections:
-        tables["safety"] = _safety_table(results, lambda harm: f"{harm.second_holders}/{harm.stale_writes}")
+        tables["safety"] = _safety_table(results, _harm_cell)
         tables["safety-seconds"] = _safety_table(results, lambda harm: cell(harm.downtime))
     if "hashing" in sections:
-        tables["hashing"] = _hashing_table(results)
+        tables["hashing"] = _hashing_table(results, HASHING_CONTENDERS, lambda trials: cell(median(trials)))
+        tables["hashing-ranges"] = _hashing_table(results, BARE_RINGS.keys(), _range)
     return tables
 
 
@@ -103,6 +111,4 @@ def report(results: Results) -> str:
 def publish(results: Results, origin: Origin) -> None:
     """Write the sections that have results. The others keep their figures, and the line that dates them."""
     blocks: dict[str, object] = {**_tables(results), **{f"{section_of(part)}-run": origin for part in results}}
-    if "hashing" in blocks:
-        blocks["verdicts"] = _verdicts(results)
     pages.write("availability", blocks, owns=lambda place: place in blocks)

@@ -53,6 +53,14 @@ def test_the_median_is_judged_by_the_bare_ring_and_every_trial_must_come_back(
     assert f"| at most 6.0 s | {middle_s} s (1.0 to 20.0) | {verdict} |" in report
 
 
+def test_the_page_has_the_range_of_the_trials_but_no_verdict(measured: Path) -> None:
+    router = [Downtime(0, 0, 6, True), Downtime(0, 1, 19, True), Downtime(0, 1, 0, True)]
+    page.publish({"hashing-spike": {"HTTP: Router": router, "HTTP: bare ring": router[-1:]}}, Origin("command", "host"))
+    text = (measured / "availability.md").read_text()
+    assert "| a spike of 3 s | 1.0 to 20.0 | – |" in text
+    assert "falls short" not in text
+
+
 def test_a_server_that_joins_gets_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hashing, "TRY_S", 0)
 

@@ -59,13 +59,19 @@ def test_one_host_beyond_a_limit_fails_the_run(change: dict[str, object], miss: 
     assert f"| **falls short**: {miss} |" in verdicts.report(results)
 
 
+def test_the_page_shows_an_error_but_no_verdict() -> None:
+    outcome = AT_THE_LIMITS._replace(second_holders=1, pages=lost(9))
+    text = verdicts.figures({("sentinel", "planned"): {"host": outcome}})
+    assert text.endswith("| Sentinel: a planned failover | 1.0 | 3.0 / 9.0 | a second holder |\n")
+
+
 def test_the_two_benches_of_the_page_keep_each_others_tables(measured: Path) -> None:
     page.publish({"locks-deploy": {}}, Origin("the other bench", "machine"))
     publish({("sentinel", "planned"): {"host": AT_THE_LIMITS}})
     text = (measured / "availability.md").read_text()
     assert "Made by `the other bench`" in text
     assert "Made by `make rehearsal`" in text
-    assert "| Sentinel: a planned failover | holds | 1.0 | 3.0 / 5.0 |" in text
+    assert "| Sentinel: a planned failover | 1.0 | 3.0 / 5.0 | none |" in text
     page.publish({"locks-deploy": {}}, Origin("the other bench", "machine"))
     assert (measured / "availability.md").read_text() == text
 

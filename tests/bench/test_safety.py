@@ -94,6 +94,12 @@ def test_safety_is_published_without_touching_the_other_figures(measured: Path) 
     assert "| ZooKeeper: kazoo | 3/7 |" in after["safety"]
 
 
+@pytest.mark.parametrize(("stale_writes", "cell"), [(0, "no service"), (1, "0/1")])
+def test_a_service_that_stays_down_does_not_count_as_safe(stale_writes: int, cell: str) -> None:
+    harms = dict.fromkeys(BY_TITLE, safety.Harm(0, stale_writes, Downtime(0, 1, 25, is_back=False)))
+    assert f"| ZooKeeper: kazoo | {cell} |" in page.report({"locks-safety-forgets": harms})
+
+
 def test_a_part_is_published_with_its_whole_section_and_no_other() -> None:
     assert list(narrowed(["paused"]).parts) == [f"locks-safety-{name}" for name in safety.FAULTS]
     assert set(map(page.section_of, narrowed(["locks"]).parts)) == {"locks", "locks-safety"}

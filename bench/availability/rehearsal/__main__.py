@@ -1,6 +1,8 @@
 """Rehearse the guide's settings for production: ``python -m bench.availability.rehearsal``, or `make rehearsal`.
 
-A full run writes its table into docs/measured/availability.md. The exit code is 1 if a verdict falls short.
+A full run writes its table into docs/measured/availability.md. The exit code is 1 if a verdict falls short:
+if a host has one of that table's errors, if its pages lose over 5 s, or if a planned failover, a restart or a killed
+worker costs its orders over 2 s more than the server is away.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from .hosts import HOSTS
 def publish(results: verdicts.Results) -> None:
     libraries = parts.versions("redis", "kazoo", "gunicorn", "uvicorn", "uwsgi", "celery")
     origin = parts.Origin("make rehearsal", machine(), libraries)
-    blocks = {"rehearsal-run": origin, "rehearsal": verdicts.report(results)}
+    blocks = {"rehearsal-run": origin, "rehearsal": verdicts.figures(results)}
     pages.write("availability", blocks, owns=lambda place: place in PLACES)
 
 

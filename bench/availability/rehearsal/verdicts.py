@@ -1,4 +1,4 @@
-"""Judge the outcomes, and put them into a table."""
+"""Judge the outcomes, and put them into tables: one with verdicts to print, and one of figures for the manual."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ Results = Mapping[tuple[str, str], Mapping[str, Outcome]]
 """The outcomes by the names of engine and fault, and then by the host's title."""
 
 
-def misses(fault: Fault, outcome: Outcome) -> Iterator[str]:
-    """Yield a few words for each limit that the outcome breaks."""
+def _errors(fault: Fault, outcome: Outcome) -> Iterator[str]:
+    """Yield a few words for each thing that went wrong, apart from the seconds without service."""
     if outcome.second_holders:
         yield "a second holder"
     if outcome.is_load_behind:
@@ -27,12 +27,17 @@ def misses(fault: Fault, outcome: Outcome) -> Iterator[str]:
         yield "an unexpected error"
     if not (outcome.orders.is_back and outcome.pages.is_back):
         yield "not back"
+    if outcome.restarts and not fault.stops_the_leader:
+        yield "the program was stopped"
+
+
+def misses(fault: Fault, outcome: Outcome) -> Iterator[str]:
+    """Yield a few words for each error, and for each limit that the outcome breaks."""
+    yield from _errors(fault, outcome)
     if fault.is_routine and round(outcome.orders.total_s - outcome.away_s, 1) > ORDERS_BEYOND_ABSENCE_S:
         yield "orders"
     if round(outcome.pages.total_s, 1) > PAGES_S:
         yield "pages"
-    if outcome.restarts and not fault.stops_the_leader:
-        yield "the program was stopped"
 
 
 def all_hold(results: Results) -> bool:
@@ -43,10 +48,15 @@ def _misses_of_all(fault: Fault, outcomes: Mapping[str, Outcome]) -> list[str]:
     return sorted({miss for outcome in outcomes.values() for miss in misses(fault, outcome)})
 
 
-def _cell(title: str, fault: Fault, outcome: Outcome) -> str:
+def _seconds(title: str, outcome: Outcome) -> str:
     text = f"{outcome.orders.total_s:.1f}"
     if title != Lead.title:
         text += f" / {outcome.pages.total_s:.1f}"
+    return text
+
+
+def _cell(title: str, fault: Fault, outcome: Outcome) -> str:
+    text = _seconds(title, outcome)
     return f"**{text}**" if any(misses(fault, outcome)) else text
 
 
@@ -61,3 +71,17 @@ def report(results: Results) -> str:
         rows.append([f"{DEPLOYMENTS[engine].title}: {fault.title}", verdict, f"{away_s:.1f}", *cells])
     titles = next(iter(results.values()))
     return table(["fault", "verdict", "server away", *titles], rows, words=2)
+
+
+def figures(results: Results) -> str:
+    """Return the table for the manual, which has no verdicts."""
+    rows = []
+    for (engine, name), outcomes in results.items():
+        fault = FAULTS[name]
+        away_s = max(outcome.away_s for outcome in outcomes.values())
+        cells = [_seconds(title, outcome) for title, outcome in outcomes.items()]
+        errors = {error for outcome in outcomes.values() for error in _errors(fault, outcome)}
+        errors_cell = ", ".join(sorted(errors)) or "none"
+        rows.append([f"{DEPLOYMENTS[engine].title}: {fault.title}", f"{away_s:.1f}", *cells, errors_cell])
+    titles = next(iter(results.values()))
+    return table(["fault", "server away", *titles, "errors"], rows)
