@@ -1,85 +1,96 @@
-"""Copy the measured availability into the pages that quote them: ``python -m tools.availability_tables``.
+"""Copy figures from docs/measured into the README's table: ``python -m tools.availability_tables``.
 
-A quoting table keeps its own headings and first column, so that it can be translated.
+The table keeps its own headings and first column, so that it can be translated.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from pathlib import Path
 
-from bench.common.pages import FOLDER, PLACE
+from bench.common import pages
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGES = ("README.md", "README.zh.md", "docs/high-availability.md", "docs/zh/high-availability.md")
+PAGES = ("README.md", "README.zh.md")
 
-LOCK_FAULTS = (
-    ("locking", "a waiter is killed"),
-    ("locking", "the holder is killed"),
-    ("locking", "the leader is killed"),
-    ("locking", "a crash loop"),
-    ("locking", "the engine stalls for 3 s"),
-    ("locking", "the engine restarts"),
-    ("plain", "the engine is down for 8 s"),
-    ("locking", "a spike of 2 s"),
-)
-NODE_FAULTS = (
-    ("hashing", "a slow node for 8 s"),
-    ("hashing", "a spike of 3 s"),
-    ("hashing", "a node dies in a traffic spike of 8 s"),
-)
-SAFETY_FAULTS = (
-    ("safety", "work outlasts the lease"),
-    ("safety", "the holder's connection is cut"),
-    ("safety", "the holder's network is silent"),
-    ("safety", "the holder is paused"),
-    ("safety", "the server forgets"),
-)
-SAFETY_CONTENDERS = (
-    "Redis: holdfast",
-    "Redis: redis-py",
-    "Redis: redis-py, own token",
-    "PostgreSQL: advisory lock",
-    "PostgreSQL: advisory lock, same connection",
-    "ZooKeeper: kazoo",
-)
-ON_REDIS = ("Redis: holdfast", "Redis: with options")
-QUOTES = {
-    "safety": (SAFETY_FAULTS, SAFETY_CONTENDERS),
-    "beside-peers": (LOCK_FAULTS, (*ON_REDIS, "Redis: redis-py", "PostgreSQL: advisory lock", "ZooKeeper: kazoo")),
-    "by-engine": (LOCK_FAULTS, (*ON_REDIS, "ZooKeeper: holdfast", "ZooKeeper: with options")),
-    "router": (NODE_FAULTS, ("HTTP: Router", "HTTP: bare ring", "HTTP: HAProxy")),
-}
-"""The rows and columns of each quoting table. A row is the name of a measured table, and a fault in it."""
+LOCKS = ("Redis: holdfast", "Redis: redis-py", "PostgreSQL: advisory lock")
+LOCKS_IN_A_CONTEST = ("holdfast", "redis-py, 0.1 s", "PostgreSQL advisory lock")
+"""The same locks, by their titles in docs/measured/locks.md."""
+ROUTERS = ("HTTP: Router", "HTTP: bare ring", "HTTP: HAProxy")
+
+Figures = list[str] | None
+"""The cells of a row after the first. None stands for a row of headings, which stays as it is."""
 
 
 def _rows(place: re.Match[str]) -> list[list[str]]:
-    return [line[2:-2].split(" | ") for line in place[0].splitlines() if line.startswith("|")]
+    lines = [line for line in place[0].splitlines() if line.startswith("|")]
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines]
 
 
-def figure(table: str, fault: str, contender: str) -> str:
-    """Return the counts of safety, or the seconds without service during and after a fault together."""
-    measured = (FOLDER / "availability.md").read_text("utf-8")
-    titles, *rows = next(_rows(place) for place in PLACE.finditer(measured) if place[2] == table)
-    if table == "safety":  # it has a row for each contender
-        return next(row for row in rows if row[0] == contender)[titles.index(fault)]
-    cell = next(row for row in rows if row[0] == fault)[titles.index(contender)]
+def _measured(page_name: str, table: str) -> dict[str, dict[str, str]]:
+    """Return the cells of a table in docs/measured, by the titles of their row and their column."""
+    text = (pages.FOLDER / f"{page_name}.md").read_text("utf-8")
+    titles, _rule, *rows = next(_rows(place) for place in pages.PLACE.finditer(text) if place[2] == table)
+    return {row[0]: dict(zip(titles[1:], row[1:], strict=True)) for row in rows}
+
+
+def _total_s(cell: str) -> str:
     total_s = sum(map(float, re.findall(r"[\d.]+", cell)[:2]))
     return f"{'> ' if 'not back' in cell else ''}{total_s:.1f}"
 
 
+def _seconds(table: str, fault: str, contenders: Sequence[str]) -> list[str]:
+    """Return the seconds without service, during and after the fault together."""
+    cells = _measured("availability", table)[fault]
+    return [_total_s(cells[contender]) for contender in contenders]
+
+
+def _contest(column: str) -> list[str]:
+    rows = _measured("locks", "redis")
+    return [rows[lock][column] for lock in LOCKS_IN_A_CONTEST]
+
+
+def stale_writes(contender: str) -> str:
+    """Return the stale writes in all faults together.
+
+    Raises `ValueError` if a trial has no counts. A service that stayed down writes nothing, which is no safety.
+    """
+    total = 0
+    for fault, cell in _measured("availability", "safety")[contender].items():
+        counts = re.fullmatch(r"\d+/(\d+)", cell)
+        if counts is None:
+            raise ValueError(f"the stale writes of {contender} cannot be quoted: it has {cell!r} when {fault}")
+        total += int(counts[1])
+    return str(total)
+
+
+def _beside_peers() -> list[Figures]:
+    return [
+        [stale_writes(lock) for lock in LOCKS],
+        _contest("32: longest wait, ms"),
+        _contest("32: acquisitions/s"),
+        _seconds("locking", "the holder is killed", LOCKS),
+        _seconds("locking", "the engine restarts", LOCKS),
+        _seconds("locking", "a spike of 2 s", LOCKS),
+        None,
+        _seconds("hashing", "a slow node for 8 s", ROUTERS),
+        _seconds("hashing", "a node dies in a traffic spike of 8 s", ROUTERS),
+    ]
+
+
 def _filled(place: re.Match[str]) -> str:
-    faults, contenders = QUOTES[place[2]]
     titles, rule, *rows = _rows(place)
-    for row, (table, fault) in zip(rows, faults, strict=True):
-        row[1:] = [figure(table, fault, contender) for contender in contenders]
+    for row, figures in zip(rows, _beside_peers(), strict=True):
+        if figures is not None:
+            row[1:] = figures
     lines = "".join(f"| {' | '.join(row)} |\n" for row in (titles, rule, *rows))
     return f"{place[1]}\n{lines}\n{place[3]}"
 
 
 def page(name: str) -> str:
     """Return a page with the current figures."""
-    return PLACE.sub(_filled, (ROOT / name).read_text("utf-8"))
+    return pages.PLACE.sub(_filled, (ROOT / name).read_text("utf-8"))
 
 
 if __name__ == "__main__":

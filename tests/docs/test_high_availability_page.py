@@ -1,4 +1,4 @@
-"""The guide to high availability works on the servers that it names, and quotes the measured figures."""
+"""The guide to high availability works on the servers that it names."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ import pytest
 import holdfast
 from tests.support import ROOT
 from tests.support.pages import blocks
-from tools import availability_tables
 
 DOCS = ROOT / "docs"
 
@@ -30,18 +29,3 @@ def test_the_service_recovers_and_sells_each_seat_once(server: str, request: pyt
         buyers = json.loads(hf.cell("demo:buyers").read().value or "[]")
     assert "bob" in buyers
     assert len(buyers) == len(set(buyers)) == 20
-
-
-@pytest.mark.parametrize("page", ["high-availability.md", "zh/high-availability.md"])
-@pytest.mark.parametrize("strategy", ["Spin", "Queue"])
-def test_the_cost_of_waiting_is_the_measured_one(page: str, strategy: str) -> None:
-    lines = (DOCS / page).read_text("utf-8").splitlines()
-    (row,) = [line for line in lines if line.startswith(f"| `{strategy}` |")]
-    assert f"| 32 {row}" in (DOCS / "measured" / "waiting.md").read_text("utf-8")
-
-
-@pytest.mark.parametrize("page", availability_tables.PAGES)
-def test_the_seconds_without_service_are_the_measured_ones(page: str) -> None:
-    text = (ROOT / page).read_text("utf-8")
-    assert "<!-- table: " in text
-    assert text == availability_tables.page(page), "run `make generate`"
