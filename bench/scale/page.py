@@ -53,7 +53,7 @@ def shares(on_ring: Mapping[int, float], in_cluster: float) -> str:
     """Return the sentence with the busiest server's share. ``on_ring`` has it for each number of servers."""
     counts, percents = ", ".join(map(str, on_ring)), ", ".join(f"{share:.0%}" for share in on_ring.values())
     return (
-        f"With {counts} Redis servers, the busiest one did {percents} of the work; "
+        f"With {counts} Redis servers, the busiest one does {percents} of the work; "
         f"in a cluster of three, {in_cluster:.0%}.\n"
     )
 
