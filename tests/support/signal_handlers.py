@@ -27,6 +27,12 @@ IN_ONE_GO = (
     "agenda.leave_at = leave_at",
     "agenda.leave_until = leave_until",
     "agenda.under_way = None",
+    "if self.phase in steps and validity.deadline == NEVER_S and self.footprint.first_sent is not None:",
+    "self.token = token",
+    "validity.deadline = deadline",
+    "validity.admitted_at = now",
+    "self.agenda.renew_at = sent + ttl_s * renew_share",
+    "self.agenda.check_at = NEVER_S",
 )
 """Lines that follow a check without a call in between. Python runs handlers after calls, so none can come there."""
 
