@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from ..core.hand_over import HandOverRequest
     from ..core.leadership_record import LeadershipRecord
     from ..core.once import PeriodRun, Periods, periods
+    from ..core.once.arguments import BEFORE_OUTLINE, BEFORE_WHOLE
     from ..core.partitions.assigner import reassign
     from ..core.partitions.assignment import Assignment
     from ..core.partitions.membership import MemberInfo, member_turnstile, partition_turnstile
@@ -53,6 +54,7 @@ else:
         "core.hand_over": "HandOverRequest",
         "core.leadership_record": "LeadershipRecord",
         "core.once": "PeriodRun Periods periods",
+        "core.once.arguments": "BEFORE_OUTLINE BEFORE_WHOLE",
         "core.partitions.assigner": "reassign",
         "core.partitions.assignment": "Assignment",
         "core.partitions.membership": "MemberInfo member_turnstile partition_turnstile",
@@ -68,6 +70,8 @@ else:
 
 
 __all__ = [
+    "BEFORE_OUTLINE",
+    "BEFORE_WHOLE",
     "EXPECTED_SHARE",
     "NOBODY",
     "REQUESTS_AT_ONCE",

@@ -108,6 +108,15 @@ def test_a_change_needs_the_token_and_names_one_claim(ask: Open, client: holdfas
         lease.release()
 
 
+def test_the_owner_of_a_record_of_once_is_named_without_digests(ask: Open, client: holdfast.sync.Client) -> None:
+    client.once("order", same_arguments=True).call(lambda order: None, {"item": 1})
+    console = ask()
+    with console.stream("GET", "/events") as events:
+        listed = next(line for line in events.iter_lines() if "done:order" in line and '"owner"' in line)
+    assert client.session.owner in listed
+    assert "fields#" not in listed
+
+
 def test_what_is_no_question_is_refused_in_words(ask: Open) -> None:
     console = ask()
     for body in ("", "[]", "null", '{"page": 1, "addresses": []}', "[" * 100_000, "x" * 200_000, "9" * 10_000):

@@ -14,6 +14,7 @@ from ...sync import Client
 from ...sync.eviction import TIMEOUT_S, evict
 from .. import core_access
 from ..core_access import drive
+from ..status.listing import shown_owner
 from .engine_options import looking_options
 from .formatting import span
 from .output import printable, say
@@ -99,7 +100,7 @@ def command(
         evicted.extend(evict(client, chosen, timeout))
     finally:  # print only after evicting, so that an output error cannot stop the evictions halfway
         for claim in evicted:
-            click.echo(f"evicted {printable(claim.owner)} (token {claim.token})")
+            click.echo(f"evicted {printable(shown_owner(kind, claim.owner))} (token {claim.token})")
 
 
 def end_pause(client: Client) -> None:
@@ -120,7 +121,8 @@ def end_pause(client: Client) -> None:
 def hint_for_address(name: str) -> str:
     """Return advice for a user who typed ``election:nightly`` for ``nightly --kind election``, or else ""."""
     kind, colon, rest = name.partition(":")
-    return f"; for {name}, write: holdfast evict {rest} --kind {kind}" if colon and kind in KINDS else ""
+    command = f"holdfast evict {shlex.quote(rest)} --kind {kind}"
+    return f"; for {name}, write: {command}" if colon and kind in KINDS else ""
 
 
 def hint_for_other_kind(client: Client, kind: str, name: str, token: int | None) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,6 +12,9 @@ from ..._printable import printable as printable
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from ..processes.cannot_start import CannotStart
 from .streams import is_terminal
+
+if TYPE_CHECKING:
+    from rich.console import Console
 
 UNAVAILABLE = 69
 NOT_ACQUIRED = 75
@@ -77,15 +80,20 @@ def show_text(text: str, *, hanging: int = 2) -> None:
             click.echo(line)
 
 
-def console_for_results() -> Any:
+def literal_console(*, stderr: bool = False) -> Console:
+    """Return a console that prints text as it is. By default, rich interprets ``[bold]`` and ``:id:`` in names."""
+    from rich.console import Console
+
+    return Console(stderr=stderr, markup=False, emoji=False, highlight=False)
+
+
+def console_for_results() -> Console:
     """Return a `rich.console.Console` for stdout.
 
     For a file or a pipe it has 200 columns, so that programs get unbroken lines, unless COLUMNS is set, as by
     ``watch``.
     """
-    from rich.console import Console
-
-    console = Console(markup=False, highlight=False)
+    console = literal_console()
     # rich takes any output for a terminal if FORCE_COLOR is set, as it often is in CI.
     if not is_terminal(sys.stdout) and not os.environ.get("COLUMNS"):
         console.width = 200

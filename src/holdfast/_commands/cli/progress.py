@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from ..._util.clock import monotonic
 from ..processes.questions import is_terminal_asking
-from .output import say
+from .output import literal_console, say
 from .streams import can_overwrite
 
 if TYPE_CHECKING:
@@ -47,12 +47,13 @@ def progress_bar(description: str, total: int | None = None, *, redraws: bool = 
         yield None
         return
     from rich import progress
-    from rich.console import Console
 
     times = (progress.TimeElapsedColumn(), progress.TextColumn("left:"), progress.TimeRemainingColumn())
-    columns = (progress.BarColumn(), progress.MofNCompleteColumn(), progress.TextColumn("{task.description}"), *times)
+    text = progress.TextColumn("{task.description}", markup=False)  # a column ignores the console's settings
+    columns = (progress.BarColumn(), progress.MofNCompleteColumn(), text, *times)
+    console = literal_console(stderr=True)
     with progress.Progress(
-        *columns, console=Console(stderr=True), transient=True, auto_refresh=redraws, refresh_per_second=1 / REDRAW_S
+        *columns, console=console, transient=True, auto_refresh=redraws, refresh_per_second=1 / REDRAW_S
     ) as bar:
         bar.add_task(description, total=total)
         yield bar

@@ -16,7 +16,7 @@ from rich.text import Text
 
 from ..._util.numbers import count
 from ...model import MARK, NEVER_EXPIRES_S, PLAIN_LOCK, ClaimView, Snapshot
-from ..status.listing import NONE, LockTotals, is_rate_limit
+from ..status.listing import NONE, LockTotals, is_rate_limit, shown_owner
 from ..status.members import ALIVE, MemberStatus
 from ..status.overview import ElectionStatus, Failover, GroupStatus, Overview
 from ..status.pages import MOST_MARKS
@@ -173,7 +173,7 @@ class StatusTables:
         since = span(claim.age_s) if _has_age(lock, claim) else "unknown"
         never_ends = lock.kind == PLAIN_LOCK and claim.remaining_s >= NEVER_EXPIRES_S
         ends_in = "never" if never_ends else span(claim.remaining_s)
-        cells = lock.kind, printable(lock.name), printable(claim.owner), state, since
+        cells = lock.kind, printable(lock.name), printable(shown_owner(lock.kind, claim.owner)), state, since
         return (*cells, *[ends_in] * self.wide, str(claim.token))
 
     def failovers(self, failovers: Sequence[Failover]) -> Iterator[RenderableType]:

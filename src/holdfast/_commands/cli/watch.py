@@ -17,7 +17,7 @@ from ..core_access import drive
 from ..status.follow import PAUSE_KINDS, StatusEvent, StatusFollower
 from .engine_options import looking_options
 from .formatting import clock, span
-from .output import printable
+from .output import literal_console, printable
 from .parameters import DurationType, flag_option, time_option
 from .streams import can_overwrite
 from .terminal import TerminalControl
@@ -71,12 +71,11 @@ def line(event: StatusEvent) -> str:
 
 def show(follower: StatusFollower) -> None:
     """Show the status on the full screen, and exit when the user presses q or a signal arrives."""
-    from rich.console import Console
     from rich.live import Live
 
     for name in ("COLUMNS", "LINES"):  # some shells export the size that the window had when they started
         os.environ.pop(name, None)
-    console = Console(markup=False, highlight=False)
+    console = literal_console()
     events: deque[StatusEvent] = deque(maxlen=EVENTS)
     control = TerminalControl(lambda: follower.mailbox.post(Signal(NUDGE)))
     with control.active():

@@ -24,7 +24,7 @@ from ...errors import HoldfastError, Misuse
 from ...model import MAX_NAME_BYTES
 from ...sync import Client
 from ...sync.eviction import evict, find_claims
-from ..status.listing import LOCK_KINDS
+from ..status.listing import LOCK_KINDS, shown_owner
 from .collector import FLEET, PART
 from .guard import RequestGuard, has_token
 from .stores import StoreOverview
@@ -130,7 +130,7 @@ class Console:
 
         def evict_claim() -> list[str]:
             chosen = find_claims(self._client, body["kind"], body["name"], token=body["token"])
-            return [claim.owner for claim in evict(self._client, chosen)]
+            return [shown_owner(body["kind"], claim.owner) for claim in evict(self._client, chosen)]
 
         owners = await run_in_threadpool(evict_claim)
         if not owners:

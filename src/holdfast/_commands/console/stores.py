@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -61,7 +62,7 @@ class StoreOverview:
         try:
             StoreAdmin(self._client, name).apply(planned)
         except HoldfastError as trouble:
-            self._troubles[name] = f"{trouble} (holdfast store apply {name} continues the change)"
+            self._troubles[name] = f"{trouble} (holdfast store apply {shlex.quote(name)} continues the change)"
 
     def _follow(self, active: threading.Event) -> None:
         while not self._closed.is_set():
