@@ -57,6 +57,7 @@ POSTGRES = {
     "superuser_reserved_connections": "3", "idle_in_transaction_session_timeout": "60000", "statement_timeout": "0",
     "lock_timeout": "0", "autovacuum": "on", "in_recovery": "f", "connections": "5", "idle_in_transaction_s": "0",
     "standbys": "1", "sync_standbys": "1", "hidden_standbys": "0", "user": "app", "pooler": "none", "schema": "stands",
+    "schema_name": "holdfast",
     "may_create_schema": "yes", "lacks": "", "listens_elsewhere": "no", "ends_with_connection": "no",
 }  # fmt: skip
 SQLITE = {

@@ -222,22 +222,24 @@ def pooler(node: NodeFacts) -> Finding:
 
 
 def rights(node: NodeFacts) -> Finding:
+    from ..engines.postgres import errors  # imports psycopg, which other engines do not need
+
     says = node.says
+    names = says["schema_name"], says["user"]
     if says["schema"] == "missing":
         if says["may_create_schema"] == "no":
-            from ..engines.postgres.errors import create_schema  # imports psycopg, which other engines do not need
-
             return unsafe(
                 f"the schema for locks does not exist, and the user {says['user']} may not create it",
                 "holdfast creates the schema on first use, and fails without it",
-                f"as an administrator: {create_schema('holdfast', says['user'])}",
+                f"as an administrator: {errors.create_schema(*names)}; {errors.open_schema(*names)}",
             )
         return fine(f"the schema for locks does not exist yet, and the user {says['user']} may create it")
     if says["lacks"]:
         return unsafe(
             f"the user {says['user']} lacks the right {says['lacks']}",
             "calls that need this right fail, so locks do not work reliably",
-            "as the owner of the schema, GRANT the missing rights (docs/least-privilege.md lists them)",
+            "as the owner of the schema, GRANT the missing rights (docs/least-privilege.md lists them); "
+            f"{errors.grants(*names)}",
         )
     return fine(f"the user {says['user']} has all the rights that holdfast needs")
 

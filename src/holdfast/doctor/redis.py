@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from .._transport.redis.protocol import ACL_ADDITIONS, ACL_COMMANDS
 from .._util.numbers import duration
 from ..continuity import Pause
 from ..engines.common.facts import EngineFacts, NodeFacts
@@ -34,9 +35,9 @@ DISPENSABLE = ("ping", "scan", "unsubscribe", "config")
 """Of the commands that ACL DRYRUN is asked about, those without which locks work."""
 
 ALLOW = (
-    "allow the commands in Redis: ACL SETUSER <user> ~holdfast:* resetchannels &holdfast:* +ping +time +scan +eval "
-    "+evalsha +publish +subscribe +unsubscribe +@connection +@keyspace +@string +@hash +@sortedset -@dangerous (some "
-    "setups need more rights, see docs/least-privilege.md); if the service itself forbids them, use another server"
+    f"allow the commands in Redis: ACL SETUSER <user> ~holdfast:* resetchannels &holdfast:* {ACL_COMMANDS} (some "
+    f"setups need more rights, see docs/least-privilege.md); {ACL_ADDITIONS}; if the service itself forbids them, use "
+    "another server"
 )
 
 

@@ -84,7 +84,8 @@ def rights(facts: EngineFacts) -> Findings:
         yield unsafe(
             f"this user may not read holdfast's nodes: {facts.says['refused']}",
             "no lock can be acquired",
-            "connect as the user who created the nodes, or use another namespace",
+            "connect as the user who created the nodes, or use another namespace; if that user has also created "
+            "/holdfast, add a chroot to the URL instead (zookeeper://…/app)",
         )
 
 

@@ -166,6 +166,8 @@ def test_a_learner_is_passed_over(etcd_server: EtcdServer, tmp_path: Path, conne
     assert "member" in etcd_server.request("cluster/member/add", new)
     joins = "--initial-cluster-state", "existing"
     with Learner(tmp_path, *joins, name="learner", peer_port=peers["learner"], members=members) as learner:
+        with pytest.raises(Unavailable, match="list the voting members in the URL"):
+            connect(learner.url, patience_s=2.0).lock("x").acquire()
         url = f"etcd://{learner.address},{etcd_server.address}"
         client, other = connect(url), connect(url)
         lease = client.lock("x").acquire()

@@ -223,6 +223,17 @@ def test_the_doctor_names_the_right_that_dates_a_promotion_until_it_is_granted(
     assert grant not in advice()
 
 
+def test_the_doctor_names_the_role_that_shows_a_synchronous_standby(
+    server: LivePostgres, standby: LivePostgres
+) -> None:
+    engine = PostgresEngine(Postgres(as_ordinary_role(server, standby)))
+    make_synchronous(server)
+    hidden = standbys(health.read_facts(engine, 30.0, 0.01).nodes[0])
+    assert hidden.severity == "unknown"
+    server.sql(hidden.fix)
+    assert standbys(health.read_facts(engine, 30.0, 0.01).nodes[0]).severity != "unknown"
+
+
 def noted_delay_s(server: LivePostgres) -> float:
     """Return by how much the loss precedes its mark, as the mark says."""
     # `look` also finds a claim that is stored in its turnstile's row.

@@ -550,7 +550,7 @@ def with_rights(server: Server, *rules: str) -> str:
     return f"redis://app:secret@127.0.0.1:{server.port}"
 
 
-ENOUGH = tuple(re.findall(r"[~&][\w:]+\*|[+-]@?\w+", ACL_HELP))
+ENOUGH = tuple(re.findall(r"[~&][\w:]+\*|[+-]@?\w+", ACL_HELP.partition(";")[0]))
 
 
 def test_the_rights_that_the_message_names_are_enough(user: User, server: Server, connect: Callable[..., User]) -> None:

@@ -35,10 +35,24 @@ MAYBE_REPLACED = frozenset(("LOADING", "MASTERDOWN", "MISCONF", "NOREPLICAS", "R
 
 LOGIN_REFUSED = "refused the user or password"
 
+# The reply that refuses a command does not show the kind of deployment, so the advice covers all kinds. They are kept
+# apart, because Redis rejects all rules if it does not know one of the commands.
+ACL_COMMANDS = (
+    "+ping +time +scan +eval +evalsha +publish +subscribe +unsubscribe +@connection +@keyspace +@string +@hash "
+    "+@sortedset -@dangerous +info"
+)
+ACL_ADDITIONS = (
+    "after these, add for Sentinel: +role; for a cluster: +cluster|slots +cluster|nodes +asking; for a cluster of "
+    "Redis 7 or newer, also: +ssubscribe +spublish; for a store or cache: +script|load +@set &__redis__:invalidate; "
+    "these rules also take rights away, so give holdfast a user of its own on every server"
+)
 ACL_HELP = (
     f"the Redis user needs ACL permissions for the keys ~{CHANNELS}*, the channels &{CHANNELS}* and the "
-    "commands +ping +time +scan +eval +evalsha +publish +subscribe +unsubscribe +@connection +@keyspace "
-    "+@string +@hash +@sortedset -@dangerous"
+    f"commands {ACL_COMMANDS}; {ACL_ADDITIONS}"
+)
+SENTINEL_ACL_HELP = (
+    "on every Sentinel, the user needs +sentinel|get-master-addr-by-name +sentinel|master +sentinel|masters "
+    "+sentinel|slaves +sentinel|myid"
 )
 
 
@@ -371,7 +385,9 @@ def _access_error(code: str, text: str) -> HoldfastError | None:
     ):
         return Misuse(f"Redis {LOGIN_REFUSED}: {text}; give them in the URL: redis://user:password@host")
     if code == "NOPERM" or "ACL failure" in text or "user executing the script can't" in text:
-        return Misuse(f"Redis forbids a command, key or channel that holdfast needs: {text}; {ACL_HELP}")
+        # A Sentinel has its own users, and knows few of a server's commands.
+        advice = SENTINEL_ACL_HELP if "run the 'sentinel" in text else ACL_HELP
+        return Misuse(f"Redis forbids a command, key or channel that holdfast needs: {text}; {advice}")
     return None
 
 

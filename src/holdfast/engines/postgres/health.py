@@ -123,6 +123,7 @@ def _schema(queries: _HealthQueries, schema: str, says: dict[str, str]) -> None:
         f" WHERE nspname = '{schema}' AND relname = 'meta'),"
         " pg_catalog.has_database_privilege(pg_catalog.current_database(), 'CREATE')"
     )
+    says["schema_name"] = schema
     says["schema"] = "stands" if stands == "t" else "missing"
     says["may_create_schema"] = "yes" if creates == "t" else "no"
     says["lacks"] = ""

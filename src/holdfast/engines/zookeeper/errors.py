@@ -31,7 +31,8 @@ def refused(error: Exception, target: ZooKeeperTarget, wrote: bool) -> HoldfastE
     if isinstance(error, exceptions.NoAuthError):
         return Misuse(
             f"{where} denies {target.who} access to holdfast's znodes: connect as the user who created them "
-            "(zookeeper://user:password@…), or choose another namespace="
+            "(zookeeper://user:password@…), or choose another namespace=; if that user has also created /holdfast, "
+            "add a chroot to the URL instead (zookeeper://…/app)"
         )
     if isinstance(error, (exceptions.AuthFailedError, exceptions.SessionClosedRequireSaslError)):
         return Misuse(f"{where} refused the credentials of {target.who}: {kind}")

@@ -31,6 +31,9 @@ _TOML_NODES = re.compile(r"""(?m)^[ \t]*+(?:\[{1,2}+[ \t]*+["']?nodes["']?[ \t]*
 _TOML_LINE = re.compile(rf"""{KEY}[ \t]*+=(?:\s|["'\[{{])|\[{{1,2}}+[ \t]*+{KEY}[ \t]*+\]{{1,2}}+$""")
 _YAML_LINE = re.compile(r"-(\s|$)|---$|%YAML|.*:(\s|$)|[\[{][^\]]*,")
 _NGINX_LINE = re.compile(r"upstream\s++[^\s{]++\s*+\{|server\s++[^\s;,:=.]++[.:][^;]*+;$")
+_HAPROXY_LINE = re.compile(r"server(?:-template)?\s++[\w.-]++\s++(?:[^\s=]*[.:][\w.-]++|.*\scheck)(?:\s|$)")
+"""Matches ``server NAME ADDRESS``, if the address has a dot or a port, or the server has a health check."""
+
 _BRACKETED = re.compile(r"""\s*+(?:\{\s*+["']|\[\s*+["'{]|\[[^\]\\,]*+,[^\]\\]*+\]\s*$)""")
 """Matches a list or a map as JSON, YAML or Python write it, but not an IPv6 address."""
 
@@ -149,13 +152,16 @@ def _read_any_format(text: NamedText) -> DescribedNodes | Placement:
         return _from_data(text, parse_toml(text), exact=True)
     if header:
         return read_table(text, header)
+    rewrite = "write only the address and weight of each server, as in '10.0.0.1:80 weight=2', one on each line"
     if any(_NGINX_LINE.match(line) for line in lines):
-        hint = (
-            "write only the address and weight of each server, as in '10.0.0.1:80 weight=2', one on each line, "
-            "and leave out those marked 'down' or 'backup'"
-        )
+        hint = f"{rewrite}, and leave out those marked 'down' or 'backup'"
         options = "--algorithm nginx then agrees with 'hash … consistent', but with no other method of nginx"
         text.wrong(None, f"this looks like a configuration of nginx: {hint}; {options}")
+    if any(_HAPROXY_LINE.match(line) for line in lines):
+        hint = f"{rewrite}, and leave out those marked 'disabled' or 'backup'"
+        text.wrong(
+            None, f"this looks like a configuration of HAProxy: {hint}; no algorithm here agrees with its hashing"
+        )
     if lines and lines[0].startswith(("//", "/*")):
         what = "a file that lists nodes cannot have // or /* comments (use # instead, except in JSON)"
         text.wrong(text.text.index(lines[0]), f"remove this comment: {what}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from typing import NamedTuple, Self
 
 from ..._util.secret_url import hide_variables
@@ -55,7 +56,7 @@ async def load(session: Session, name: str, *, as_cache: bool = False) -> StoreM
     if map is None or map.epoch == BEGUN:
         flags = f"--node URL … {CACHE_FLAGS}" if as_cache else "--node URL …"
         raise Misuse(
-            f"there is no store {name!r} on this engine; create it: holdfast store create {name} {flags} "
+            f"there is no store {name!r} on this engine; create it: holdfast store create {shlex.quote(name)} {flags} "
             "(if your program lists its nodes, pass them with --node instead)"
         )
     if as_cache and (map.replicas, map.write, map.read) not in ((2, 1, 1), (1, 1, 1)):

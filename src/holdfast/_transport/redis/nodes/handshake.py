@@ -58,7 +58,7 @@ def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
     if isinstance(info, Exception):
         raise Misuse(
             f"the server at {where} refuses the command INFO, which holdfast needs on every server of a {kind}: "
-            f"{info}; check the server's ACL: {ACL_HELP} +info"
+            f"{info}; check the server's ACL: {ACL_HELP}"
         )
     fields = dict(line.split(b":", 1) for line in info.splitlines() if b":" in line)
     version = tuple(int(part) for part in fields[b"redis_version"].split(b".")[:2])
