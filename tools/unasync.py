@@ -85,6 +85,7 @@ PHRASES = {
     r"(?s)On asyncio and trio, (``cancel_on_lost=True``).*?next leader\.": (
         r"Only in ``holdfast.aio``, \1 cancels the leadership's block if it is lost."
     ),
+    "and the job is cancelled": "which the job has to check",
     r"await (?=cell\[key\])": "",
 }
 

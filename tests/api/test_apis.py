@@ -65,7 +65,7 @@ WITHOUT_IO = {
     },
     "RWLock": {"read", "write"},
     "Lock": {"__call__"},
-    "Election": {"observe"},
+    "Election": {"observe", "running"},
     "Leadership": {"on_hand_over"},
     "Group": {"watch", "events"},
     "Share": {"events"},
@@ -79,6 +79,7 @@ def public(cls: type) -> dict[str, Any]:
 
 def awaited(signature: inspect.Signature) -> str:
     text = str(signature).replace("Awaitable[R]", "R").replace("Coroutine[Any, Any, R]", "R")
+    text = text.replace("Awaitable[object]", "object").replace("AsyncContextManager", "ContextManager")
     return text.replace("AsyncIterator", "Iterator").replace("aio.", "sync.")
 
 

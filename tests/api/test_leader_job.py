@@ -493,6 +493,59 @@ def test_a_job_begins_when_an_engine_that_was_down_at_the_start_is_up(host, redi
         assert not failures(caplog)
 
 
+def test_a_campaign_that_fails_in_the_background_is_logged_and_tried_again(redis_server, caplog):
+    runs = []
+    redis_server.command("ACL", "SETUSER", "shop", "on", ">other", "~*", "&*", "+@all")
+    url = redis_server.url.replace("://", "://shop:secret@")
+    with holdfast.connect(url) as hf, hf.election("e", ttl_s=1).running(runs.append):
+        eventually(lambda: failures(caplog))
+        redis_server.command("ACL", "SETUSER", "shop", ">secret")
+        eventually(lambda: runs)
+    assert isinstance(failures(caplog)[0], Misuse)
+
+
+def test_a_refusal_in_an_outage_is_judged_when_the_engine_is_back_or_the_lease_is_over():
+    async def main(outage_s):
+        errors = [StaleToken()]
+
+        async def job(leadership):
+            if errors:
+                outage.enter_context(hf.engine.unavailable())
+                raise errors.pop()
+            return "again"
+
+        async with testing.aio_client() as hf:
+            with contextlib.ExitStack() as outage:
+                task = asyncio.create_task(hf.election("e", ttl_s=30).run(job))
+                await hf.clock.advance(outage_s)
+                assert not task.done()
+            await hf.clock.advance(40)
+            return await task
+
+    assert asyncio.run(main(60)) == "again"
+    with pytest.raises(StaleToken):
+        asyncio.run(main(10))
+
+
+def test_a_job_steps_aside_for_a_named_successor_and_stays_a_candidate(redis_url):
+    order = []
+
+    def job(name, leadership):
+        order.append(name)
+        asked = threading.Event()
+        leadership.on_hand_over(lambda request: asked.set())
+        leadership.on_lost(asked.set)
+        asked.wait()
+
+    with contextlib.ExitStack() as stack:
+        for number, name in enumerate("abc"):
+            election = stack.enter_context(holdfast.connect(redis_url, owner=name)).election("e")
+            stack.enter_context(election.running(functools.partial(job, name)))
+            eventually(lambda: order and len(election.candidates()) == number)  # noqa: B023
+        assert election.hand_over("c", timeout_s=30).owner == "c"
+        eventually(lambda: order == ["a", "c"] and [standby.owner for standby in election.candidates()] == ["b"])
+
+
 @in_threads
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_a_forked_child_leaves_the_job_to_its_parent(scene):
@@ -504,6 +557,8 @@ def test_a_forked_child_leaves_the_job_to_its_parent(scene):
         eventually(lambda: runs)
         if (child := os.fork()) == 0:
             try:
+                signal.signal(signal.SIGALRM, signal.SIG_DFL)
+                signal.alarm(60)  # a child that waits for its parent's job must not outlive the tests
                 block.close()
                 os._exit(runs[0].is_leader)
             finally:

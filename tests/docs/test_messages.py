@@ -175,7 +175,8 @@ def test_every_public_exception_has_an_entry_with_its_messages() -> None:
     for name in names:
         entry = section(f"### `{name}`")
         assert entry, f"add a section for {name} to {MESSAGES}"
-        assert quotes(entry) or name == "HoldfastError", f"list the usual messages of {name} in {MESSAGES}"
+        is_never_raised = name in ("HoldfastError", "TransientError")
+        assert quotes(entry) or is_never_raised, f"list the usual messages of {name} in {MESSAGES}"
 
 
 def test_every_warning_has_an_entry() -> None:
