@@ -20,7 +20,7 @@ from pathlib import Path
 import harness
 
 import holdfast
-from holdfast import Client, Election
+from holdfast import Client, Election, Leadership
 
 
 def election(hf: Client, name: str) -> Election:
@@ -29,18 +29,21 @@ def election(hf: Client, name: str) -> Election:
 
 def scheduler(url: str | None, name: str, interval_s: float, runs: int, folder: Path) -> None:
     """Wait to lead; then run every job that is due, until there have been so many."""
-    me = str(os.getpid())
-    with holdfast.connect(url) as hf, election(hf, name).campaign(me.encode()) as leadership:
+
+    def lead(leadership: Leadership) -> None:
         marks = hf.cell(f"{name}/marks").open(leadership)  # nothing of earlier leaders lands from here on
         start, done = map(int, (marks.value or b"%d 0" % (time.time() / interval_s)).split())
         while done < runs:
-            due_in_s = (start + done + 1) * interval_s - time.time()  # less than none where the last leader died
+            due_in_s = (start + done + 1) * interval_s - time.time()  # negative if the last leader died
             if leadership.wait_lost(max(0.0, due_in_s)):
-                raise SystemExit("we lead no more")
+                return  # `run` campaigns again
             late_s = time.time() - (start + done + 1) * interval_s
             job(done + 1, folder)
             done += 1
-            marks.put(b"%d %d" % (start, done), [holdfast.Change(f"{done} by {me}", b"%.3f" % late_s)])
+            marks.put(b"%d %d" % (start, done), [holdfast.Change(f"{done} by {os.getpid()}", b"%.3f" % late_s)])
+
+    with holdfast.connect(url) as hf:
+        election(hf, name).run(lead)
 
 
 def job(number: int, folder: Path) -> None:
@@ -57,7 +60,7 @@ def main() -> bool:
 
         def the_leader(pids: dict[int, int]) -> int | None:
             leader = leaders.leader()
-            return next((number for number, pid in pids.items() if leader and leader.payload == b"%d" % pid), None)
+            return next((number for number, pid in pids.items() if leader and leader.owner.endswith(f":{pid}")), None)
 
         kills = harness.through_kills(
             scheduler,

@@ -83,14 +83,15 @@ FASTAPI_REQUESTS = """
 from fastapi.testclient import TestClient
 
 with TestClient(app) as http:
-    for path in ("/invoices/7/charge", "/orders/7/ship", "/stock/7/reserve"):
-        print(http.post(path).text, http.post(path).text)
+    for path in ("/orders/tea", "/stock/7/reserve"):
+        print(*(http.post(path, headers={"Idempotency-Key": "a"}).text for _ in range(2)))
+    print(http.get("/prices/tea").text)
 """
 
 
 def test_the_handlers_for_fastapi_answer(python):
     program = examples("fastapi.md", r"""@app.post\("[^<]*"\)""") + FASTAPI_REQUESTS
-    assert python("-c", program).splitlines() == ["true false", "1 2", "1 2"]
+    assert python("-c", program).splitlines() == ['{"left":99} {"left":99}', "1 2", '{"cents":300}']
 
 
 def test_the_handler_for_flask_answers(python):

@@ -1,0 +1,102 @@
+"""The service of examples/fastapi_service.py, under uvicorn with two workers."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import httpx
+import pytest
+
+import holdfast
+from holdfast.lab.servers import eventually
+from tests.support.asgi import served
+from tests.support.pages import ROOT, blocks
+from tests.support.serving import Served
+
+pytestmark = pytest.mark.live
+
+SERVICE = (ROOT / "examples/fastapi_service.py").read_text("utf-8")
+
+
+def test_the_page_shows_the_whole_service():
+    assert blocks(ROOT / "docs/integrations/fastapi.md")[0].text.strip() == SERVICE.split('"""')[2].strip()
+
+
+@pytest.fixture
+def service(redis_url, monkeypatch):
+    monkeypatch.setenv("HOLDFAST_URL", redis_url)
+    names = {}
+    exec(compile(SERVICE, "fastapi_service.py", "exec", dont_inherit=True), names)
+    return names
+
+
+def order(http, key, item="tea"):
+    return http.post(f"/orders/{item}", headers={"Idempotency-Key": key})
+
+
+def test_a_bad_or_reused_key_is_the_clients_error(service):
+    with served(service["app"]) as http:
+        assert order(http, b"\xff" * 200).json() == {"left": 99}
+        for key in ("k" * 201, "k" * 5000, "", "{item}"):
+            assert order(http, key).status_code == 422
+        assert http.post("/orders/tea").status_code == 422
+        assert order(http, "a").json() == {"left": 98}
+        assert order(http, "a", "coffee").status_code == 422
+
+
+def test_a_sale_that_was_not_recorded_is_not_repeated_and_stock_runs_out(service):
+    service["STOCK"] = 1
+    with served(service["app"]) as http, holdfast.connect() as hf:
+        assert order(http, "a").json() == {"left": 0}
+        hf.once("order:a").forget()
+        assert order(http, "a").json() == {"left": 0}
+        assert order(http, "b").status_code == 410
+
+
+def test_a_price_is_looked_up_once_for_many_requests(service):
+    look_up = service["look_up_price"]
+    lookups = []
+
+    async def counted(item) -> int:
+        lookups.append(item)
+        return await look_up(item)
+
+    service["look_up_price"] = counted
+    with served(service["app"]) as http, ThreadPoolExecutor(4) as pool:
+        assert list(pool.map(lambda _: http.get("/prices/tea").json(), range(8))) == [{"cents": 300}] * 8
+    assert lookups == ["tea"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["redis", "zookeeper"])
+def test_each_order_counts_once_though_the_leading_worker_is_killed(request, engine, tmp_path, monkeypatch):
+    url = request.getfixturevalue(f"{engine}_url")
+    monkeypatch.setenv("HOLDFAST_URL", url)
+    keys = [f"order-{number}" for number in range(60)]
+
+    def until_answered(key):
+        while True:
+            with contextlib.suppress(httpx.TransportError):
+                if "Retry-After" not in (response := order(http, key)).headers:
+                    return response.raise_for_status().json()["left"]
+            time.sleep(0.1)
+
+    server = Served(tmp_path, url, SERVICE, "uvicorn", "served:app", "--port", "PORT", "--workers", "2")
+    http = httpx.Client(base_url=f"http://127.0.0.1:{server.port}", timeout=50, headers={"Connection": "close"})
+    with contextlib.closing(server), http, holdfast.connect(url) as hf, ThreadPoolExecutor(8) as pool:
+        election = hf.election("report")
+        eventually(lambda: election.leader() and election.candidates(), 90)
+        answers = pool.map(until_answered, [key for key in keys for _ in range(2)])
+        lefts = [next(answers) for _ in range(20)]
+        os.kill(int(election.leader().owner.rpartition(":")[2]), signal.SIGKILL)
+        lefts += answers
+        assert lefts[::2] == lefts[1::2]
+        assert sorted(lefts[::2]) == list(range(40, 100))
+        eventually(lambda: http.get("/report").json() == {"sold": 60}, 90)
+        assert http.get("/prices/coffee").json() == {"cents": 600}
+        server.close()
+        assert election.leader() is None
