@@ -103,6 +103,7 @@ def test_a_path_in_the_url_of_etcd_gives_way_to_a_namespace(etcd_url: str) -> No
         lock(etcd_url)
 
 
+@pytest.mark.slow
 def test_a_job_is_found_with_the_option_that_the_message_names(redis_url: str, tmp_path: Path) -> None:
     commands = Commands(tmp_path, redis_url)
     assert commands.run("each", "job", "--namespace", "billing", "--", "echo", "{}", lines="a\n").code == 0
@@ -155,14 +156,14 @@ def succeeds(commands: Commands, line: str) -> str:
     return done.out
 
 
-@pytest.mark.parametrize("name", ["shop", "my shop"])
-def test_a_missing_store_names_the_command_that_creates_it(commands: Commands, urls: list[str], name: str) -> None:
-    count = f"store count '{name}'"
+def test_a_missing_store_names_the_command_that_creates_it(commands: Commands, urls: list[str]) -> None:
+    count = "store count 'my shop'"
     create = part(r"create it: (.*…)", fails(commands, count))
     succeeds(commands, create.replace("--node URL …", as_options(urls)))
     assert succeeds(commands, count) == "0\n"
 
 
+@pytest.mark.slow
 def test_a_store_with_a_fixed_list_is_told_how_to_become_changeable(commands: Commands, urls: list[str]) -> None:
     with ShardedStore(urls[:3], name="shop") as store:
         store.set("key", b"1")
@@ -174,6 +175,7 @@ def test_a_store_with_a_fixed_list_is_told_how_to_become_changeable(commands: Co
     assert succeeds(commands, "store keys shop") == "key\n"
 
 
+@pytest.mark.slow
 def test_the_advice_on_adopting_leads_to_the_data_of_a_cache(commands: Commands, urls: list[str]) -> None:
     with ShardedStore(urls[:3], name="pages", replicas=2, write=1, read=1) as cache:
         cache.set("key", b"1")

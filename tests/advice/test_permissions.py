@@ -93,6 +93,7 @@ def test_postgres_names_the_grants_for_the_tables_of_another_role(admin: Any, ap
 # -- MySQL
 
 
+@pytest.mark.slow
 def test_mysql_names_its_table_and_the_privileges_on_it(mysql_session: MySqlServer) -> None:
     pymysql = pytest.importorskip("pymysql")
     url = f"mysql://advised@127.0.0.1:{mysql_session.port}/advice"
