@@ -1,9 +1,13 @@
-"""What a full rate limit costs Redis while its permits expire, beside the moving window of ``limits``.
+"""What a rate limit costs Redis, beside the moving window of ``limits``.
 
 ``python -m bench.rate_limits [--calls 10000] [--per-s 60]``
 
-Both limits are filled at an even pace for one period. Then they take turns at twice that pace, so that about half of
-the calls are refused, and ask for the time to retry after each refusal.
+There are two loads. In both, the libraries take turns, and go first equally often: the first call after a pause finds
+the server's caches cold.
+
+- *Without pauses*, each library makes batches of calls that are all granted, while earlier permits expire.
+- *At the limit*, both limits are filled at an even pace for one period. Then they are called at twice that pace, so
+  that about half of the calls are refused, and ask for the time to retry after each refusal.
 """
 
 from __future__ import annotations
@@ -15,17 +19,40 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any
-
-import redis
+from typing import Any, NamedTuple
 
 import holdfast
 from holdfast.lab.servers.redis import RedisServer
 
-from .common import machine, serving
+from .common import in_turns, machine, server_time, serving
 from .common.tables import table
 
-SAMPLES = 1000
+SAMPLES = 4000
+ROUNDS = 200
+BATCH = 100
+NEVER_REACHED = 1_000_000
+
+Times = dict[str, list[float]]
+"""The server's microseconds for one kind of call, by library."""
+
+
+class Limit(NamedTuple):
+    take: Callable[[], object]
+    retry_after: Callable[[], object]
+
+
+@contextlib.contextmanager
+def both_limits(url: str, calls: int, per_s: int) -> Iterator[dict[str, Limit]]:
+    import limits
+
+    window = limits.strategies.MovingWindowRateLimiter(limits.storage.RedisStorage(url))
+    item = limits.RateLimitItemPerSecond(calls, per_s)
+    with holdfast.connect(url) as client:
+        limit = client.rate_limit(f"api:{calls}", calls, per_s)
+        yield {
+            "holdfast": Limit(limit.take, limit.retry_after_s),
+            "limits": Limit(partial(window.hit, item), partial(window.get_window_stats, item)),
+        }
 
 
 def paced(count: int, every_s: float) -> Iterator[None]:
@@ -42,41 +69,60 @@ def timed(admin: Any, call: Callable[[], object]) -> tuple[object, int]:
     return result, sum(stats["usec"] for name, stats in admin.info("commandstats").items() if "eval" in name)
 
 
-def main() -> None:
-    import limits
+def without_pauses(server: RedisServer, rounds: int) -> Times:
+    """Return the server's processor time for a grant, in each round."""
+    processes = server_time.processes_of(server)
+    times: Times = defaultdict(list)
+    with both_limits(server.url, NEVER_REACHED, 1) as subjects:
+        for number in range(rounds):
+            for name, limit in in_turns(subjects, number):
+                before_s = server_time.cpu_s(processes)
+                for _ in range(BATCH):
+                    limit.take()
+                times[name].append((server_time.cpu_s(processes) - before_s) / BATCH * 1e6)
+    return times
 
+
+def at_the_limit(server: RedisServer, calls: int, per_s: int) -> dict[str, Times]:
+    """Return the time in scripts of each sample, by the kind of call."""
+    import redis
+
+    every_s = per_s / calls
+    times: dict[str, Times] = {call: defaultdict(list) for call in ("grant", "refusal", "time to retry")}
+    with redis.Redis.from_url(server.url) as admin, both_limits(server.url, calls, per_s) as subjects:
+        for _ in paced(calls, every_s):
+            for limit in subjects.values():
+                limit.take()
+        for number, _ in enumerate(paced(min(SAMPLES, calls), every_s / 2)):
+            # Grants and refusals alternate too, so the order changes only after each pair of them.
+            for name, limit in in_turns(subjects, number // 2):
+                is_granted, time_us = timed(admin, limit.take)
+                times["grant" if is_granted else "refusal"][name].append(time_us)
+                if not is_granted:
+                    times["time to retry"][name].append(timed(admin, limit.retry_after)[1])
+    return times
+
+
+def _row(load: str, call: str, counted: str, times: Times) -> list[str]:
+    ours, theirs = (statistics.median(times[name] or [float("nan")]) for name in ("holdfast", "limits"))
+    return [load, call, counted, str(len(times["holdfast"])), f"{ours:.0f}", f"{theirs:.0f}", f"{ours / theirs:.2f}"]
+
+
+def measure(calls: int = 10_000, per_s: int = 60, rounds: int = ROUNDS) -> str:
+    """Start a server, measure both loads, and return the table."""
+    with serving(RedisServer) as server:
+        rows = [_row("without pauses", "grant", "processor time", without_pauses(server, rounds))]
+        for call, times in at_the_limit(server, calls, per_s).items():
+            rows.append(_row(f"at a limit of {calls:,} in {per_s} s", call, "time in scripts", times))
+    return table(["load", "call", "Redis's", "samples", "holdfast, µs", "limits, µs", "ratio"], rows, words=3)
+
+
+def main() -> None:
     parser = argparse.ArgumentParser(prog="bench.rate_limits", description="Measure what a rate limit costs Redis.")
     parser.add_argument("--calls", type=int, default=10_000)
     parser.add_argument("--per-s", type=int, default=60)
     options = parser.parse_args()
-    every_s = options.per_s / options.calls
-    times_us: dict[tuple[str, str], list[int]] = defaultdict(list)
-    with contextlib.ExitStack() as stack:
-        url = stack.enter_context(serving(RedisServer)).url
-        admin = stack.enter_context(redis.Redis.from_url(url))
-        limit = stack.enter_context(holdfast.connect(url)).rate_limit("api", options.calls, options.per_s)
-        window = limits.strategies.MovingWindowRateLimiter(limits.storage.RedisStorage(url))
-        item = limits.RateLimitItemPerSecond(options.calls, options.per_s)
-        subjects: dict[str, tuple[Callable[[], object], Callable[[], object]]] = {
-            "holdfast": (limit.take, limit.retry_after_s),
-            "limits": (partial(window.hit, item), partial(window.get_window_stats, item)),
-        }
-        for _ in paced(options.calls, every_s):
-            for take, _retry_after in subjects.values():
-                take()
-        for _ in paced(min(SAMPLES, options.calls), every_s / 2):
-            for name, (take, retry_after) in subjects.items():
-                is_granted, time_us = timed(admin, take)
-                times_us[name, "grant" if is_granted else "refusal"].append(time_us)
-                if not is_granted:
-                    times_us[name, "time to retry"].append(timed(admin, retry_after)[1])
-    rows = []
-    for call in ("grant", "refusal", "time to retry"):
-        ours, theirs = (statistics.median(times_us[name, call] or [float("nan")]) for name in subjects)
-        rows.append(
-            [call, str(len(times_us["holdfast", call])), f"{ours:.0f}", f"{theirs:.0f}", f"{ours / theirs:.1f}"]
-        )
-    print(machine(), table(["median µs in scripts", "samples", "holdfast", "limits", "ratio"], rows), sep="\n\n")
+    print(machine(), measure(options.calls, options.per_s), sep="\n\n")
 
 
 if __name__ == "__main__":

@@ -13,6 +13,7 @@ import re
 import sys
 from collections.abc import Callable
 
+from .. import rate_limits
 from ..common import aims, pages, parts, shipped
 from ..common.parts import Origin, Results, say
 from ..peers import ENGINES, NOT_HERE, engine, java
@@ -37,6 +38,7 @@ LIBRARIES = (
     "fasteners",
     "pymysql",
     "kubernetes",
+    "limits",
 )
 
 
@@ -62,7 +64,7 @@ def measure(name: str, effort: Effort) -> report.Found:
         contended = contests(of, urls, [peer for peer in peers if peer.use != "pair"], effort, say, leave_out)
         # These come last, because what they leave on the server would slow the others down.
         say(f"{of.title}: new names")
-        named = new_names.measure_all(of, url, effort.pair_rounds)
+        named = new_names.measure_all(of, url, effort.name_rounds)
         plain = {contest: dict(rows) for contest, rows in contended.items()}  # a defaultdict's lambda is not pickled
         return report.Found(name, of.version(url), effort, times, trips, plain, server, named, left_out)
 
@@ -110,13 +112,20 @@ def full_report(results: Results) -> str:
         sections.append(f"## Ways of waiting\n\n{waiting.rates(results['waiting'].rows)}")
     if "leases" in results:
         sections.append(f"## Leases\n\n{results['leases']}")
+    if "rate-limit" in results:
+        sections.append(f"## A rate limit on Redis\n\n{results['rate-limit']}")
     return "\n".join([*sections, aims.section(judged)])
 
 
 def publish(results: Results, origin: Origin) -> None:
     engines, bare = _engines(results), origin._replace(libraries=())
     elections = kubernetes.takeovers(results["elections"])
-    others = {"distant": _distant(results), "elections": elections, "leases": results["leases"]}
+    others = {
+        "distant": _distant(results),
+        "elections": elections,
+        "leases": results["leases"],
+        "rate-limit": results["rate-limit"],
+    }
     pages.write("locks", {**lock_page.blocks(engines, origin), **others})
     pages.write("servers", {"costs": server_page.ratios(_servers(results)), "run": bare})
     shipped.ship("locks", origin, "\n".join(map(lock_page.for_choose, engines)))
@@ -135,6 +144,7 @@ PARTS: dict[str, Callable[[Effort], object]] = {
     "elections": lambda effort: kubernetes.measure(effort.kills),
     "waiting": waiting.measure,
     "leases": lambda _: leases.measure(),
+    "rate-limit": lambda effort: rate_limits.measure(1000, 6, 20) if effort is QUICK else rate_limits.measure(),
 }
 BENCH = parts.Bench(
     "locks", "make bench", {name: _part(one) for name, one in PARTS.items()}, full_report, publish, _libraries

@@ -1,6 +1,7 @@
 """Time locks whose names are used once, such as ``order:4711``: ``python -m bench.locks.new_names redis``.
 
-All locks take turns in each round, so other load on the machine affects them equally.
+All locks take turns in many short rounds, and a ratio is the median of the rounds' ratios. So it repeats within a
+tenth, although the speed of a shared machine changes from one second to the next.
 """
 
 from __future__ import annotations
@@ -10,24 +11,24 @@ import asyncio
 import contextlib
 import functools
 import itertools
+import math
 import statistics
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from ..common import machine, pages, server_time
-from ..common.parts import Origin, versions
+from ..common import in_turns, server_time
 from ..common.tables import table
 from ..peers import ENGINES, Engine, Peer, engine
-from .page import new_names_table
 from .report import brief, ratio
-from .workloads import Figures
+from .workloads import Effort, Figures
 
 TASKS = 100
 STAYS = "bytes that stay"
-ROUND_S = 0.05
+ROUND_S = 0.025
 """How long each lock runs in a round, roughly."""
+WARM_UP_S = 0.5
 
 _NAMES = map("order:{}".format, itertools.count(1_000_000))
 
@@ -45,21 +46,13 @@ def section(of: Engine, url: str, rounds: int) -> list[str]:
     return parts
 
 
-def publish(rounds: int) -> None:
-    """Measure all engines, and write the table of new names in docs/measured/locks.md."""
-    found = {}
-    for of in map(engine, ENGINES):
-        if of.by_name:
-            with of.serve() as url:
-                found[of.name] = measure_all(of, url, rounds)
-    origin = Origin(f"python -m bench.locks.new_names --rounds {rounds}", machine(), versions("redis", "kazoo"))
-    pages.write("locks", {"new-names": f"{new_names_table(found)}\n{origin}"}, owns=lambda place: place == "new-names")
-
-
 def measure_all(of: Engine, url: str, rounds: int) -> dict[int, dict[str, Figures]]:
     """Return the figures of the engine's ``by_name`` locks, by the number of tasks."""
     on_loop = [peer for peer in of.by_name if peer.api == "asyncio"]
-    return {1: measure(of, url, list(of.by_name), 1, rounds), TASKS: measure(of, url, on_loop, TASKS, rounds)}
+    if all(peer.ours for peer in on_loop):  # there is nothing to compare them with
+        on_loop = []
+    long_rounds = math.ceil(rounds / 3)  # each task takes several locks in a round, which is longer than `ROUND_S`
+    return {1: measure(of, url, list(of.by_name), 1, rounds), TASKS: measure(of, url, on_loop, TASKS, long_rounds)}
 
 
 def measure(of: Engine, url: str, peers: list[Peer], tasks: int, rounds: int) -> dict[str, Figures]:
@@ -69,9 +62,10 @@ def measure(of: Engine, url: str, peers: list[Peer], tasks: int, rounds: int) ->
         runs = {peer.name: stack.enter_context(_running(peer, url, tasks)) for peer in peers}
         counts = {name: _warm_up(run, tasks) for name, run in runs.items()}
         sent = {name: _commands(of, url, run, tasks) for name, run in runs.items()}
-        for _, (name, run) in itertools.product(range(rounds), runs.items()):
-            for figure, value in _round(of, url, run, counts[name], sent[name]).items():
-                found[name][figure].append(value)
+        for number in range(rounds):
+            for name, run in in_turns(runs, number):
+                for figure, value in _round(of, url, run, counts[name], sent[name]).items():
+                    found[name][figure].append(value)
         # This comes last, since asking for the size may disturb a server.
         for name, run in runs.items() if of.used_bytes else ():
             found[name][STAYS] = [_staying(of, url, run, 4 * counts[name]) for _ in range(min(rounds, 3))]
@@ -79,11 +73,13 @@ def measure(of: Engine, url: str, peers: list[Peer], tasks: int, rounds: int) ->
 
 
 def _warm_up(run: Run, tasks: int) -> int:
-    """Return how many pairs fill a round."""
-    run(2 * tasks)
-    started = time.perf_counter()
-    run(3 * tasks)
-    return tasks * max(3, int(3 * ROUND_S / (time.perf_counter() - started)))
+    """Run a lock until its speed has settled, and return how many pairs fill a round."""
+    times_s: list[float] = []
+    while sum(times_s) < WARM_UP_S:
+        started = time.perf_counter()
+        run(3 * tasks)
+        times_s.append(time.perf_counter() - started)
+    return tasks * max(3, int(3 * ROUND_S / statistics.median(times_s)))
 
 
 def _commands(of: Engine, url: str, run: Run, count: int) -> Counter[str]:
@@ -157,12 +153,9 @@ def _table(found: dict[str, Figures]) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="bench.locks.new_names", description="Time locks whose names are used once.")
-    parser.add_argument("engine", nargs="?", choices=ENGINES, help="without one, measure all and write the table")
-    parser.add_argument("--rounds", type=int, default=15)
+    parser.add_argument("engine", choices=ENGINES)
+    parser.add_argument("--rounds", type=int, default=Effort().name_rounds)
     options = parser.parse_args()
-    if options.engine is None:
-        publish(options.rounds)
-        return
     of = engine(options.engine)
     with of.serve() as url:
         print("\n".join(section(of, url, options.rounds)))

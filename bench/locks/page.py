@@ -27,7 +27,8 @@ def blocks(engines: Sequence[Found], origin: Origin) -> dict[str, str]:
     """Return what the page shows of these engines, by its place."""
     efforts = [found.effort for found in engines]
     run = (
-        f"{origin}\nRounds: {either(one.pair_rounds for one in efforts)} for a free lock, and "
+        f"{origin}\nRounds: {either(one.pair_rounds for one in efforts)} for a free lock, "
+        f"{either(one.name_rounds for one in efforts)} for new names, and "
         f"{either(one.rounds for one in efforts)} of {either(one.seconds for one in efforts)} s for a contest "
         "(longer on Kubernetes).\n"
     )

@@ -24,7 +24,7 @@ from urllib.parse import urlsplit
 from holdfast.lab.bench.contest import Contest
 from holdfast.lab.bench.team import Team
 
-from ..common import server_time
+from ..common import in_turns, server_time
 from ..common.relay import Relay
 from ..peers import NOT_HERE, Engine, Peer, engine
 from ..peers.java import WARM_UP, WARM_UP_S, JavaTeam
@@ -61,6 +61,8 @@ class Effort(NamedTuple):
     """How many times the Kubernetes election benchmark kills the leader, and how many times
     it makes the leader resign.
     """
+    name_rounds: int = 150
+    """The rounds of locks whose names are used once. With so many, two runs agree within a tenth."""
 
 
 SLICES = 10
@@ -73,7 +75,7 @@ A batch must not be too short, because its first calls run slower while the CPU 
 FIRST_WAIT_S = 0.1
 """The duration in seconds of an unmeasured warm-up run, which makes every competing process wait for the lock."""
 
-QUICK = Effort(pair_rounds=5, pairs=30, rounds=1, seconds=0.5, counting_s=0.2, kills=1)
+QUICK = Effort(pair_rounds=5, name_rounds=10, pairs=30, rounds=1, seconds=0.5, counting_s=0.2, kills=1)
 
 Say = Callable[[str], object]
 Urls = Mapping[str, str]
@@ -125,12 +127,12 @@ def pairs(of: Engine, url: str, peers: list[Peer], effort: Effort) -> tuple[Figu
         timers = {peer.name: stack.enter_context(_timer(peer, url)) for peer in peers}
         least = effort.pairs // SLICES
         counts = {name: max(least, int(SLICE_S / statistics.median(timer(20)))) for name, timer in timers.items()}
-        for _ in range(effort.pair_rounds):
+        for round_number in range(effort.pair_rounds):
             times = defaultdict[str, list[float]](list)
             spent = defaultdict[str, list[dict[str, float]]](list)
             # Switch between the libraries often, so that changes in system load affect them equally.
-            for _ in range(SLICES):
-                for name, timer in timers.items():
+            for number in range(SLICES):
+                for name, timer in in_turns(timers, round_number * SLICES + number):
                     before = server_time.at_start(url, of.command_times)
                     times[name] += timer(counts[name])
                     after = server_time.at_end(url, of.command_times)
