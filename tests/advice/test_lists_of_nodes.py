@@ -224,3 +224,27 @@ def test_an_unknown_store_on_listed_nodes_names_the_command_for_their_state(
     status = part(r"state with (.*)", fails(commands, f"store count 'my shop' {as_options(urls)}"))
     shown = commands.run(*shlex.split(status.replace("--node URL …", as_options(urls)))[1:]).out
     assert all(re.search(part(r"//([^/]+)", url), shown) for url in urls)
+
+
+@pytest.mark.slow
+def test_an_edited_list_of_a_strict_store_is_told_how_to_add_a_node(
+    commands: Commands, urls: list[str], sqlite_url: str
+) -> None:
+    with ShardedStore(urls[:3], name="shop") as store:
+        store.set("key", b"1")
+    with pytest.raises(holdfast.HoldfastError) as refused, ShardedStore(urls, name="shop") as store:
+        store.set("key", b"2")
+    adopt = part(r"changeable with `(.*?)` and the former nodes", str(refused.value))
+    succeeds(commands, f"{adopt} shop {as_options(urls[:3])}")
+    succeeds(commands, f"store apply shop --add {urls[3]}")
+    with holdfast.connect(sqlite_url) as client, ShardedStore(client, name="shop") as store:
+        assert store.get("key") == b"1"
+
+
+@pytest.mark.slow
+def test_a_command_on_a_cache_is_told_the_options_of_a_cache(commands: Commands, urls: list[str]) -> None:
+    with ShardedStore(urls[:3], name="pages", replicas=2, write=1, read=1) as cache:
+        cache.set("key", b"1")
+    keys = f"store keys pages {as_options(urls[:3])}"
+    options = part(r"A command on a cache needs (.*?) \(", fails(commands, keys))
+    assert succeeds(commands, f"{keys} {options}") == "key\n"
