@@ -1,50 +1,69 @@
 """Checks that the callers of one process get a lock in their order, also if they wait inside the process.
 
-It reads three events besides the usual ones:
+One exception is allowed. Under overload, a caller may be passed if its ``timeout_s`` is too near its end: it has used a
+tenth of its time, and has less left than three times the longest wait of its process in the engine's queue.
 
-- ``options`` follows the ``ask`` of each caller that is willing to wait, and excludes its like.
+The check reads four events besides the usual ones:
+
+- ``calls`` follows the ``ask`` of each caller that is willing to wait, and excludes its like. It has the ``timeout_s``.
 - ``waits`` says that hooks were told of the caller's wait.
+- ``sends`` says that a caller first sends its claim, and whether the lock ``is_overloaded`` then.
 - ``races`` lists the claims that were sent while the caller's own was on its way to the engine. They may arrive first.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 
+LATE_FROM = 0.1
+LATE_TURNS = 3
+
 
 def check(events: Sequence[Event]) -> Verdict:
-    """Check that nobody is served after a caller of its host that has equal options, and asked while it waited."""
+    """Check that nobody is served after a caller of its host that asked while it waited, unless it was late."""
     verdict = Verdict("order within")
-    asks: dict[str, Event] = {}
+    calls: dict[str, Event] = {}
     waiting: set[str] = set()
     ahead_of: dict[str, list[str]] = {}
     overtaken_by: dict[str, list[Event]] = {}
     races: set[tuple[str, str]] = set()
+    sent_at: dict[str, float] = {}
+    longest_turn_s: dict[str, float] = defaultdict(float)  # by host
     for event in events:
         what = event["what"]
         id = event.get("id", "")
-        if what == "options":
-            asks[id] = event
-            ahead_of[id] = [other for other in waiting if _are_alike(asks[other], event)]
-        elif what == "waits" and id in asks:
+        if what in ("own", "gave_up") and id in sent_at:
+            longest_turn_s[event["who"]] = max(longest_turn_s[event["who"]], event["at"] - sent_at.pop(id))
+        if what == "calls":
+            calls[id] = event
+            ahead_of[id] = [other for other in waiting if calls[other]["who"] == event["who"]]
+        elif what == "waits" and id in calls:
             waiting.add(id)
+        elif what == "sends":
+            sent_at[id] = event["at"]
+            if event["is_overloaded"] and id in calls:
+                turn_s = longest_turn_s[event["who"]]
+                ahead_of[id] = [other for other in ahead_of[id] if not _is_late(calls[other], event["at"], turn_s)]
         elif what == "races":
             races.update((id, claim) for claim in event["claims"])
         elif what == "gave_up":
             waiting.discard(id)
-        elif what == "own" and id in asks:
+        elif what == "own" and id in calls:
             verdict.checked += id in waiting
             waiting.discard(id)
             for other in ahead_of[id]:
                 overtaken_by.setdefault(other, []).append(event)
             for rival in (own for own in overtaken_by.get(id, ()) if (id, own["claim"]) not in races):
-                text = f"{id} waited before {rival['id']} asked with equal options, but was served later"
-                verdict.add("overtaken", text, asks[id], rival, event)
+                text = f"{id} waited before {rival['id']} asked, and was not late, but was served later"
+                verdict.add("overtaken", text, calls[id], rival, event)
     return verdict
 
 
-def _are_alike(first: Event, second: Event) -> bool:
-    return (first["who"], first["options"]) == (second["who"], second["options"])
+def _is_late(call: Event, now: float, turn_s: float) -> bool:
+    timeout_s: float | None = call["timeout_s"]
+    waited_s: float = now - call["at"]
+    return timeout_s is not None and waited_s >= LATE_FROM * timeout_s and timeout_s - waited_s <= LATE_TURNS * turn_s

@@ -2,7 +2,7 @@
 
 It runs the ``Session``, the renewer, ``ClaimState``, ``Queue``, the asyncio ``Lease`` and the engine in memory as they
 ship. Only the runtime and the network are its own. In the searches named ``overloaded``, the caller waits inside its
-process, and takes over a place that the dispatcher has queued.
+process, and needs a turn to send its claim.
 
 It does not cover:
 

@@ -130,6 +130,9 @@ class ChosenRuntime:
             await Wait(mailbox, deadline)
         return mailbox.items.pop(0) if mailbox.items else None
 
+    def wait_in_crowd(self, mailbox: Box, deadline: float) -> Any:
+        return self.wait_signal(mailbox, deadline)
+
     async def sleep(self, delay_s: float) -> None:
         await self.wait_signal(Box(), self.time + delay_s)
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from holdfast import AcquireTimeout, Poll
-from holdfast.core.locks.waiting import refusal_of
+from holdfast.core.locks.timeouts import refusal_of
 from holdfast.store.maintenance import map_cell
 from tests.support.apis import Api, go
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
-import textwrap
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -12,7 +10,7 @@ import pytest
 from holdfast.core import session
 from holdfast.core.claim_state import ClaimState, trusted_s
 from holdfast.core.groups import watch
-from holdfast.core.locks import waiting
+from holdfast.core.locks import queueing, turns
 from holdfast.core.partitions.assignment import Assignment
 from holdfast.core.partitions.callbacks import PartitionCallbacks
 from holdfast.core.partitions.share import ShareBase
@@ -28,6 +26,7 @@ from simulator.shrink import shrink
 from simulator.simulation import Outcome, run
 from simulator.story import story
 from tests.support.planted_engines import NoFenceOnOpen, NoOwnerCheck, NoTombstones, NoVersion, OffByOne, TokensRestart
+from tests.support.planting import rewrite
 
 SEEDS = 1500
 """Most bugs fail one of the first dozens. For one that fails few of them, the search begins just before the first."""
@@ -107,16 +106,8 @@ def never_looks_again(patch: pytest.MonkeyPatch) -> None:
 
 def any_signal_admits(patch: pytest.MonkeyPatch) -> None:
     """A signal to the place of a try whose answer was lost admits to the place of the next."""
-    source = textwrap.dedent(inspect.getsource(waiting.Queue._wait_in_queue))
-    assert source.count("trusts_signal = is_first_enter and not claim_state.footprint.outcome_unknown") == 1
-    names = dict(vars(waiting))
-    exec(
-        source.replace(
-            "trusts_signal = is_first_enter and not claim_state.footprint.outcome_unknown", "trusts_signal = True"
-        ),
-        names,
-    )
-    patch.setattr(waiting.Queue, "_wait_in_queue", names["_wait_in_queue"])
+    rewrite(patch, queueing, "wait_in_queue", "is_first_enter and not claim_state.footprint.outcome_unknown", "True")
+    patch.setattr(turns, "wait_in_queue", queueing.wait_in_queue)
 
 
 def never_renews(patch: pytest.MonkeyPatch) -> None:

@@ -54,6 +54,8 @@ class SteppedRuntime(AsyncioRuntime):
         finally:
             self._rig.sleepers.pop(mailbox, None)
 
+    wait_in_crowd = wait_signal
+
     async def listen(self, deliver, resync, timeout_s):
         return False
 

@@ -171,6 +171,9 @@ class Runtime:
     def mailbox(self) -> Box:
         return Box()
 
+    def wait_in_crowd(self, mailbox: Box, deadline: float) -> Any:
+        return self.wait_signal(mailbox, deadline)
+
     async def sleep(self, delay_s: float) -> None:
         self.slept.append(delay_s)
         self._turn(self.time + delay_s)

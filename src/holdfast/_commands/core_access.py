@@ -25,7 +25,8 @@ from ..core.eviction import SUPERVISED_FROM, asked_to_leave, find_claims, is_sup
 from ..core.eviction import choose as choose_claims
 from ..core.locks.lease import try_acquire
 from ..core.locks.options import LockOptions, LockSpec, check_timeout, mutex, ttl_of, writer
-from ..core.locks.waiting import Queue, held_back
+from ..core.locks.timeouts import held_back
+from ..core.locks.waiting import Queue
 from ..core.session import Session
 from ..errors import HoldfastError
 from ..model import Snapshot, Turnstile

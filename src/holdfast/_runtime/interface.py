@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager
 from contextvars import Context
 from typing import Any, Protocol, TypeVar
@@ -84,6 +84,10 @@ class Runtime(Protocol):
 
     async def wait_signal(self, mailbox: Mailbox, deadline: float) -> Signal | None:
         """Return the next signal, or None if none comes before ``deadline``. ``mailbox`` must be this runtime's."""
+        ...
+
+    def wait_in_crowd(self, mailbox: Mailbox, deadline: float) -> Awaitable[object]:
+        """Wait as `wait_signal` does, but perhaps a little beyond ``deadline``, if that makes many waits cheaper."""
         ...
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+from collections.abc import Awaitable, Coroutine, Sequence
 from contextvars import Context
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -177,6 +177,9 @@ class FakeTasks(AsyncioRuntime):
     async def wait_signal(self, mailbox: Any, deadline: float) -> Signal | None:
         ours = asyncio.current_task() in self._background
         return await self._clock.wait(mailbox, deadline, NEVER_S if ours else REAL_S)
+
+    def wait_in_crowd(self, mailbox: Any, deadline: float) -> Awaitable[object]:
+        return self.wait_signal(mailbox, deadline)
 
     def spawn(
         self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None

@@ -1,4 +1,4 @@
-"""What has become of a client's requests for one lock. By this, local waiters tell a busy lock from an outage."""
+"""What has become of a client's requests for one lock. By this, callers inside tell a busy lock from an outage."""
 
 from __future__ import annotations
 
@@ -8,35 +8,43 @@ from ..claim_state import ClaimState
 
 
 class Answers:
-    """The requests of one local queue that are under way, and the outcome of the last ones."""
+    """The outcome of the last requests that the callers of one local queue have sent."""
 
     def __init__(self) -> None:
-        self.awaited: dict[ClaimState, float] = {}
-        """The claims whose request is under way, and since when."""
         self.taken_at = -NEVER_S
         """The lock was certainly taken or held back at this time, or at some time since."""
+        self.answered_at = -NEVER_S
         self.failure: Unavailable | None = None
         """The error of the last request, if that has failed."""
         self.has_lost_patience = False
         """Whether a request has failed since the last answer, although no caller's timeout cut it short."""
-        self._last_at = -NEVER_S
-        self._failing_since = NEVER_S
+        self.checked: ClaimState | None = None
+        """The waiting claim that the renewer was last asked to check, to show that the lock is still taken."""
+        self.checked_at = -NEVER_S
+        self._asked_at = NEVER_S  # when the first request since the last answer was sent
 
-    def note_answer(self, now: float, taken_at: float = -NEVER_S) -> None:
+    def note_request(self, sent: float) -> None:
+        self._asked_at = min(self._asked_at, sent)
+
+    def note_answer(self, now: float, taken_at: float) -> None:
         self.taken_at = max(self.taken_at, taken_at)
+        self.answered_at = max(self.answered_at, now)
         self.failure = None
         self.has_lost_patience = False
-        self._last_at = now
-        self._failing_since = NEVER_S
+        self._asked_at = NEVER_S
 
-    def note_failure(self, asked_at: float, error: Unavailable, *, was_cut_short: bool = False) -> None:
+    def note_failure(self, sent: float, error: Unavailable, *, was_cut_short: bool) -> None:
         if not was_cut_short:
             self.has_lost_patience = True
-        self._failing_since = min(self._failing_since, asked_at)
+        self.note_request(sent)
         self.failure = error
+
+    def read_renewal(self, claim_state: ClaimState | None) -> None:
+        """Take in the last answer that has shown this claim waiting. The renewer tells nobody of such an answer."""
+        if claim_state is not None and (waited_at := claim_state.footprint.waited_at) > self.taken_at:
+            self.note_answer(waited_at, taken_at=waited_at)
 
     @property
     def silent_since(self) -> float:
         """Since when an answer is missing. This is `NEVER_S` if no request is under way, and none has failed."""
-        asked_at = min(self.awaited.copy().values(), default=NEVER_S)  # a copy, since other threads change it
-        return max(self._last_at, min(asked_at, self._failing_since))
+        return max(self.answered_at, self._asked_at)

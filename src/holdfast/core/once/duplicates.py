@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from ..._runtime.interface import Mailbox, Runtime
-from .local_queue import NUDGE
+from ..._runtime.interface import Mailbox
+from ..contention.local_queue import NUDGE
+from ..session import Session
 
 AT_LOCK = 8
 """So many calls of one client for one key go to the lock."""
@@ -20,8 +21,8 @@ class _Calls:
 class Duplicates:
     """The running calls of one client, by their keys. A race between threads can only send a call more to the lock."""
 
-    def __init__(self, runtime: Runtime) -> None:
-        self._runtime = runtime
+    def __init__(self, session: Session) -> None:
+        self._runtime = session.runtime
         self._calls: dict[str, _Calls] = {}
 
     async def wait(self, key: str, call: object, until: float, count: Callable[[int], None]) -> bool:

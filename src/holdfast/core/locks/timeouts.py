@@ -1,0 +1,81 @@
+"""When a wait for a lock ends, and the errors that say why the lock was not acquired."""
+
+from __future__ import annotations
+
+from ...errors import AcquireTimeout
+from ...model import NEVER_S, Turnstile
+from ..claim_state import ClaimState
+from ..session import Session
+
+LEAST_WAIT_S = 0.01
+"""A caller that cannot outlast a pause still waits this long, so that a loop of retries does not flood the server."""
+
+_SHOWS_HOLDERS = {
+    "rwlock": "rwlock.write().holders()",
+    "semaphore": "semaphore.holders()",
+    "election": "election.leader()",
+}
+
+
+def fails_early_at(session: Session, claim_state: ClaimState, deadline: float) -> float:
+    """Return from when ``fail_fast_s`` ends a wait whose ``deadline`` lies within a pause, or else infinity."""
+    if claim_state not in session.failing_early:
+        return NEVER_S
+    continuity = session.renewer.continuity
+    pause_s, _ = continuity.doubt(claim_state.turnstile, claim_state.claim.ttl_s)
+    if not pause_s or session.runtime.now() + pause_s <= deadline:
+        return NEVER_S
+    return continuity.noticed_at + session.outages.fail_fast_s
+
+
+def wait_ends_at(session: Session, claim_state: ClaimState, deadline: float) -> float:
+    """Return until when a waiter sleeps. Its requests keep ``deadline``, so that a slow reply is no outage."""
+    early_at = fails_early_at(session, claim_state, deadline)
+    return deadline if early_at >= deadline else min(deadline, max(early_at, session.runtime.now() + LEAST_WAIT_S))
+
+
+def is_final(session: Session, claim_state: ClaimState, until: float, deadline: float) -> bool:
+    """Return whether a waiter that has slept ``until`` then gives up. The pause may have been ended meanwhile."""
+    return until == deadline or fails_early_at(session, claim_state, deadline) <= until
+
+
+def held_back(session: Session, turnstile: Turnstile, ttl_s: float) -> str:
+    """Return a clause that says why a lock is held back and for how long, or nothing if it is not."""
+    wait_s, why = session.renewer.continuity.doubt(turnstile, ttl_s)
+    return f"is held back for {wait_s:.1f} s more, since a lost lease may still be in use ({why})" if wait_s else ""
+
+
+def pause_error(session: Session, turnstile: Turnstile, ttl_s: float, ending: str = "") -> AcquireTimeout | None:
+    """Return the error for a lock that is held back, or None if it is not. ``ending`` is added to the message."""
+    wait_s, _ = session.renewer.continuity.doubt(turnstile, ttl_s)
+    pause = wait_s and held_back(session, turnstile, ttl_s)
+    if not pause:
+        return None
+    error = AcquireTimeout(f"{turnstile.address} {pause}{ending}")
+    error.held_back_s = wait_s
+    return error
+
+
+def refusal_of(session: Session, turnstile: Turnstile, ttl_s: float) -> AcquireTimeout:
+    """Return the error for a lock that was not free at once."""
+    error = pause_error(session, turnstile, ttl_s)
+    return error or AcquireTimeout(f"{turnstile.address} is taken by another holder{_how_to_see(turnstile)}")
+
+
+def timeout_of(session: Session, claim_state: ClaimState) -> AcquireTimeout:
+    """Return the error for a claim that was not admitted in time."""
+    return timeout_for(session, claim_state.turnstile, claim_state.claim.ttl_s, guards=claim_state.terms.guards)
+
+
+def timeout_for(session: Session, turnstile: Turnstile, ttl_s: float, *, guards: bool) -> AcquireTimeout:
+    """Do as `timeout_of` does, for a caller that may have no claim."""
+    error = pause_error(session, turnstile, ttl_s, "; this client has left the lock's queue") if guards else None
+    return error or AcquireTimeout(f"{turnstile.address} was not free in time{_how_to_see(turnstile)}")
+
+
+def _how_to_see(turnstile: Turnstile) -> str:
+    """Return advice in place of the holder's name, which would cost each caller of a crowd another request."""
+    # The caller may have no object with `holders`: sets of locks, `once` and decorators take such locks too.
+    call = f"hf.lock({turnstile.name!r}).holders()" if turnstile.kind == "lock" else _SHOWS_HOLDERS.get(turnstile.kind)
+    # No call shows the holders of the other kinds, such as the lock of a store's map.
+    return f" ({call} or `holdfast status` shows who has it)" if call else ""

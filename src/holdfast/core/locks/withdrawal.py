@@ -1,0 +1,58 @@
+"""Withdrawing the claim of a caller that has failed or given up, and how long that caller waits for the leave."""
+
+from __future__ import annotations
+
+import itertools
+
+from ..._runtime.interface import LEASE_LOST
+from ...errors import HoldfastError, Unavailable
+from ..claim_state import ClaimState
+from ..contention import survey
+from ..contention.local_queue import LocalQueue
+from ..contention.local_waiting import GRACE_S, POLL_S
+from ..session import Session
+
+QUICK_POLLS = 20
+"""The first polls for leaves have no pause, so that a timeout is not late on an engine in memory."""
+
+
+async def withdraw(session: Session, claim_state: ClaimState, error: BaseException) -> None:
+    """Withdraw the claim of a caller that has failed or given up. Under overload, a timeout does not wait for that."""
+    if error.args == (LEASE_LOST,):  # an outer block has to stop now, and the engine may be out of reach
+        session.renewer.drop(claim_state)
+        return
+    local_queue = session.local_queues.get(claim_state.turnstile.address)
+    if local_queue is None or session.runtime.now() >= local_queue.overload.until:
+        await undo_after(session, claim_state, error)
+        return
+    if isinstance(error, HoldfastError):
+        claim_state.note_failure(error)
+        session.renewer.drop(claim_state)
+    else:  # whatever has cancelled this caller may have cancelled the renewer too
+        await session.undo_after(claim_state, error)
+    if not local_queue.callers:
+        await outwait_leaves(session, local_queue, error)
+
+
+async def undo_after(session: Session, claim_state: ClaimState, error: BaseException) -> None:
+    """Do as `Session.undo_after` does, but in the background if the breaker is open: the leave would hang too."""
+    if isinstance(error, Unavailable) and session.outages.open_breaker(claim_state.turnstile.address):
+        claim_state.note_failure(error)
+        session.renewer.drop(claim_state)
+    else:
+        await session.undo_after(claim_state, error)
+
+
+async def outwait_leaves(session: Session, local_queue: LocalQueue, error: BaseException) -> None:
+    """Have the last caller of a crowd wait for the others' leaves. The program may end next, or expect a free lock."""
+    if not isinstance(error, Unavailable | GeneratorExit):
+        await session.runtime.shield(_outwait_leaves(session, local_queue), GRACE_S)
+
+
+async def _outwait_leaves(session: Session, local_queue: LocalQueue) -> None:
+    until = session.runtime.now() + GRACE_S
+    pauses = itertools.chain([0.0] * QUICK_POLLS, itertools.repeat(POLL_S))
+    while not local_queue.callers and session.runtime.now() < until:
+        if not survey.leaving(session, local_queue):
+            return
+        await session.runtime.sleep(next(pauses))

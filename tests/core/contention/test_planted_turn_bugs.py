@@ -1,0 +1,98 @@
+"""Each test of `test_turns.py` fails if a bug is planted in the rule that it guards."""
+
+import inspect
+import itertools
+
+import pytest
+
+from holdfast.core import session
+from holdfast.core.contention import local_waiting, survey
+from holdfast.core.contention.answers import Answers
+from holdfast.core.contention.local_queue import LocalQueue
+from holdfast.core.contention.overload import Overload
+from holdfast.core.locks import lease, queueing, turns, withdrawal
+from holdfast.errors import HoldfastError
+from tests.core.contention import test_turns
+from tests.support.planting import rewrite
+
+# By the beginning of a test's name: a function, a piece of its source, and what replaces that.
+BUGS = {
+    "waiters_are_served_in_order": (LocalQueue, "_has_turn_for", "len(self.turns) > min", "len(self.turns) >= min"),
+    "the_lease_and_the_renewals": (LocalQueue, "remove", "if caller in self.turns:", "if False:"),
+    "waiters_time_out_on_time": (withdrawal, "withdraw", "if not local_queue.callers:", "if False:"),
+    "the_last_waiter_waits": (withdrawal, "_outwait_leaves", "+ GRACE_S", "+ 3 * GRACE_S"),
+    "a_waiter_that_comes_in_an_outage": (LocalQueue, "counts_as_queued", " < self.answers.silent_since", " < NEVER_S"),
+    "a_waiter_learns_of_an_outage": (local_waiting, "_unanswered_since", " + caller.lasts_s", ""),
+    "a_waiter_whose_turn_comes": (turns, "_outlasts", "if not caller.was_inside:", "if True:"),
+    "newcomers_fail_fast": (survey, "_needs_look", "and not local_queue.asking", "and False"),
+    "a_waiter_does_not_time_out": (turns, "_enter_until", "if answers.taken_at < caller.arrived_at:", "if False:"),
+    "a_waiter_times_out_only": (local_waiting, "_wait_for_answer", "raise _outage(session, local_queue)", "return"),
+    "waiters_that_came_after": (survey, "check_taken", " or is_coming", " or True"),
+    "a_failed_request_counts": (turns, "_others_found_taken", "now() < local_queue.surveyed_until", "True"),
+    "a_burst_that_a_slow_engine": (local_waiting, "_wait_for_answer", "answers.answered_at < began", "True"),
+    "a_stream_that_a_slow_engine": (local_waiting, "_wait_for_answer", " or len(local_queue.callers) >= crowd", ""),
+    "a_claim_that_others_must_see": (local_waiting, "local_queue_of", "must_be_seen or may_be_queued", "must_be_seen"),
+    "after_an_overload": (LocalQueue, "_has_turn_for", "if has_met_overload", "if False"),
+    "a_burst_enters_a_few": (survey, "_is_needed", "has_newcomers and len", "len"),
+    "the_survey_looks": (survey, "_needs_look", "depends_on_others and is_due", "is_due"),
+    "one_stalled_look": (Overload, "note_look", "min(took_s, self._last_look_s)", "took_s"),
+    "each_sign_of_an_overload": (Overload, "note_queue", "len(waiting)", "0"),
+    "the_first_two_callers": (withdrawal, "withdraw", "if isinstance(error, HoldfastError):", "if False:"),
+    "a_waiter_queues_by_itself": (survey, "start", "return False", "return True"),
+    "a_cancelled_survey": (survey, "_survey", "await session.undo(claim_state, 0.0)", "pass"),
+    "closing_ends_the_waits": (session.Session, "close", "local_queue.wake_all()", "pass"),
+    "each_waiter_whose_claim": (LocalQueue, "remove", "self.asking.discard(caller)", "pass"),
+    "a_waiter_asks_again": (turns, "queue_in_turn", "has_lost_races_for_taken_lock(claim_state, error)", "False"),
+    "an_admission_is_checked": (queueing, "wait_in_queue", "and trusts_signal", ""),
+    "a_later_waiter_gets": (local_waiting, "leave", "local_queue.remove(caller, now)", "pass"),
+    "readers_get_their_turns": (LocalQueue, "remove", "caller.weight > 1", "False"),
+    "only_under_overload": (Overload, "is_late", "left_s < LATE_TURNS * self._turn_s and ", ""),
+    "a_waiter_is_taken_to_have": (Overload, "note_cancellation", ">= CANCELLED_TURNS", ">= 1"),
+    "timeouts_do_not_overload": (
+        local_waiting,
+        "leave",
+        "now = session",
+        "now = local_queue.overload.until = 1 + session",
+    ),
+    "the_metric_follows": (local_waiting, "wait_for_turn", "local_queue.count_inside(-1)", "pass"),
+    "the_turn_of_a_caller": (LocalQueue, "sweep", "self.remove(caller, now)", "pass"),
+    "one_job_of_a_crowd": (lease, "acquire", "is_job and await outwait_pause(session, claim_state)", "False"),
+    "a_wait_for_an_own_lease": (local_waiting, "wait_for_turn", "now + own_waits.WARN_AFTER_S", "NEVER_S"),
+    "a_claim_that_expires": (session.Session, "stands", "claim.id in self.claim_states and ", ""),
+    "callers_that_come_and_give_up": (LocalQueue, "remove", "self._late.pop(caller, None)", "self.wake_all()"),
+    "a_claim_is_checked_if": (queueing, "wait_in_queue", "has_just_subscribed or not", "not"),
+    "a_waiters_patience_counts": (local_waiting, "_unanswered_since", "if answers.has_lost_patience:", "if False:"),
+    "a_waiter_that_sleeps_past": (local_waiting, "is_cut_off", "return is_outage and", "return False and"),
+    "a_failed_request_ends": (Answers, "note_failure", "if not was_cut_short:", "if True:"),
+    "a_rate_limit_is_overloaded": (Overload, "set_most_waiters", ", held_s)", ", 0)"),
+}
+
+TESTS = [name.removeprefix("test_") for name in vars(test_turns) if name.startswith("test_")]
+
+
+def cases_of(test):
+    """Return the arguments of each case of a parametrized test."""
+    choices = []
+    for mark in getattr(test, "pytestmark", []):
+        names, rows = mark.args
+        choices.append([{names: row} if isinstance(names, str) else dict(zip(names, row, strict=True)) for row in rows])
+    return [{name: value for part in parts for name, value in part.items()} for parts in itertools.product(*choices)]
+
+
+@pytest.mark.parametrize("name", TESTS)
+def test_a_planted_bug_is_found(name, new_stage, caplog, monkeypatch):
+    (bug,) = [bug for beginning, bug in BUGS.items() if name.startswith(beginning)]
+    test = getattr(test_turns, f"test_{name}")
+    rewrite(monkeypatch, *bug)
+    monkeypatch.setattr(turns, "wait_in_queue", queueing.wait_in_queue)  # it is imported by name
+
+    def fails(case):
+        caplog.clear()
+        offered = {"stage": new_stage(), "new_stage": new_stage, "caplog": caplog, **case}
+        try:
+            test(**{parameter: offered[parameter] for parameter in inspect.signature(test).parameters})
+        except (AssertionError, HoldfastError):
+            return True
+        return False
+
+    assert any(map(fails, cases_of(test)))
