@@ -24,7 +24,7 @@ def measure() -> dict[str, str]:
     rate_limit = f"{rate_limits.measure()}\n{Origin(command, machine(), versions('limits'))}"
     found = {}
     for of in map(engine, ENGINES):
-        if of.by_name:
+        if not all(peer.ours for peer in of.by_name):  # the table shows only comparisons
             say(f"{of.title}: new names")
             with of.serve() as url:
                 found[of.name] = new_names.measure_all(of, url, rounds)
