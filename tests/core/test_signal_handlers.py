@@ -49,7 +49,17 @@ def test_a_handler_may_close_the_client_in_the_middle_of_an_acquire(
     assert number > 100
 
 
-@pytest.mark.parametrize("step", [ClaimState._step, ClaimState._end, ClaimState.taken_at_once])
+@pytest.mark.parametrize(
+    "step",
+    [
+        ClaimState._step,
+        ClaimState._end,
+        ClaimState.sent_first,
+        ClaimState.taken_at_once,
+        ClaimState.released_in_time,
+        ClaimState.left_as_asked,
+    ],
+)
 def test_python_has_no_place_to_run_a_handler_within_a_step_of_a_claim(step: Callable[..., object]) -> None:
     """Which is why `HandlerAtLine` passes over these lines."""
     tree = ast.parse(textwrap.dedent(inspect.getsource(step)))

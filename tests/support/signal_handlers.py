@@ -33,6 +33,16 @@ IN_ONE_GO = (
     "validity.admitted_at = now",
     "self.agenda.renew_at = sent + ttl_s * renew_share",
     "self.agenda.check_at = NEVER_S",
+    "if self.phase is NEW and not self.token and self.footprint.first_sent is None:",
+    "self.footprint.first_sent = now",
+    "self.phase = ASKING",
+    "if self.phase is HELD:",
+    "self.phase = RELEASING",
+    "agenda.leave_at = now + patience_s",
+    "agenda.leave_until = validity.deadline if self.terms.expires else NEVER_S",
+    "if self.phase is RELEASING:",
+    "self.footprint.first_sent = None",
+    "self.phase = RELEASED",
 )
 """Lines that follow a check without a call in between. Python runs handlers after calls, so none can come there."""
 
@@ -60,6 +70,7 @@ class HandlerAtLine:
         line = linecache.getline(file, frame.f_lineno).strip()
         # A trace function sees a `with` line again before the exit, while the mutex of a claim's step is still held.
         ends_step = line.startswith("with self._mutex:") and frame.f_code.co_qualname.startswith("ClaimState.")
+        ends_step |= line == "return True" and frame.f_code.co_qualname.startswith("ClaimState.")
         if event == "line" and line not in IN_ONE_GO and not ends_step:
             self._left -= 1
             if self._left < 0:
