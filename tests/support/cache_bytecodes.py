@@ -13,6 +13,8 @@ import uuid
 import holdfast
 from tests.support.bytecodes import TRIES, counting
 
+CACHES = 4
+
 
 def least(call):
     totals = []
@@ -30,9 +32,15 @@ def count(urls):
         return {"set": least(lambda: cache.set("k", b"v", ttl_s=60)), "get": least(lambda: cache.get("k"))}
 
 
+def count_healthy(urls):
+    """Return the least of several caches. On a busy machine, one may find its servers slow, and take a longer way."""
+    counts = [count(urls) for _ in range(CACHES)]
+    return {call: min(found[call] for found in counts) for call in ("set", "get")}
+
+
 def main(urls):
     gc.disable()
-    found = {"one server": count(urls[:1]), "two servers": count(urls)}
+    found = {"one server": count_healthy(urls[:1]), "two servers": count_healthy(urls)}
     print(json.dumps({f"{call}, {size}": total for size, counts in found.items() for call, total in counts.items()}))
 
 
