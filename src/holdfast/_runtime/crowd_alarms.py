@@ -1,6 +1,7 @@
-"""Ends the waits of a crowd of asyncio tasks with one timer, and only a few in each round of the event loop.
+"""Ends the waits of a crowd of asyncio tasks a few at a time, and leaves most of the time to other work.
 
-A timer for each would put thousands of timeouts into one round, ahead of the lock's holder and of all renewals.
+A timer for each would put thousands of timeouts into one round of the event loop, ahead of the lock's holder and of all
+renewals. And callers that come again at once would keep the processors busy with nothing but refusals.
 """
 
 from __future__ import annotations
@@ -13,9 +14,20 @@ from collections.abc import Callable
 from .._util.contexts import in_empty_context
 from ..model import NEVER_S
 
-RING_EVERY_S = 0.002
-LATER_BY_S = 0.01
-"""Each ring ends one wait, and one more for each ``LATER_BY_S`` by which they are overdue."""
+AT_ONCE = 16
+"""The most waits that end in one round of the event loop."""
+
+REST = 3
+"""The next waits end only after a rest, which is this many times as long as the last ones have kept the loop busy."""
+
+SHORTEST_REST_S = 0.005
+"""Each awakening of the loop has a cost, so it should end several waits."""
+
+LONGEST_REST_S = 0.03
+"""A stall of the loop must not be followed by a rest that is longer still."""
+
+MOST_OVERDUE_S = 3.0
+"""The rests shrink as the waits become overdue, and end at this delay. So a backlog cannot grow without a bound."""
 
 
 class CrowdAlarms:
@@ -44,19 +56,26 @@ class CrowdAlarms:
 
     def _ring(self) -> None:
         alarms = self._alarms
-        now = max(self._now(), self._rings_at)  # the loop may ring a little early, and its clock is another
-        self._timer = None
-        self._rings_at = NEVER_S
+        began = self._now()
+        due_by = max(began, self._rings_at)  # the loop may ring a little early, and its clock is another
         rung = 0
         try:
-            while alarms:
+            while alarms and rung < AT_ONCE:
                 deadline, _, waiter = alarms[0]
                 if not waiter.done():
-                    if deadline + rung * LATER_BY_S > now:
+                    if deadline > due_by:
                         break
                     waiter.set_result(None)
                     rung += 1
                 heapq.heappop(alarms)
         finally:
-            if alarms:
-                self._set(max(alarms[0][0], now + RING_EVERY_S))
+            self._loop.call_soon(self._rest, began)  # this runs after the tasks that were just woken
+
+    def _rest(self, began: float) -> None:
+        now = self._now()
+        self._rings_at = NEVER_S
+        if self._alarms:
+            deadline, _, _ = self._alarms[0]
+            rest_s = min(max(REST * (now - began), SHORTEST_REST_S), LONGEST_REST_S)
+            overdue_s = max(0.0, now - deadline)
+            self._set(max(deadline, now + rest_s * (1 - overdue_s / MOST_OVERDUE_S)))

@@ -1,0 +1,46 @@
+"""When the waits of a crowd end, in virtual time."""
+
+import asyncio
+
+import pytest
+
+from holdfast._runtime import crowd_alarms
+from tests.support.slow_server import VirtualLoop
+
+
+def ends_of(deadlines, cost_s=0.0):
+    """Return when each wait ends, if each task then keeps the loop busy for ``cost_s``."""
+    loop = VirtualLoop()
+    alarms = crowd_alarms.CrowdAlarms(loop, loop.time)
+
+    async def wait(deadline):
+        alarms.add(deadline, waiter := loop.create_future())
+        await waiter
+        loop.now += cost_s
+        return loop.now
+
+    async def main():
+        return await asyncio.gather(*map(wait, deadlines))
+
+    with asyncio.Runner(loop_factory=lambda: loop) as runner:
+        return runner.run(main())
+
+
+def test_a_few_waits_end_on_time_in_whatever_order_they_began():
+    assert ends_of([3, 1, 2, 2]) == pytest.approx([3, 1, 2, 2], abs=0.001)
+
+
+def test_a_crowd_leaves_most_of_the_time_to_other_work():
+    busy_s = 500 * 0.0002
+    assert max(ends_of([1] * 500, cost_s=0.0002)) - 1 == pytest.approx(4 * busy_s, rel=0.15)
+
+
+def test_a_stream_that_needs_most_of_the_time_gets_it_before_it_is_three_seconds_late():
+    deadlines = [number / 800 for number in range(16_000)]
+    ends = ends_of(deadlines, cost_s=0.001)
+    assert max(end - deadline for end, deadline in zip(ends, deadlines, strict=True)) < crowd_alarms.MOST_OVERDUE_S
+
+
+def test_a_stall_delays_the_next_wait_only_by_itself():
+    _, second = ends_of([1, 2], cost_s=1)
+    assert second == pytest.approx(3, abs=2 * crowd_alarms.LONGEST_REST_S)
