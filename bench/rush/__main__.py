@@ -17,11 +17,13 @@ from .engines import ENGINES, RushEngine
 
 KINDS_ON = ("redis", "postgres")
 """The other engines' kinds run only with ``--part``, so that a full run stays within ten minutes."""
+PRODUCTION_ON = ("redis", "postgres", "zookeeper")
 OPEN_FILES = 10_000
 
 
 def _parts(engine: RushEngine) -> Iterator[tuple[str, Callable[[argparse.Namespace], object]]]:
     yield "locks", lambda options: plan.locks(engine, options.quick)
+    yield "production", lambda options: plan.production(engine)
     if engine.peers:
         yield "peers", lambda options: plan.peers(engine, options.quick)
     yield "kinds", lambda options: plan.kinds(engine)
@@ -36,7 +38,10 @@ BENCH = parts.Bench(
     page.report,
     page.publish,
     lambda: parts.versions("redis", "kazoo", "psycopg", "psycopg-pool", "pymysql", "pymongo"),
-    extras=[f"kinds-{name}" for name in ENGINES if name not in KINDS_ON],
+    extras=[
+        *(f"kinds-{name}" for name in ENGINES if name not in KINDS_ON),
+        *(f"production-{name}" for name in ENGINES if name not in PRODUCTION_ON),
+    ],
 )
 
 

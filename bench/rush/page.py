@@ -25,7 +25,7 @@ def report(results: Results) -> str:
     """Return all tables, and then the aims."""
     sections = [
         f"## {part.capitalize()}\n\n{_details(found, are_peers=part == 'peers')}"
-        for part in ("locks", "peers", "kinds")
+        for part in ("locks", "production", "peers", "kinds")
         if (found := of_part(results, part))
     ]
     if trips := of_part(results, "trips"):
@@ -39,6 +39,7 @@ def publish(results: Results, origin: Origin) -> None:
     blocks = {
         "rates": _rates(locks),
         "harm": _worst(locks),
+        "production": _details(of_part(results, "production"), are_peers=False),
         "peers": _details(peers, are_peers=True),
         "kinds": _details(of_part(results, "kinds"), are_peers=False),
         "trips": _trips(of_part(results, "trips")),

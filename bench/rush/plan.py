@@ -15,6 +15,7 @@ from .subjects import OF_TASKS
 
 RUSH = Load(callers=1000, timeout_s=1.0)
 LARGEST = replace(RUSH, callers=10_000, timeout_s=5.0, warm_up_s=7.0, measured_s=5.0)
+THRONG = replace(RUSH, callers=LARGEST.callers, warm_up_s=4.0)
 CROWDS = (
     RUSH,
     replace(RUSH, cancels=True),
@@ -97,8 +98,21 @@ def locks(engine: RushEngine, is_quick: bool) -> list[Row]:
         for load in crowds:
             series.add(load)
         series.add_arrivals(RUSH, is_quick)
-        series.add(replace(RUSH, callers=LARGEST.callers, warm_up_s=4.0))
+        series.add(THRONG)
         series.add_with_recovery(LARGEST)
+    return series.rows
+
+
+def production(engine: RushEngine) -> list[Row]:
+    """Measure the hardest crowds with the guide's settings for production, and the hook for Prometheus."""
+    like = replace(RUSH, subject="lock for production")
+    with engine.serve() as url:
+        series = _Series(url)
+        crew.measure(url, RUSH.calm())  # a new server is slow at first
+        series.calm(like)
+        series.add(replace(like, names=100))
+        series.add_arrivals(like, is_quick=True)
+        series.add(replace(THRONG, subject=like.subject))
     return series.rows
 
 
@@ -117,6 +131,8 @@ def peers(engine: RushEngine, is_quick: bool) -> list[Row]:
             load = replace(RUSH, subject=peer, api="tasks" if peer in OF_TASKS else "threads")
             series.add(load)
             series.add_arrivals(load, is_quick)
+            if peer == "redis-py behind a mutex":  # the others serve nobody in much smaller crowds
+                series.add(replace(THRONG, subject=peer))
     return series.rows
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import tempfile
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -21,6 +22,7 @@ import redis.asyncio
 
 import holdfast
 import holdfast.aio
+import holdfast.hooks
 
 from ..common.sessions import SESSION_S
 from .tally import Refused
@@ -94,6 +96,14 @@ async def _try_acquire(client: holdfast.aio.Client, name: str, timeout_s: float 
         raise Refused
     async with lease:
         await work(name)
+
+
+@contextlib.asynccontextmanager
+async def _client_for_production(url: str) -> AsyncIterator[holdfast.aio.Client]:
+    with tempfile.TemporaryDirectory() as folder:
+        hooks = [holdfast.hooks.prometheus()]
+        async with holdfast.aio.connect(url, fail_fast_s=2, liveness_dir=folder, hooks=hooks) as client:
+            yield client
 
 
 def _redis_client(url: str) -> redis.asyncio.Redis:
@@ -171,6 +181,7 @@ def _kazoo(client: kazoo.client.KazooClient, name: str, timeout_s: float | None,
 OF_THREADS = {"lock": Subject(holdfast.connect, _blocking_lock), "kazoo": Subject(_kazoo_client, _kazoo)}
 OF_TASKS = {
     "lock": Subject(holdfast.aio.connect, _lock),
+    "lock for production": Subject(_client_for_production, _lock),
     "semaphore": Subject(holdfast.aio.connect, _semaphore),
     "read-write lock": Subject(holdfast.aio.connect, _rwlock),
     "rate limit": Subject(holdfast.aio.connect, _rate_limit),

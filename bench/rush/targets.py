@@ -20,7 +20,7 @@ MOST_TRIPS = {"redis": 1.5, "postgres": 1.5, "zookeeper": 1.5, "etcd": 2.5, "quo
 
 
 def judge(results: Results) -> Iterator[Aim]:
-    for part in ("locks", "kinds"):
+    for part in ("locks", "production", "kinds"):
         for name, rows in of_part(results, part).items():
             yield from of_rows(f"{ENGINES[name].title}, {part}", rows, is_quick=name in QUICK_ENGINES)
     for name, found in of_part(results, "trips").items():
