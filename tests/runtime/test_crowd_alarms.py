@@ -30,6 +30,10 @@ def test_a_few_waits_end_on_time_in_whatever_order_they_began():
     assert ends_of([3, 1, 2, 2]) == pytest.approx([3, 1, 2, 2], abs=0.001)
 
 
+def test_a_crowd_that_costs_nothing_ends_on_time():
+    assert max(ends_of([1] * 6000)) < 1.02
+
+
 def test_a_crowd_leaves_most_of_the_time_to_other_work():
     busy_s = 500 * 0.0002
     assert max(ends_of([1] * 500, cost_s=0.0002)) - 1 == pytest.approx(4 * busy_s, rel=0.15)

@@ -20,8 +20,8 @@ AT_ONCE = 16
 REST = 3
 """The next waits end only after a rest, which is this many times as long as the last ones have kept the loop busy."""
 
-SHORTEST_REST_S = 0.005
-"""Each awakening of the loop has a cost, so it should end several waits."""
+GATHER_S = 0.005
+"""Without a backlog, a rest is at least this long. Each awakening of the loop has a cost, so it should end many."""
 
 LONGEST_REST_S = 0.03
 """A stall of the loop must not be followed by a rest that is longer still."""
@@ -76,6 +76,8 @@ class CrowdAlarms:
         self._rings_at = NEVER_S
         if self._alarms:
             deadline, _, _ = self._alarms[0]
-            rest_s = min(max(REST * (now - began), SHORTEST_REST_S), LONGEST_REST_S)
+            rest_s = min(REST * (now - began), LONGEST_REST_S)
+            if deadline > began:
+                rest_s = max(rest_s, GATHER_S)
             overdue_s = max(0.0, now - deadline)
             self._set(max(deadline, now + rest_s * (1 - overdue_s / MOST_OVERDUE_S)))

@@ -87,7 +87,7 @@ class Runtime(Protocol):
         ...
 
     def wait_in_crowd(self, mailbox: Mailbox, deadline: float) -> Awaitable[object]:
-        """Wait as `wait_signal` does, but perhaps a little beyond ``deadline``, if that makes many waits cheaper."""
+        """Wait as `wait_signal` does, but beyond ``deadline`` if so many waits end that they would delay other work."""
         ...
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:

@@ -46,5 +46,5 @@ class Answers:
 
     @property
     def silent_since(self) -> float:
-        """Since when an answer is missing. This is `NEVER_S` if no request is under way, and none has failed."""
+        """Since when an answer is missing. This is `NEVER_S` if no request was sent after the last answer."""
         return max(self.answered_at, self._asked_at)

@@ -9,7 +9,6 @@ from ..._runtime.interface import Mailbox
 from ...errors import HoldfastError
 from ...model import NEVER_S
 from ..claim_rules import QUEUED, QUEUED_UNSURE
-from ..claim_state import ClaimState
 from ..session import Session
 from .local_queue import LocalQueue
 
@@ -44,20 +43,16 @@ def forget_if_empty(session: Session, local_queue: LocalQueue) -> None:
         session.local_queues.pop(address, None)
 
 
-def leaving(session: Session, local_queue: LocalQueue) -> list[ClaimState]:
-    """Return the claims of callers that have given up, and that the engine may still have."""
-    address = local_queue.turnstile.address
-    unreleased = session.renewer.unreleased.copy().values()
-    return [claim for claim in unreleased if claim.turnstile.address == address and not claim.admitted]
-
-
 def check_taken(session: Session, local_queue: LocalQueue, since: float) -> None:
     """Have the renewer find out whether the lock is taken, unless an answer from ``since`` then is here or coming."""
     answers = local_queue.answers
     checked = answers.checked
     answers.read_renewal(checked)
-    is_coming = checked is not None and checked.phase in _QUEUED and answers.checked_at >= since
-    if answers.taken_at >= since or is_coming:
+    is_silent = answers.silent_since < NEVER_S
+    is_coming = is_silent and checked is not None and checked.phase in _QUEUED and answers.checked_at >= since
+    # If a caller has left in the middle of its request, only a check can show that the engine still answers.
+    is_abandoned = is_silent and not local_queue.asking
+    if is_coming or (answers.taken_at >= since and not is_abandoned):
         return
     for caller in reversed([*local_queue.turns]):  # the newest claim is the most likely to be still waiting
         if (claim_state := caller.claim_state) is not None and claim_state.phase in _QUEUED:
@@ -80,15 +75,15 @@ async def _survey(session: Session, local_queue: LocalQueue, mailbox: Mailbox) -
             has_news = local_queue.answers.taken_at > ticked_at
             ticked_at = now()
             local_queue.sweep(ticked_at)
-            if local_queue.has_callers_inside and not has_news:  # nothing else would show newcomers an outage
-                check_taken(session, local_queue, local_queue.last_arrival_at)
+            if len(local_queue.callers) > len(local_queue.turns) and not has_news:
+                check_taken(session, local_queue, local_queue.last_arrival_at)  # or newcomers would see no outage
             if _needs_look(session, local_queue, ticked_at):
                 await _look(session, local_queue)
     except GeneratorExit:  # a coroutine that is being closed cannot await
         raise
     except BaseException:
         # An event loop that ends cancels the renewer too, which would have sent these leaves.
-        for claim_state in leaving(session, local_queue):
+        for claim_state in session.renewer.withdrawn(local_queue.turnstile.address):
             await session.undo(claim_state, 0.0)
         raise
     finally:
@@ -100,15 +95,15 @@ async def _survey(session: Session, local_queue: LocalQueue, mailbox: Mailbox) -
 def _is_needed(local_queue: LocalQueue, now: float) -> bool:
     has_newcomers = now < local_queue.last_arrival_at + 2 * SURVEY_EVERY_S
     may_grow_long = has_newcomers and len(local_queue.callers) >= SURVEYED_FROM
-    return local_queue.has_callers_inside or now < local_queue.overload.until or may_grow_long
+    return len(local_queue.callers) > len(local_queue.turns) or now < local_queue.overload.until or may_grow_long
 
 
 def _needs_look(session: Session, local_queue: LocalQueue, now: float) -> bool:
     overload = local_queue.overload
     if local_queue.last_arrival_at < overload.looked_at or session.renewer.closing:
         return False  # a queue that stands still costs no request
-    if now >= local_queue.answers.silent_since + SURVEY_EVERY_S and not local_queue.asking:
-        return True  # the renewer reports no outage, so ``fail_fast_s`` would never refuse a newcomer
+    if now >= local_queue.answers.silent_since + SURVEY_EVERY_S:
+        return True  # neither renewals nor enters with short timeouts count as an outage for ``fail_fast_s``
     depends_on_others = SURVEYED_FROM <= len(local_queue.callers) <= overload.most_waiters
     is_due = now < overload.until or now >= overload.looked_at + overload.look_s / SURVEY_SHARE
     return depends_on_others and is_due and not session.renewer.enters.is_full

@@ -73,7 +73,7 @@ class CrowdedCall:
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
         """Do as `Queue` does, in the turn that the caller has."""
         caller = self._caller
-        if caller.claim_state is not None:  # the turn is over, and the lease has ended before it could be used
+        if caller.uses_turn:  # the turn is over, and the lease has ended before it could be used
             await Queue().take(session, claim_state, deadline)
             return
         caller.claim_state = claim_state
@@ -87,8 +87,8 @@ class CrowdedCall:
     async def give_up(self, error: BaseException) -> None:
         """Leave the local queue, and tell the hooks."""
         local_queue = self._local_queue
-        if self._caller not in local_queue.callers:  # it has left with its claim, which reports its own end
-            return
+        if self._caller.uses_turn and self._caller not in local_queue.callers:
+            return  # it has left with its claim, which reports its own end
         local_waiting.leave(self._session, local_queue, self._caller, error)
         if self._life is not None:
             self._life.note_failure(error)

@@ -53,6 +53,7 @@ async def queue_in_turn(
     """Wait in the engine's queue, as a caller that has a turn."""
     answers = local_queue.answers
     deadline = caller.deadline
+    caller.uses_turn = True
     if caller.turn_at < local_queue.overload.until:
         claim_state.describe(claim_state.claim._replace(id=session.new_id(CROWDED_FROM)))
     if local_queue.counts_as_queued(caller):

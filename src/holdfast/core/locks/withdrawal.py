@@ -7,7 +7,6 @@ import itertools
 from ..._runtime.interface import LEASE_LOST
 from ...errors import HoldfastError, Unavailable
 from ..claim_state import ClaimState
-from ..contention import survey
 from ..contention.local_queue import LocalQueue
 from ..contention.local_waiting import GRACE_S, POLL_S
 from ..session import Session
@@ -45,7 +44,7 @@ async def undo_after(session: Session, claim_state: ClaimState, error: BaseExcep
 
 async def outwait_leaves(session: Session, local_queue: LocalQueue, error: BaseException) -> None:
     """Have the last caller of a crowd wait for the others' leaves. The program may end next, or expect a free lock."""
-    if not isinstance(error, Unavailable | GeneratorExit):
+    if not isinstance(error, Unavailable | GeneratorExit) and error.args != (LEASE_LOST,):
         await session.runtime.shield(_outwait_leaves(session, local_queue), GRACE_S)
 
 
@@ -53,6 +52,6 @@ async def _outwait_leaves(session: Session, local_queue: LocalQueue) -> None:
     until = session.runtime.now() + GRACE_S
     pauses = itertools.chain([0.0] * QUICK_POLLS, itertools.repeat(POLL_S))
     while not local_queue.callers and session.runtime.now() < until:
-        if not survey.leaving(session, local_queue):
+        if not session.renewer.withdrawn(local_queue.turnstile.address):
             return
         await session.runtime.sleep(next(pauses))
