@@ -8,6 +8,8 @@ import functools
 import logging
 import os
 import signal
+import subprocess
+import sys
 import threading
 import time
 
@@ -374,6 +376,125 @@ def test_no_job_of_a_client_begins_while_one_that_has_lost_still_runs(scene):
                 await first.aclose()
                 await scene.until(lambda: "second began" in steps)
         assert steps == ["first began", "second entered", "first ended", "second began"]
+
+
+@contextlib.contextmanager
+def stubborn_job(election):
+    """Run a job that has lost its leadership, and goes on until the block ends."""
+    has_lost, may_end = threading.Event(), threading.Event()
+
+    def job(leadership):
+        if not has_lost.is_set():
+            leadership._session.renewer.revoke(leadership._claim_state, "the test has taken it")
+            has_lost.set()
+            may_end.wait(60)
+
+    with election.running(job):
+        try:
+            assert has_lost.wait(30)
+            yield
+        finally:
+            may_end.set()
+
+
+def test_a_job_gives_way_while_that_of_another_client_in_the_process_still_runs(scene, caplog):
+    runs = []
+
+    async def job(leadership):
+        runs.append(leadership)
+
+    @scene.play
+    async def _():
+        async with contextlib.AsyncExitStack() as second:
+            with stubborn_job(scene.seen):
+                await second.enter_async_context(scene.running(job))
+                await scene.until(lambda: runs or "its last job still runs" in caplog.text)
+                assert not runs
+                scene.seen.campaign(timeout_s=0).resign()
+            await scene.until(lambda: runs)
+
+
+def test_the_jobs_of_one_client_on_two_event_loops_do_not_overlap(sqlite_url, caplog):
+    election = (hf := aio.connect(sqlite_url)).election("e")
+    steps = []
+
+    async def stubborn(leadership):
+        leadership._session.renewer.revoke(leadership._claim_state, "the test has taken it")
+        steps.append("first began")
+        while "its last job still runs" not in caplog.text and "second began" not in steps:
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.sleep(0.01)
+        steps.append("first ended")
+        raise KeyError
+
+    async def second(leadership):
+        steps.append("second began")
+
+    def run_first():
+        with contextlib.suppress(KeyError):
+            asyncio.run(election.run(stubborn))
+
+    first = threading.Thread(target=run_first, daemon=True)
+    first.start()
+    eventually(lambda: steps)
+    asyncio.run(election.run(second))
+    first.join()
+    asyncio.run(hf.aclose())
+    assert steps == ["first began", "first ended", "second began"]
+
+
+def test_a_job_that_was_left_on_a_closed_event_loop_holds_up_no_other(sqlite_url):
+    program = f"""
+import asyncio, holdfast
+from holdfast import aio
+
+hf = aio.connect({sqlite_url!r})
+loop = asyncio.new_event_loop()
+
+async def job(leadership):
+    loop.stop()
+    await asyncio.Event().wait()
+
+task = loop.create_task(hf.election("e", ttl_s=1).run(job))
+loop.run_forever()
+loop.close()
+print(holdfast.connect({sqlite_url!r}).election("e").run(lambda leadership: "ran"))
+"""
+    assert subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=60, check=True).stdout.strip()
+
+
+def test_a_job_holds_up_none_in_another_namespace(sqlite_url):
+    with holdfast.connect(sqlite_url) as hf, holdfast.connect(sqlite_url, namespace="other") as other:
+        runs = []
+        with stubborn_job(hf.election("e")), other.election("e").running(runs.append):
+            eventually(lambda: runs)
+
+
+def test_a_job_holds_up_none_of_a_client_that_stands_for_another_process():
+    runs = []
+    with testing.client() as hf, stubborn_job(hf.election("e")), hf.other().election("e").running(runs.append):
+        eventually(lambda: runs)
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+def test_a_job_holds_up_none_in_a_forked_child(sqlite_url):
+    with holdfast.connect(sqlite_url) as hf, stubborn_job(hf.election("e")):
+        if (child := os.fork()) == 0:
+            try:
+                signal.signal(signal.SIGALRM, signal.SIG_DFL)
+                signal.alarm(60)
+                os._exit(hf.election("e").run(lambda leadership: 0))
+            finally:
+                os._exit(2)
+        assert os.waitpid(child, 0)[1] == 0
+
+
+@in_threads
+def test_run_raises_misuse_when_its_client_is_closed_while_an_earlier_job_still_runs(scene):
+    with scene.rival, stubborn_job(scene.election):
+        threading.Timer(0.3, scene.hf.close).start()
+        with pytest.raises(Misuse, match="closed"):
+            scene.election.run(print)
 
 
 @on_loops
