@@ -710,6 +710,27 @@ def test_a_job_of_the_other_api_is_refused_before_any_campaign(scene):
                 scene.election.run(lambda leadership: async_job(leadership))  # noqa: PLW0108
 
 
+@on_loops
+def test_a_lambda_around_an_async_function_is_a_job(scene):
+    results = []
+
+    async def work(leadership, result):
+        results.append(result)
+        if len(results) == 1:
+            scene.lose(leadership)
+            await anyio.sleep_forever()
+        return result
+
+    @scene.play
+    async def _():
+        assert await scene.run(lambda leadership: work(leadership, 7)) == 7
+        async with scene.running(lambda leadership: work(leadership, 8)):
+            await scene.until(lambda: results == [7, 7, 8])
+        with pytest.raises(Misuse, match="nothing to await"):
+            await scene.run(lambda leadership: None)
+        assert scene.seen.leader() is None
+
+
 def test_a_job_runs_again_on_the_blocking_client_for_tests():
     runs = []
 
