@@ -17,14 +17,31 @@ _URL = re.compile(
 """Matches a URL inside a message, excluding any punctuation that follows. It also matches mistyped
 URLs such as ``redis:/host``.
 """
+_SIGN_OF_PASSWORD = re.compile(r"://|[:/][^:/]*+[:/].*@|pwd", re.IGNORECASE)
+"""Finds what a name like ``redis:user@x`` lacks: a real URL, a login as in ``redis:user:password@``, or ODBC's key."""
 
 
 def printable(text: str) -> str:
     """Return ``text`` for one line, without control characters and the passwords of URLs.
 
-    Use this for the names of locks and their holders, since any client of the engine can choose those.
+    Use this for all text from the engine, such as the names of holders, since any of its clients can choose that.
     """
-    text = without_passwords(text)
+    return _without_controls(without_passwords(text))
+
+
+def printable_name(name: str) -> str:
+    """Do as `printable` does, but keep a name that only begins like a URL, such as ``mysql:shard=3``."""
+    may_have_password = _SIGN_OF_PASSWORD.search(name) or _is_secret(name)
+    return printable(name) if may_have_password else _without_controls(name)
+
+
+def printable_address(address: str) -> str:
+    """Do as `printable_name` does, for ``kind:name``."""
+    kind, colon, name = address.partition(":")
+    return _without_controls(kind) + colon + printable_name(name)
+
+
+def _without_controls(text: str) -> str:
     if text.isprintable():
         return text
     return "".join(char if char.isprintable() else "\N{REPLACEMENT CHARACTER}" for char in text)

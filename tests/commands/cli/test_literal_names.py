@@ -12,6 +12,7 @@ import pytest
 import holdfast
 from holdfast import _commands
 from holdfast._commands.cli.progress import progress_bar
+from holdfast._printable import printable_address, printable_name
 from tests.support.commands import Commands
 
 NAMES = ["user:id:7", "[bold]x", "x[/y]", "a\\[red]", "[fe80::ab:cd:100:1]:80", "img[@src]"]
@@ -36,6 +37,36 @@ def test_status_prints_names_owners_and_payloads(
         shown = commands.run("status", *options).out
     payloads = [":ticket:[/]"] if columns == "200" else []
     assert [text for text in (*NAMES, "web:key:[/1]", "team:100:[red]", *payloads) if text not in shown] == []
+
+
+@pytest.mark.live
+def test_status_prints_names_that_only_begin_like_urls(commands: Commands, sqlite_url: str) -> None:
+    with holdfast.connect(sqlite_url) as client, client.locks(["mysql:shard=3", "redis:user@x"]):
+        client.election("etcd:user@y").campaign()
+        shown = commands.run("status").out
+    assert [name for name in ("mysql:shard=3", "redis:user@x", "etcd:user@y") if name not in shown] == []
+    assert "***" not in shown
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "migrate postgresql://app:s3cret@db/shop",
+        "redis://s3cret@h",
+        "redis:/:s3cret@h",
+        "redis:/s3cret@h",
+        "redis:app:s3cret@h",
+        "redis:h?pass%77ord=s3cret",
+        "mysql:host=db;password=s3cret",
+        "mysql:host=db;PWD=s3cret",
+    ],
+)
+def test_a_name_shows_no_password(name: str) -> None:
+    assert "s3cret" not in printable_name(name) + printable_address(f"lock:{name}")
+
+
+def test_a_name_shows_no_control_characters() -> None:
+    assert printable_address("lock\n:mysql:shard=\x1b[2J").isprintable()
 
 
 @pytest.mark.live

@@ -14,6 +14,7 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
+from ..._printable import printable_address, printable_name
 from ..._util.numbers import count
 from ...model import MARK, NEVER_EXPIRES_S, PLAIN_LOCK, ClaimView, Snapshot
 from ..status.listing import NONE, LockTotals, is_rate_limit, shown_owner
@@ -91,7 +92,7 @@ class StatusTables:
         yield from _more(rest, "candidate")
         for election in elections:
             if election.leader is None:
-                yield Text(f"nobody leads {printable(election.name)}", style="red")
+                yield Text(f"nobody leads {printable_name(election.name)}", style="red")
 
     def _state_of_leader(self, election: ElectionStatus) -> str:
         if self._is_paused and election.since_s is None:  # it has not recorded that it leads
@@ -109,7 +110,7 @@ class StatusTables:
 
     def partitions(self, sets: Sequence[PartitionsStatus]) -> Iterator[RenderableType]:
         for partitions in sets:
-            yield Text(printable(partitions.name) + ": " + state_of(partitions))
+            yield Text(printable_name(partitions.name) + ": " + state_of(partitions))
             has_loads = any(portion.load is not None for portion in partitions.portions)
             numbers = ("owns", "should own", "load") if has_loads else ("owns", "should own")
             table = self._table("member", "health", *numbers, wide=("process",), right=numbers)
@@ -173,7 +174,7 @@ class StatusTables:
         since = span(claim.age_s) if _has_age(lock, claim) else "unknown"
         never_ends = lock.kind == PLAIN_LOCK and claim.remaining_s >= NEVER_EXPIRES_S
         ends_in = "never" if never_ends else span(claim.remaining_s)
-        cells = lock.kind, printable(lock.name), printable(shown_owner(lock.kind, claim.owner)), state, since
+        cells = lock.kind, printable_name(lock.name), printable(shown_owner(lock.kind, claim.owner)), state, since
         return (*cells, *[ends_in] * self.wide, str(claim.token))
 
     def failovers(self, failovers: Sequence[Failover]) -> Iterator[RenderableType]:
@@ -181,8 +182,10 @@ class StatusTables:
         table = self._table("when", "where", "what", "took", "why", "by", right=("took",))
         for failover in failovers:
             change = failover.change
-            cells = failover.address, change.what, exact(change.took_s), change.why, change.by
-            table.add_row(clock(failover.at, date=self.wide), *map(printable, cells))
+            cells = change.what, exact(change.took_s), change.why, change.by
+            table.add_row(
+                clock(failover.at, date=self.wide), printable_address(failover.address), *map(printable, cells)
+            )
         while table.columns[-1].header != "took" and not fits(table, self.width):
             table.columns.pop()
         yield grouped(table, self.width, "where")
@@ -198,7 +201,7 @@ class StatusTables:
 
     def _row(self, table: Table, name: str, member: MemberStatus, *cells: str, wide: Sequence[str]) -> None:
         style = "" if member.health == ALIVE else "yellow"
-        row = (printable(name), printable(member.claim.owner), *cells, *(wide if self.wide else ()))
+        row = (printable_name(name), printable(member.claim.owner), *cells, *(wide if self.wide else ()))
         table.add_row(*row, style=style)
 
     def _bounded(self, things: Sequence[T]) -> tuple[Sequence[T], int]:
@@ -233,7 +236,7 @@ def _rate_cells(rate: Snapshot) -> tuple[str, ...]:
     """Return the cells of `RATE_COLUMNS`."""
     name = rate.name.partition(":")[2]
     calls = sum(claim.weight for claim in rate.admitted)
-    return printable(name), f"{calls:,}", f"{rate.capacity:,}", f"{len(rate.waiting):,}"
+    return printable_name(name), f"{calls:,}", f"{rate.capacity:,}", f"{len(rate.waiting):,}"
 
 
 def _plain(columns: tuple[str, ...], rows: list[tuple[str, ...]]) -> Iterator[str]:
@@ -318,7 +321,7 @@ def waits(lock: Snapshot, *, is_paused: bool = False) -> str:
     first_s = max(claim.age_s for claim in waiting)
     verb = "waits" if len(waiting) == 1 else "wait"
     longest = f" for {span(first_s)}" if len(waiting) == 1 else f", the first for {span(first_s)}"
-    text = f"{len(waiting):,} {verb} for {lock.kind}:{printable(lock.name)}{longest}"
+    text = f"{len(waiting):,} {verb} for {lock.kind}:{printable_name(lock.name)}{longest}"
     if not holding:
         return f"{text}; nobody holds it now"
     oldest = max(holding, key=lambda claim: claim.age_s)
@@ -336,7 +339,7 @@ def _has_age(lock: Snapshot, claim: ClaimView) -> bool:
 def story(failover: Failover) -> Iterator[str]:
     """Yield the lines on one failover: its reason, its steps and its duration."""
     change = failover.change
-    yield f"{printable(failover.address)}: {printable(change.what)}"
+    yield f"{printable_address(failover.address)}: {printable(change.what)}"
     for label, text in (("why", change.why), ("by", change.by)):
         if text:
             yield f"  {label:4}{printable(text)}"

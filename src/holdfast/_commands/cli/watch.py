@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from ..._printable import printable_address
 from ..._util.clock import wall
 from ...model import CHANGED, NUDGE, Signal
 from ...sync import Client
@@ -65,8 +66,8 @@ def command(client: Client, prefix: str, interval: float, as_json: bool) -> None
 
 
 def line(event: StatusEvent) -> str:
-    where = f"{event.address}: " if event.address else ""
-    return printable(f"{clock(event.at, date=True)}  {where}{event.text}")
+    where = f"{printable_address(event.address)}: " if event.address else ""
+    return f"{clock(event.at, date=True)}  {where}{printable(event.text)}"
 
 
 def show(follower: StatusFollower) -> None:
