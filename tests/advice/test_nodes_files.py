@@ -92,3 +92,21 @@ def test_the_example_for_a_list_on_the_command_line_is_read(text: str, cure: str
     example = part(cure, str(raised.value))
     listed = example if re.match(r"\[", example) else f"{example},"
     assert {name: node.weight for name, node in describe(listed).nodes.items()} == meant
+
+
+@pytest.mark.parametrize(
+    ("text", "meant"),
+    [
+        ("[nodes]\n10.0.0.1 = {}\n", {"10.0.0.1": 1}),
+        ("[nodes]\n10.0.0.1 = 2\n10.0.0.2 = 3\n", {"10.0.0.1": 2, "10.0.0.2": 3}),
+        ("[nodes]\n10.0.0.1.weight = 2\n", {"10.0.0.1": 2}),
+        ("[nodes.db.example.com]\nweight = 2\n", {"db.example.com": 2}),
+        ("[nodes]\ndb.local = {note = 'ours'}\n", {"db.local": 1}),
+    ],
+)
+def test_a_name_with_dots_is_read_once_it_is_quoted(tmp_path: Path, text: str, meant: dict[str, float]) -> None:
+    file = tmp_path / "nodes.toml"
+    for _ in meant:
+        name = part(r'quote a name with dots: "(.*?)"', refusal(file, text))
+        text = text.replace(name, f'"{name}"')
+    assert weights(file, text) == meant

@@ -142,7 +142,8 @@ def _add_named(nodes: NodeList, name: str, value: Any, at: Callable[[], int | No
         if field not in ("weight", "zone", "url") and (
             field_name(field) not in REMARKS or as_map(fields[field]) is not None
         ):
-            hint = f' (quote a name with dots: "{name}.{field}")' if isinstance(fields[field], dict) else ""
+            dotted = _whole_name(text, f"{name}.{field}", fields[field])
+            hint = f' (quote a name with dots: "{dotted}")' if isinstance(fields[field], dict) else ""
             text.wrong(
                 partial(text.find_key, field, at),
                 f"a node can have the fields 'weight', 'zone' and 'url', not {shown(field)}{hint}",
@@ -152,6 +153,17 @@ def _add_named(nodes: NodeList, name: str, value: Any, at: Callable[[], int | No
         name, at, fields.get("weight", 1.0), fields.get("zone"),
         weight_at=places.get("weight"), zone_at=places.get("zone"), url=fields.get("url"),
     )  # fmt: skip
+
+
+def _whole_name(text: NamedText, name: str, value: object) -> str:
+    """Return ``name`` with its further parts, which TOML has read as the nested tables of ``value``."""
+    while isinstance(value, dict) and value:
+        key, value = next(iter(cast(dict[str, object], value).items()))
+        longer = f"{name}.{key}"
+        if key in ("weight", "zone", "url") or longer not in text.text:
+            break
+        name = longer
+    return name
 
 
 def _check_option(text: NamedText, algorithm: object, option: str, value: object) -> None:
