@@ -11,7 +11,7 @@ import pytest
 import holdfast
 from holdfast.lab.servers.quorum import SYNCED, QuorumServers
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.lab.servers.redis_deployments import RedisCluster, SentinelDeployment, ask
+from holdfast.lab.servers.redis_deployments import SERVICE, RedisCluster, SentinelDeployment, ask
 from tests.support.advice import findings, lock, part, refusal
 from tests.support.least_privilege import as_user, can_do_everything, writes_and_wakes
 
@@ -209,6 +209,15 @@ def test_the_doctor_tries_a_user_with_few_keys_in_its_namespace(
     assert findings(url, "billing")["rights"].severity == "fine"
 
 
+def test_a_user_that_is_restricted_to_a_namespace_is_told_to_connect_with_it(
+    redis_session: RedisServer, redis_url: str, allow: Allow
+) -> None:
+    url = as_user(redis_url, "app:pw")
+    allow([redis_session], "~holdfast:{billing:*", "&holdfast:*", "+@all", "-@dangerous", "+info")
+    option = part(r"restricted to one namespace, connect with that (\w+)=", refusal(url))
+    can_do_everything(url, **{option: "billing"})
+
+
 def test_a_server_that_wants_a_login_shows_its_place_in_the_url(redis_server: RedisServer) -> None:
     redis_server.command("ACL", "SETUSER", "user", "on", ">password", *ORDINARY)
     redis_server.command("ACL", "SETUSER", "default", "off")
@@ -224,3 +233,12 @@ def test_a_namespace_avoids_the_keys_of_another_program(redis_server: RedisServe
     option = part(r"connect with a (\w+)= of your own", refusal(redis_server.url))
     with holdfast.connect(redis_server.url, **{option: "mine"}) as client:
         client.lock("x", timeout_s=60).acquire().release()
+
+
+@pytest.mark.parametrize("database", ["", "/1"])
+def test_a_url_of_a_server_with_the_port_of_a_sentinel_gets_the_url_for_sentinels(
+    sentinel_session: SentinelDeployment, database: str
+) -> None:
+    address = f"127.0.0.1:{sentinel_session.sentinels[0].port}"
+    form = part(r"Sentinel, connect to (\S+)", refusal(f"redis://{address}{database}"))
+    lock(form.replace("host:port", address).replace("service", SERVICE) + database)

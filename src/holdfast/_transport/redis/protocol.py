@@ -387,6 +387,8 @@ def _access_error(code: str, text: str) -> HoldfastError | None:
     if code == "NOPERM" or "ACL failure" in text or "user executing the script can't" in text:
         # A Sentinel has its own users, and knows few of a server's commands.
         advice = SENTINEL_ACL_HELP if "run the 'sentinel" in text else ACL_HELP
+        if "key" in text:
+            advice += "; but if the user is restricted to one namespace, connect with that namespace= (or --namespace)"
         return Misuse(f"Redis forbids a command, key or channel that holdfast needs: {text}; {advice}")
     return None
 
@@ -441,13 +443,15 @@ def _setup_error(code: str, text: str) -> HoldfastError | None:
             "server setting 'databases'; on a cluster with Valkey 9 or newer, that setting is called "
             "'cluster-databases'"
         )
+    # A Sentinel knows neither scripts nor databases, and its reply does not show that it is a Sentinel.
+    for_sentinel = "if this is the port of a Sentinel, connect to redis+sentinel://host:port/service instead"
     if "unknown command" in text and "eval" in text.lower():
         return Misuse(
             f"this Redis lacks a command that holdfast needs: {text}; in place of a fake server without Lua, "
-            "tests can use memory:// or holdfast.testing"
+            f"tests can use memory:// or holdfast.testing; {for_sentinel}"
         )
     if "unknown command" in text:
-        return Misuse(f"this Redis lacks a command that holdfast needs: {text}")
+        return Misuse(f"this Redis lacks a command that holdfast needs: {text}; {for_sentinel}")
     return None
 
 
