@@ -126,6 +126,7 @@ def test_etcd_names_the_command_that_grants_its_keys(etcd_server: EtcdServer, ad
     can_do_everything(url)
 
 
+@pytest.mark.slow  # it needs a newer etcd than CI has
 def test_the_doctor_reads_the_status_of_etcd_with_the_role_that_it_names(etcd_server: EtcdServer) -> None:
     etcd_server.require_login("ann", "pw")
     url = as_user(etcd_server.url, "ann:pw")

@@ -5,19 +5,46 @@ That a caller has waited inside the process must not change how an outage or a s
 
 from __future__ import annotations
 
+from functools import partial
+
 from ...contract import UnfitServer
 from ...errors import Unavailable
+from ...hooks.event import inside_counter
 from ...model import NEVER_S, ClaimStatus
+from ..claim_rules import NEW
 from ..claim_state import ClaimState
 from ..contention import local_waiting
 from ..contention.local_queue import LocalCaller, LocalQueue
 from ..contention.local_waiting import GRACE_S, POLL_S
-from ..contention.overload import CROWDED_FROM
+from ..contention.overload import CROWDED_FROM, Overload
 from ..session import Session
-from .queueing import has_lost_races_for_taken_lock, wait_in_queue
+from .queueing import has_lost_races_for_taken_lock, must_listen_first, wait_in_queue
 from .timeouts import is_final, timeout_of, wait_ends_at
 
 RETRY_S = 0.05
+
+
+def local_queue_of(session: Session, claim_state: ClaimState) -> LocalQueue | None:
+    """Return the local queue of a claim's lock, or None if this claim must not be kept inside."""
+    turnstile = claim_state.turnstile
+    footprint = claim_state.footprint
+    must_be_seen = turnstile.announces or turnstile.kind == "election"
+    may_be_queued = claim_state.phase is not NEW or footprint.first_sent is not None or footprint.outcome_unknown
+    is_probe = session.outages.ends_retries(turnstile.address)
+    if must_be_seen or may_be_queued or is_probe:
+        return None
+    if (local_queue := session.local_queues.get(turnstile.address)) is not None:
+        return local_queue
+    capabilities = session.engine.capabilities
+    overload = Overload(session.long_queue, capabilities.hand_over_trips)
+    count_inside = inside_counter(session.hooks, capabilities.engine, turnstile)
+    local_queue = LocalQueue(turnstile, overload, partial(_asks_singly, session), count_inside)
+    return session.local_queues.setdefault(turnstile.address, local_queue)
+
+
+def _asks_singly(session: Session) -> bool:
+    """Return whether each lock may have only one enter under way. Callers that subscribe together lose their order."""
+    return session.renewer.enters.is_full or must_listen_first(session)
 
 
 async def wait_among_others(
