@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 import holdfast
 from holdfast import testing
+from holdfast.core import leader_job
 from tests.support import ROOT
 from tests.support.pages import blocks
 
@@ -49,14 +49,17 @@ def test_a_member_works_again(monkeypatch: pytest.MonkeyPatch) -> None:
             exec(program, {"print": outage.print, "outage": outage})
 
 
-def test_a_leader_leads_again() -> None:
+def test_a_leader_leads_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    program = code_with("election.run(schedule)", "election.md").replace('progress.put(b"tick")', 'print("tick")')
     with testing.client() as hf:
         outage = Outage(hf)
-        names: dict[str, Any] = {"holdfast": holdfast, "election": hf.election("x"), "print": outage.print}
-        exec(code_with("def run_scheduler", "election.md"), names)
-        names["time"] = SimpleNamespace(sleep=outage.tick)
+        # Each failed campaign is logged, and lets the outage go on for ten seconds.
+        monkeypatch.setattr(leader_job.log, "warning", lambda *_: outage.tick(10))
+        names: dict[str, Any] = {"hf": hf, "election": hf.election("x"), "print": outage.print}
+        exec(program, names)
         with pytest.raises(SystemExit):
-            names["run_scheduler"]()
+            names["main"]()
+        assert outage.is_over
 
 
 def test_a_service_is_not_ready_during_an_outage() -> None:
