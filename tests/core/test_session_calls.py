@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from holdfast._runtime.threads import drive
+from holdfast.core import batches
 from holdfast.core.claim_state import ClaimState, trusted_s
 from holdfast.core.groups import group
 from holdfast.core.locks import lease
@@ -287,7 +288,7 @@ def test_no_copy_of_an_interrupted_enter_gets_in_later(runtime: Runtime, arrives
     runtime.answers["enter"] = [interrupted]
     session = runtime.session
     with pytest.raises(KeyboardInterrupt):
-        drive(session.enter_many([claim_state]) if in_a_batch else lease.try_acquire(session, claim_state))
+        drive(batches.enter_many(session, [claim_state]) if in_a_batch else lease.try_acquire(session, claim_state))
     if in_a_batch:
         drive(session.undo(claim_state))
     assert not runtime.look().claims

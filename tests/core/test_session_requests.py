@@ -7,6 +7,7 @@ import pytest
 
 from holdfast import model
 from holdfast.contract import Switching, UnfitServer
+from holdfast.core import batches
 from holdfast.errors import Misuse, Unavailable
 from holdfast.model import NEVER_S, ClaimStatus, Signal, State
 from tests.support.scripted import LOCK, START_S, Box, done, reply_lost, request_lost, says, unavailable
@@ -65,7 +66,7 @@ def test_a_batch_leaves_half_of_the_time_to_retry_its_failures_alone(stage, time
     assert stage.run(stage.session.call_many(pings, START_S + timeout_s)) == [None, None]
     claims = [stage.claim(named(name)) for name in range(2)]
     stage.latency_s = 0.125
-    stage.run(stage.session.enter_many(claims, give_up_at=START_S + timeout_s))
+    stage.run(batches.enter_many(stage.session, claims, give_up_at=START_S + timeout_s))
     for op in ("ping", "enter"):
         first, _, retry = stage.sent(op)
         assert (first.timeout_s, retry.give_up_at) == (batch_s, timeout_s)
@@ -82,7 +83,7 @@ def test_a_failed_enter_is_undone_exactly_if_it_may_have_arrived(stage, is_batch
     claim = stage.claim()
     session = stage.session
     assert stage.start(
-        session.enter_many([claim], False, START_S) if is_batch else session.enter(claim, False, START_S)
+        batches.enter_many(session, [claim], False, START_S) if is_batch else session.enter(claim, False, START_S)
     ).error
     stage.run(session.undo(claim))
     assert [tombstone for _, tombstone in stage.leaves()] == tombstones
@@ -123,7 +124,9 @@ def test_an_own_renewal_counts_from_the_attempt_that_was_answered_within_the_lea
 @pytest.mark.parametrize("is_batch", [False, True])
 def test_a_client_listens_first_only_where_a_loss_comes_as_a_signal(new_stage, capabilities, ops, is_batch):
     stage = new_stage(**capabilities)
-    stage.run(stage.session.enter_many([stage.claim()]) if is_batch else stage.session.enter(stage.claim(), True))
+    stage.run(
+        batches.enter_many(stage.session, [stage.claim()]) if is_batch else stage.session.enter(stage.claim(), True)
+    )
     assert stage.ops() == ops
     assert stage.session.is_prepared
 
@@ -150,7 +153,7 @@ def test_a_release_in_an_outage_returns_at_the_end_of_the_patience_or_of_the_lea
 def test_a_release_without_a_reply_is_repeated_at_once_with_a_tombstone(stage, is_batch, answer):
     held = stage.hold()
     stage.answers["leave"] = [answer]
-    stage.start(stage.session.release_many([held]) if is_batch else stage.session.release(held))
+    stage.start(batches.release_many(stage.session, [held]) if is_batch else stage.session.release(held))
     stage.until(9)
     assert stage.leaves() == [(0, False), (0, True)]
     stage.assert_tidy()
@@ -162,7 +165,7 @@ def test_a_batch_of_releases_finds_a_loss_unless_it_reports_first(stage, reports
     stage.remove(held.claim.id)
     stage.latency_s = 1
     for _ in range(2):
-        assert stage.outcome(stage.session.release_many([held], reports_first=reports_first)) == (None, 1)
+        assert stage.outcome(batches.release_many(stage.session, [held], reports_first=reports_first)) == (None, 1)
     assert stage.events[-1] == event
     stage.assert_tidy()
 
@@ -248,5 +251,5 @@ def test_the_late_end_of_an_earlier_renewal_changes_nothing(stage, has_moved):
 def test_a_batch_does_not_wait_behind_single_enters_while_renewals_are_on_time(stage):
     while not stage.renewer.enters.is_full:
         assert stage.renewer.enters.try_take(object())
-    stage.run(stage.session.enter_many([stage.claim(named(name)) for name in "ab"]))
+    stage.run(batches.enter_many(stage.session, [stage.claim(named(name)) for name in "ab"]))
     assert stage.times("enter") == [0, 0]

@@ -12,11 +12,12 @@ from holdfast._runtime.blocks import Block
 from holdfast.core import (
     barrier,
     cell,
+    claim_layers,
     election,
     eviction,
     hand_over,
-    held_leases,
     latch,
+    nested_holds,
     once,
     worker_ids,
 )
@@ -133,7 +134,7 @@ BUGS = {
         "threads", "promises: another generator", Origin, "seems_other_work", "if asking and", "if False and"
     ),
     "a generator loses its lock in another thread": Bug(
-        "threads", "promises: a reentrant lock lets", held_leases.HeldLeases, "_near",
+        "threads", "promises: a reentrant lock lets", nested_holds, "_near",
         "*filter(_encloses_caller, moved), ", "",
     ),
     "a block whose exit is skipped keeps its lock": Bug(
@@ -148,14 +149,14 @@ BUGS = {
         "lock-uses", "hooks: order", LeaseLife, "_next_kind", "self._is_over = True", "pass"
     ),
     "an extension counts before the engine has confirmed it": Bug(
-        "extend", "admission", ClaimState, "extend", "end = validity.hold_until if",
+        "extend", "admission", claim_layers, "extend", "end = validity.hold_until if",
         "validity.deadline = until; end = validity.hold_until if",
     ),
     "a short extension shortens a lease": Bug(
-        "extend", "promises: an extended lease lasts", ClaimState, "extend", "max(end, until)", "until"
+        "extend", "promises: an extended lease lasts", claim_layers, "extend", "max(end, until)", "until"
     ),
     "an extended lease is renewed for ever": Bug(
-        "extend", "promises: a lease without progress", ClaimState, "extend", "max(end, until)", "1e9"
+        "extend", "promises: a lease without progress", claim_layers, "extend", "max(end, until)", "1e9"
     ),
     "locks are taken in the caller's order": Bug(
         "several", "progress", several, "specs", "sorted(set(map(check_name, names)))", "names"

@@ -6,6 +6,7 @@ import pytest
 
 import holdfast
 from holdfast import aio
+from holdfast.core import batches
 from holdfast.core.partitions.membership import member_info
 from holdfast.model import Turnstile
 from holdfast.store.maintenance.maintainer import StoreMaintainer
@@ -218,7 +219,7 @@ async def parties(rig):
 async def worker_ids(rig):
     session = rig.others.session
     taken = [session.new_claim_state(Turnstile("worker", f"ids/{number}", 1), 1, TTL_S) for number in range(rig.size)]
-    await session.enter_many(taken)
+    await batches.enter_many(session, taken)
     async with await rig.cost(rig.client.worker_id, "ids", ttl_s=TTL_S) as worker:
         assert worker.number == rig.size
 

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from holdfast._insides.strands import Strand
 from holdfast.continuity import Continuity
 from holdfast.core.claim_state import ClaimState
+from holdfast.core.contention.shared_requests import SharedSnapshots, SharedTries
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE
 from holdfast.core.session import Session
@@ -261,8 +262,8 @@ class Stage:
         assert not session.claim_states
         assert not session.local_queues
         assert not session.sole_callers
-        assert not session.tries.questions
-        assert not session.looks.questions
+        assert not session.parts[SharedTries].questions
+        assert not session.parts[SharedSnapshots].questions
         assert not self.renewer.unreleased
         assert not self.renewer.losses.long_leases
         assert not self.renewer.enters.under_way

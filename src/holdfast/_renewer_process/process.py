@@ -17,6 +17,7 @@ from collections import deque
 from .._util import clock, descriptors
 from .._util.messages import get_logger
 from .._util.secret_url import FileUrl
+from ..core import claim_layers
 from ..core.claim_state import ClaimState
 from .shared_table import ROWS, TABLE_FD, SharedTable, TableHeader, TableLease
 
@@ -67,7 +68,7 @@ class RenewerProcess:
             number = next(self._numbers)
             table.write(row, _table_lease(number, claim_state))
             self._rows[claim_state.claim.id] = row, number
-            claim_state.renew_also_by(functools.partial(table.renewed_until, row, number))
+            claim_layers.renew_also_by(claim_state, functools.partial(table.renewed_until, row, number))
             check_s = claim_state.claim.ttl_s / CHECKS
             must_check_sooner = check_s < self._check_s
             self._check_s = min(check_s, self._check_s)

@@ -4,6 +4,7 @@ import pytest
 
 from holdfast import HoldfastError, LeaseLost, Misuse, model
 from holdfast.core.groups import group, rejoining
+from holdfast.core.groups.rejoining import Rejoiners
 from holdfast.model import UNBOUNDED, Signal, Turnstile
 from tests.support.stage import TTL_S, Cancelled, fails, since_start
 
@@ -25,7 +26,7 @@ def lose(stage, index=0):
 def assert_out(stage):
     stage.until(since_start(stage.time) + 3)
     assert not stage.queue(GROUP)
-    assert not stage.session.rejoiners
+    assert not stage.session.parts[Rejoiners].by_key
     stage.assert_tidy()
 
 
@@ -113,7 +114,7 @@ def test_a_closed_client_keeps_no_membership(stage):
     member = join(stage)
     stage.run(stage.session.close())
     assert not member.is_held
-    assert not stage.session.rejoiners
+    assert not stage.session.parts[Rejoiners].by_key
 
 
 def test_a_membership_whose_claim_is_released_does_not_rejoin(stage):

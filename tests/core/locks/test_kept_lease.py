@@ -2,6 +2,7 @@
 
 import pytest
 
+from holdfast.core import claim_layers
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks import options, sticky
 from holdfast.core.locks.kept_lease import StickyUse
@@ -189,7 +190,7 @@ def test_a_kept_lease_asks_whether_it_is_wanted_after_signals_were_lost(stage, l
 def test_a_spent_lease_is_not_kept(stage, lock, trouble):
     use = lock.use()
     if trouble == "extended":
-        use.claim_state.extend(stage.time, stage.time + 60)
+        claim_layers.extend(use.claim_state, stage.time, stage.time + 60)
     else:
         stage.time += TTL_S
     assert use.kept_lease.end_use(use) is use.claim_state

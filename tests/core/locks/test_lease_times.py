@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from holdfast import model
+from holdfast.core import claim_layers
 from holdfast.core.locks import detaching, extending, several
 from holdfast.core.locks import lease as leases
 from holdfast.core.renewal.helper import RenewalHelper
@@ -157,7 +158,7 @@ def test_a_lease_whose_hold_is_over_is_freed_and_not_attached(stage):
 )
 def test_an_attached_lease_goes_on_with_what_its_sender_knew_and_with_its_own_ttl(stage, ttl_s, trusted_s, renewed_at):
     sent = lease_of(stage)
-    sent._claim_state.open_cell()
+    claim_layers.open_cell(sent._claim_state)
     sent._claim_state.unanswered()
     text = detach(stage, sent)
     stage.continuity.lost("restart", 1)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from holdfast.core.locks.lease import _ReadAgain
+from holdfast.core.locks.nesting import _ReadAgain
 from holdfast.core.locks.options import QUEUE
 from holdfast.errors import Misuse
 from holdfast.model import Turnstile

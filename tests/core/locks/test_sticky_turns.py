@@ -13,6 +13,7 @@ import pytest
 from holdfast import AcquireTimeout, LeaseLost, sync
 from holdfast.core.locks import sticky
 from holdfast.core.locks.kept_lease import KeptLease
+from holdfast.core.locks.sticky import StickyLeases
 from holdfast.model import WANTED
 from tests.support.apis import Api
 from tests.support.sticky import holders, take, take_from_engine
@@ -100,7 +101,7 @@ def test_a_waiter_keeps_its_turn_if_the_lease_is_lost_before_it_takes_it(
         lock, steps = hf.lock("x", sticky=True), []
         first = await lock.acquire()
         (kept,) = hf.session.claim_states.values()
-        take_kept = hf.session.sticky_leases._take_kept
+        take_kept = hf.session.parts[StickyLeases]._take_kept
 
         async def lose_and_take(*arguments: Any) -> bool:
             hf.session.renewer.lose(kept, "as another thread may find out at this moment")
@@ -120,7 +121,7 @@ def test_a_waiter_keeps_its_turn_if_the_lease_is_lost_before_it_takes_it(
         if when == "before it wakes":
             hf.session.renewer.lose(kept, "a renewal was refused")
         else:
-            monkeypatch.setattr(hf.session.sticky_leases, "_take_kept", lose_and_take)
+            monkeypatch.setattr(hf.session.parts[StickyLeases], "_take_kept", lose_and_take)
         await asyncio.wait_for(turns, 30)
         assert steps == sorted(2 * [*range(waiters)])
 
@@ -233,7 +234,7 @@ def test_a_local_waiter_that_is_garbage_collected_holds_up_nobody() -> None:
     """As two interrupts in a row leave it."""
 
     async def scenario(hf: Any) -> None:
-        lock, sticky_leases = hf.lock("x", sticky=True), hf.session.sticky_leases
+        lock, sticky_leases = hf.lock("x", sticky=True), hf.session.parts[StickyLeases]
         first = lock.acquire()
         turn = sticky.StickyUse()
         handle = sync.StickyLease(hf.session, turn)
@@ -272,7 +273,7 @@ def test_a_client_closes_while_a_thread_waits_for_its_turn_in_another_client(sql
         waiter = threading.Thread(target=use)
         with lock:
             waiter.start()
-            (kept,) = client.session.sticky_leases._kept.values()
+            (kept,) = client.session.parts[StickyLeases]._kept.values()
             while not kept.queue:
                 waiter.join(0.01)
             lease = closing.lock("y").acquire()

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from holdfast import model
+from holdfast.core import batches
 from holdfast.core.claim_state import REFUTED
 from holdfast.core.locks import lease as leases
 from holdfast.core.renewal import queue, releases, renewer, schedule
@@ -306,7 +307,7 @@ def test_a_client_whose_renewals_are_late_takes_no_locks_until_it_has_caught_up(
             assert stage.renewer.behind is is_behind
         hasty = stage.acquire(named("y"), timeout_s=0.5)
         patient = stage.acquire(named("z"))
-        batch = stage.start(stage.session.enter_many([stage.claim(named("batch"))]))
+        batch = stage.start(batches.enter_many(stage.session, [stage.claim(named("batch"))]))
         stage.until(9.25)
     stage.renewer.wake()
     stage.until(10)

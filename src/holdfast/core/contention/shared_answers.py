@@ -42,7 +42,9 @@ class _Question(Generic[T]):
 class SharedAnswers(Generic[T]):
     """The questions of one kind that a client is asking. ``is_shareable`` says which answers hold for others too."""
 
-    def __init__(self, runtime: Runtime, patience: Patience, is_shareable: Callable[[T], bool]) -> None:
+    def __init__(
+        self, runtime: Runtime, patience: Patience, is_shareable: Callable[[T], bool] = lambda _: True
+    ) -> None:
         self._runtime = runtime
         self._patience = patience
         self._is_shareable = is_shareable

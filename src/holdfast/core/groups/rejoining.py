@@ -14,6 +14,7 @@ from ..listeners import ClaimObserver
 from ..locks import lease
 from ..locks.lease import LeaseBase, hand_out
 from ..renewal.releases import pause_s
+from ..session import Session
 from . import group
 from .watch import LOOK_S
 
@@ -30,6 +31,13 @@ class MemberLeaseBase(LeaseBase):
         self._claim_state = claim_state
 
 
+class Rejoiners:
+    """What keeps one client's members in their groups, by the group's address and the member's payload."""
+
+    def __init__(self, _: Session) -> None:
+        self.by_key: dict[tuple[str, bytes], list[_Rejoiner]] = {}
+
+
 async def join(membership: MemberLeaseBase) -> None:
     """Join the group, and stay in it from now on.
 
@@ -41,8 +49,8 @@ async def join(membership: MemberLeaseBase) -> None:
     await group.join(session, claim_state)
     rejoiner = _Rejoiner(hand_out(membership))
     with session.mutex:
-        alike = session.rejoiners.setdefault(rejoiner.key, [])
-        replaced: _Rejoiner | None = next((other for other in alike if other.has_been_lost), None)
+        alike = session.parts[Rejoiners].by_key.setdefault(rejoiner.key, [])
+        replaced = next((other for other in alike if other.has_been_lost), None)
         alike.append(rejoiner)
     if replaced is not None:
         session.renewer.release_unused(replaced.stop())
@@ -122,7 +130,7 @@ class _Rejoiner(ClaimObserver):
 
     def stop(self) -> ClaimState:
         """Make no more claims, and return the last."""
-        rejoiners = self._session.rejoiners
+        rejoiners = self._session.parts[Rejoiners].by_key
         with self._session.mutex:
             if not self._is_stopped:
                 self._is_stopped = True

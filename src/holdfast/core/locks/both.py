@@ -18,7 +18,8 @@ from .. import releasing
 from ..claim_state import ClaimState
 from ..held_leases import HeldLeases
 from ..session import CLEANUP_S, Session
-from .lease import LeaseBase, strategy_for
+from .lease import LeaseBase
+from .nesting import strategy_for
 from .options import USED_UP_S, LockSpec, lock_deadline, timeout_until
 
 T = TypeVar("T")

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from ...errors import LeaseLost, Unavailable
+from .. import claim_layers
 from ..claim_state import ClaimState, lost_message
 from ..session import Session
 from .lease import LeaseBase, claim_state_of
@@ -31,7 +32,7 @@ def _move_end(session: Session, lease: LeaseBase, until: float) -> ClaimState:
         claim_state = claim_state_of(session, lease)
         _refuse_ended(claim_state, session.runtime.now())
         was_renewed = claim_state.is_renewed
-        effects = claim_state.extend(session.runtime.now(), until)
+        effects = claim_layers.extend(claim_state, session.runtime.now(), until)
     if (helper := session.renewer.helper) is not None:
         if was_renewed:
             helper.update(claim_state)
