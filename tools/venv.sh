@@ -81,9 +81,10 @@ say "installing this checkout with the extras $extras into $venv"
 rm -f src/holdfast/placement/_kernel*.so # force a rebuild; a failure causes the warning at the end
 case ,$extras, in
 *,test,*)
-    install "$extras,test-compiled" || {
-        say "trying again without uWSGI, which needs a C compiler and Python.h; its tests will be skipped"
-        install "$extras"
+    # uWSGI embeds the Python that built it. A cached wheel may be from another Python of the same version.
+    install "$extras" && {
+        (export PIP_NO_CACHE_DIR=1 UV_NO_CACHE=1 && install "$extras,test-compiled") ||
+            say "uWSGI could not be built, since it needs a C compiler and Python.h; its tests will be skipped"
     }
     ;;
 *) install "$extras" ;;
