@@ -164,7 +164,7 @@ def test_an_attached_lease_goes_on_with_what_its_sender_knew_and_with_its_own_tt
     stage.continuity.lost("restart", 1)
     lease = attach(stage, text, ttl_s)
     held = lease._claim_state
-    assert (lease.token, held.open_cell(), held.needs_tombstone) == (sent.token, 2, True)
+    assert (lease.token, claim_layers.open_cell(held), held.needs_tombstone) == (sent.token, 2, True)
     assert lease.remaining_s == pytest.approx(trusted_s)
     stage.until(5)
     assert stage.told("renewed") == renewed_at
