@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from holdfast import model
-from holdfast.core import batches
+from holdfast.core import batches, claim_layers
 from holdfast.core.claim_state import REFUTED
 from holdfast.core.locks import lease as leases
 from holdfast.core.renewal import queue, releases, renewer, schedule
@@ -161,7 +161,7 @@ def test_a_round_that_fails_by_a_bug_is_repeated_after_a_pause(stage, caplog):
 @pytest.mark.parametrize("stop_s", [None, 2])
 def test_a_process_that_stood_still_relies_on_the_second_renewer_until_that_ones_deadline(stage, stop_s):
     held = stage.hold(stop_s=stop_s, renews=False)
-    held.renew_also_by(lambda: START_S + 30)
+    claim_layers.renew_also_by(held, lambda: START_S + 30)
     stage.until(40)
     assert stage.told("lost") == [30 - (stop_s or 0)]
     assert "no renewal" in held.why
@@ -170,7 +170,7 @@ def test_a_process_that_stood_still_relies_on_the_second_renewer_until_that_ones
 @pytest.mark.parametrize("is_released", [False, True])
 def test_a_lease_that_was_refuted_to_the_second_renewer_is_over_at_once(stage, is_released):
     held = stage.hold()
-    held.renew_also_by(lambda: REFUTED)
+    claim_layers.renew_also_by(held, lambda: REFUTED)
     if is_released:
         assert stage.outcome(stage.session.release(held)) == (LeaseLost, 0)
     stage.until(4)
@@ -239,7 +239,7 @@ def test_background_releases_go_in_batches_and_none_is_sent_twice(stage, monkeyp
 def test_a_forked_child_neither_relies_on_its_parents_claims_nor_sends_anything_for_them(stage):
     helper = stage.renewer.helper = Mock(RenewalHelper)
     held = stage.hold(ttl_s=60)
-    held.renew_also_by(lambda: NEVER_S)
+    claim_layers.renew_also_by(held, lambda: NEVER_S)
     lease = leases.LeaseBase(stage.session, held)
     dropped = stage.hold(named("y"))
     stage.run(stage.session.watch(LOCK, Box()))
