@@ -40,7 +40,7 @@ def test_a_build_of_pyinstaller_connects(redis_url: str, etcd_url: str, sqlite_u
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     (hooks,) = pkgutil.resolve_name(project["entry-points"]["pyinstaller40"]["hook-dirs"])()
     (tmp_path / "app.py").write_text(PROGRAM)
-    options = [f"--additional-hooks-dir={hooks}", f"--paths={Path(hooks).parents[1]}"]
+    options = [f"--additional-hooks-dir={hooks}", f"--paths={Path(hooks).parents[2]}"]
     options += [f"--exclude-module={name}" for name in LARGE]
     subprocess.run(
         [sys.executable, "-m", "PyInstaller", "--log-level=ERROR", *options, "app.py"], cwd=tmp_path, check=True
