@@ -43,7 +43,7 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     types.MethodType: lambda value: [value.__func__, value.__self__],
     weakref.ReferenceType: lambda value: [value()],
     Strand: lambda value: (),
-    Pacer: lambda value: [list(value._turns), value._waiting, value._is_held_back, value._is_closed],
+    Pacer: lambda value: [list(value._slots), value._waiting, value._is_held_back, value._is_closed],
     RenewalSchedule: lambda value: [(at, claims) for at, _, claims in sorted(value._heap)],
 }
 

@@ -233,7 +233,7 @@ def test_a_client_that_notices_a_loss_later_does_not_wait_anew_but_does_for_the_
         await go(hf.clock.advance(1))
         lates.lost("gone")
         assert await go(late.lock("x").try_acquire()) is None
-        assert lates.pause().left_s == 15
+        assert lates.recovery_delay().left_s == 15
 
     api.run(scenario)
 
@@ -293,15 +293,15 @@ def test_an_operator_sees_the_pause_of_others_and_ends_it():
         continuity = watched(hf)
         operator = with_own_continuity(hf)[0].session.renewer
         await (await hf.lock("x").acquire()).release()
-        assert await recovery.current_pause(operator) is None
+        assert await recovery.current_delay(operator) is None
         continuity.lost("it was restored")
         waiter = asyncio.ensure_future(hf.lock("x").acquire())
         await hf.clock.advance(3)
-        assert await recovery.current_pause(operator) == (12, "it was restored")
-        await recovery.end_pause(operator)
+        assert await recovery.current_delay(operator) == (12, "it was restored")
+        await recovery.end_delay(operator)
         await hf.clock.advance(1.1)
         assert waiter.result().is_held
-        assert await recovery.current_pause(operator) is None
+        assert await recovery.current_delay(operator) is None
         await hf.clock.advance(10)
         continuity.lost("it was restored again")
         assert await hf.lock("y").try_acquire() is None
@@ -349,7 +349,7 @@ def test_a_first_server_and_the_same_one_again_are_no_loss():
     continuity = Continuity(Clock())
     continuity.saw("a")
     continuity.saw("a")
-    assert continuity.doubt(LOCK, 10) == (0, "")
+    assert continuity.delay_of(LOCK, 10) == (0, "")
     assert continuity.is_reached
 
 
@@ -361,16 +361,16 @@ def test_the_wait_counts_from_the_servers_start(recovery_s, age_s, first_s, seco
     continuity = Continuity(Clock())
     continuity.recovery_s = recovery_s
     continuity.saw("a", age_s)
-    assert continuity.doubt(LOCK, 10)[0] == pytest.approx(first_s)
+    assert continuity.delay_of(LOCK, 10)[0] == pytest.approx(first_s)
     continuity.saw("b", age_s)
-    assert continuity.doubt(LOCK, 10)[0] == pytest.approx(second_s)
+    assert continuity.delay_of(LOCK, 10)[0] == pytest.approx(second_s)
 
 
 def test_an_older_loss_does_not_shorten_the_wait_for_a_newer_one():
     continuity = Continuity(Clock())
     continuity.lost("newer", 1)
     continuity.lost("older", 5)
-    assert continuity.doubt(LOCK, 10) == (pytest.approx(9.2), "newer")
+    assert continuity.delay_of(LOCK, 10) == (pytest.approx(9.2), "newer")
 
 
 def test_the_loss_of_one_part_holds_up_only_its_own_names():
@@ -378,8 +378,8 @@ def test_the_loss_of_one_part_holds_up_only_its_own_names():
     for life in "ab":
         continuity.saw(life, part=1, covers=lambda turnstile: turnstile.name == "x")
         continuity.saw("same", part=2, covers=lambda turnstile: turnstile.name == "y")
-    assert continuity.doubt(LOCK, 10)[0] > 10
-    assert continuity.doubt(Turnstile("lock", "y", 1), 10)[0] == 0
+    assert continuity.delay_of(LOCK, 10)[0] > 10
+    assert continuity.delay_of(Turnstile("lock", "y", 1), 10)[0] == 0
 
 
 @pytest.mark.parametrize("value", ["", "-1", "soon", "nan", "1e9"])

@@ -117,7 +117,7 @@ def test_a_caller_behind_a_crowd_waits_little_longer_than_its_timeout() -> None:
         await asyncio.sleep(0.01)
         with contextlib.suppress(Unavailable):
             await client.lock("last").acquire(timeout_s=0.5)
-        assert asyncio.get_running_loop().time() < 0.5 + pacer.TURN_S + 1.0 < CROWD * COST_S
+        assert asyncio.get_running_loop().time() < 0.5 + pacer.SLOT_S + 1.0 < CROWD * COST_S
         await crowd
 
     run(scenario)
@@ -155,7 +155,7 @@ def test_requests_that_hang_hold_up_the_others_only_for_a_turn() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
         server.hangs = pacer.AT_ONCE
         waits = [asyncio.create_task(client.lock(str(number)).acquire()) for number in range(pacer.AT_ONCE + 10)]
-        await asyncio.sleep(pacer.TURN_S + 1.5 * COST_S)
+        await asyncio.sleep(pacer.SLOT_S + 1.5 * COST_S)
         assert server.served == len(waits)
         await asyncio.gather(*waits)
 
@@ -166,7 +166,7 @@ def test_an_engine_that_stands_still_gets_one_more_request_in_a_turn() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
         server.hangs = CROWD
         waits = [asyncio.create_task(client.lock(str(number)).acquire()) for number in range(CROWD)]
-        await asyncio.sleep(1.5 * pacer.TURN_S)
+        await asyncio.sleep(1.5 * pacer.SLOT_S)
         assert server.served == pacer.AT_ONCE + 1
         server.hangs = 0
         await asyncio.gather(*waits, return_exceptions=True)
@@ -189,14 +189,14 @@ def test_a_wait_for_a_turn_ends_when_it_is_cancelled_or_the_client_is_closed() -
         await client.aclose()
         with pytest.raises(Misuse, match="closed"):
             await last
-        assert asyncio.get_running_loop().time() < pacer.TURN_S
+        assert asyncio.get_running_loop().time() < pacer.SLOT_S
 
     run(scenario)
 
 
-def test_threads_take_turns_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_threads_wait_for_slots_too(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pacer, "AT_ONCE", 3)
-    monkeypatch.setattr(pacer, "TURN_S", 3600.0)
+    monkeypatch.setattr(pacer, "SLOT_S", 3600.0)
     with holdfast.connect("memory://", patience_s=3600) as hf, ThreadPoolExecutor(10) as pool:
         link, answers, sent = hf.session.runtime.link, threading.Event(), []
         call = link.call

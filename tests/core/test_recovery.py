@@ -23,7 +23,7 @@ def mark(payload, ages, kept_s=recovery.LOSS_KEPT_S):
 
 
 def pause_ends_at(stage):
-    pause = stage.continuity.pause()
+    pause = stage.continuity.recovery_delay()
     return pause and since_start(stage.time + pause.left_s)
 
 
@@ -127,7 +127,7 @@ def test_an_operator_ends_only_the_losses_that_certainly_came_before(stage, ages
 def test_the_current_pause_is_the_longest_that_has_not_ended(stage, age_s, ended_s, own_s, pause):
     stage.continuity.lost("own", own_s)
     stage.answers["look"] = [mark(b"60", (ended_s, 0), 60), mark(LIFE + b"+2000 shared", (age_s, 0))]
-    assert stage.run(recovery.current_pause(stage.renewer)) == pause
+    assert stage.run(recovery.current_delay(stage.renewer)) == pause
 
 
 @pytest.mark.parametrize(
@@ -143,21 +143,21 @@ def test_nothing_is_sent_to_an_engine_that_cannot_keep_the_mark(new_stage, capab
     stage = new_stage(**capabilities)
     assert recovery.keeps_marks(stage.engine.capabilities) is keeps_marks
     stage.run(recovery.share(stage.renewer))
-    assert stage.run(recovery.current_pause(stage.renewer)) is None
-    assert stage.outcome(recovery.end_pause(stage.renewer)) == (None if shares else Unsupported, 0)
+    assert stage.run(recovery.current_delay(stage.renewer)) is None
+    assert stage.outcome(recovery.end_delay(stage.renewer)) == (None if shares else Unsupported, 0)
     assert bool(stage.calls) is shares
 
 
 @pytest.mark.parametrize(("recovery_s", "kept_s"), [(None, 60), (100, 102)])
 def test_the_end_of_a_pause_is_kept_for_as_long_as_a_pause_can_last(stage, recovery_s, kept_s):
     stage.continuity.recovery_s = recovery_s
-    stage.run(recovery.end_pause(stage.renewer))
+    stage.run(recovery.end_delay(stage.renewer))
     (view,) = stage.queue(recovery.ENDED)
     assert view.remaining_s == int(view.payload) == kept_s
 
 
-@pytest.mark.parametrize("protocol", [recovery.share, recovery.current_pause, recovery.end_pause])
+@pytest.mark.parametrize("protocol", [recovery.share, recovery.current_delay, recovery.end_delay])
 def test_an_engines_own_board_replaces_the_marks(stage, protocol):
-    stage.continuity.board = Mock(share=stage.engine.ping, end_pause=stage.engine.ping)
+    stage.continuity.board = Mock(share=stage.engine.ping, end_delay=stage.engine.ping)
     stage.run(protocol(stage.renewer))
     assert stage.ops() == ["ping"]

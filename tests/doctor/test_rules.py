@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from holdfast.doctor import RULES, access, document, judge, liveness, machine, pause, redis_failover, ttl
+from holdfast.doctor import RULES, access, document, judge, liveness, machine, recovery_delay, redis_failover, ttl
 from holdfast.doctor.findings import SEVERITIES, Finding, by_severity
 from holdfast.engines.common.facts import (
     ClockOffset,
@@ -444,7 +444,7 @@ CHECKS = [
     *((module, module, SECTIONS[engine]) for engine, module in RULES.items()),
     (redis_failover, RULES["redis"], SECTIONS["redis"]),
     (document, document, "Document stores"),
-    *((module, module, "Every engine") for module in (access, liveness, machine, pause, ttl)),
+    *((module, module, "Every engine") for module in (access, liveness, machine, recovery_delay, ttl)),
 ]
 
 

@@ -14,7 +14,7 @@ import holdfast
 from holdfast._commands.console.collector import StatusCollector
 from holdfast._commands.status.listing import find
 from holdfast._commands.status.overview import gather
-from holdfast._commands.status.pause import read_pause
+from holdfast._commands.status.recovery_delay import read_delay
 from holdfast._runtime.threads import drive
 from holdfast.core.once import set_mark
 from holdfast.engines.document.engine import DocumentEngine
@@ -83,7 +83,7 @@ def test_redis_finds_a_record_by_any_prefix(redis_url: str, key: str) -> None:
 def look_in_every_way(hf: Client) -> None:
     drive(gather(hf.session))
     drive(gather(hf.session, "election:nobody", most=20))
-    drive(read_pause(hf.session))
+    drive(read_delay(hf.session))
     drive(StatusCollector(hf.session, lambda kind, data: None).round())
     for kind in (MARK, "lock", "semaphore"):
         assert not drive(hf.session.call(hf.session.engine.look(Turnstile(kind, "done:unknown", 1)))).claims

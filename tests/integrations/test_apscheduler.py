@@ -20,7 +20,7 @@ from apscheduler.schedulers.background import BackgroundScheduler
 
 import holdfast
 from holdfast._runtime.threads import drive
-from holdfast.core.recovery import end_pause
+from holdfast.core.recovery import end_delay
 from holdfast.integrations.apscheduler import LeaderOnly
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
@@ -148,7 +148,7 @@ def test_a_run_that_is_due_in_a_pause_is_made_up(tmp_path: Path, monkeypatch: py
             scheduler.add_job(ran.set, id="report", misfire_grace_time=2)
             time.sleep(7)  # longer than the grace that any change of leader gets
             assert not ran.is_set()
-            drive(end_pause(client.session.renewer))
+            drive(end_delay(client.session.renewer))
             assert ran.wait(20)
         finally:
             scheduler.shutdown()

@@ -23,7 +23,7 @@ def a_harmless_restart_counts_as_a_loss(patch: pytest.MonkeyPatch) -> None:
 
 
 def a_long_lease_waits_for_longer(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Continuity, "longest_pause_s", 18.0)
+    patch.setattr(Continuity, "longest_delay_s", 18.0)
 
 
 def each_client_counts_from_its_own_notice(patch: pytest.MonkeyPatch) -> None:
@@ -35,7 +35,7 @@ def a_long_holder_never_looks(patch: pytest.MonkeyPatch) -> None:
 
 
 def nobody_waits(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Continuity, "doubt", lambda self, turnstile, ttl_s: (0.0, ""))
+    patch.setattr(Continuity, "delay_of", lambda self, turnstile, ttl_s: (0.0, ""))
 
 
 def failed_checks(seed: int) -> set[str]:

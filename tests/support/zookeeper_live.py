@@ -26,7 +26,7 @@ def session_of(client: Any) -> Any:
 
 def is_in_doubt(client: Any) -> bool:
     """Return whether a client has ever found that its engine may have forgotten claims."""
-    return bool(client.session.engine.continuity.doubt(Turnstile("lock", "x", 1), 1e6)[0])
+    return bool(client.session.engine.continuity.delay_of(Turnstile("lock", "x", 1), 1e6)[0])
 
 
 def expire(server: ZooKeeperServer, client: Any) -> None:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from .._runtime.threads import drive
 from .._util import forks
-from ..continuity import Pause
+from ..continuity import RecoveryDelay
 from ..core import recovery
 from ..core.claim_state import LEADERS_SHARE, ClaimState
 from ..core.engine_client import REQUESTS_AT_ONCE
@@ -110,8 +110,8 @@ __all__ = [
 EVICTION_POLL_S = 2.0
 """The pause between two looks for requests to leave. A subscription would cost each holder a connection."""
 
-PAUSE_MARKS = (recovery.LOSS.address, recovery.ENDED.address)
-"""The addresses of the marks through which clients share a pause."""
+DELAY_MARKS = (recovery.LOSS.address, recovery.ENDED.address)
+"""The addresses of the marks through which clients share a recovery delay."""
 
 
 # -- requests
@@ -207,28 +207,28 @@ def end_as_evicted(client: ClientBase, claim_state: ClaimState) -> None:
     client.session.renewer.revoke(claim_state, "it was evicted")
 
 
-# -- the pause after a loss
+# -- the recovery delay
 
 
-async def current_pause(session: Session) -> Pause | None:
+async def current_delay(session: Session) -> RecoveryDelay | None:
     """Ask the engine whether free locks are held back."""
-    return await recovery.current_pause(session.renewer)
+    return await recovery.current_delay(session.renewer)
 
 
-def shares_pause(client: ClientBase) -> bool:
-    """Return whether the engine has a place where clients note a pause and its end."""
+def shares_delay(client: ClientBase) -> bool:
+    """Return whether the engine has a place where clients note a recovery delay and its end."""
     has_board = client.session.renewer.continuity.board is not None
     return has_board or recovery.keeps_marks(client.capabilities)
 
 
-def end_pause(client: ClientBase) -> None:
-    """Note for all clients that the pause is over."""
-    drive(recovery.end_pause(client.session.renewer))
+def end_delay(client: ClientBase) -> None:
+    """Note for all clients that the recovery delay is over."""
+    drive(recovery.end_delay(client.session.renewer))
 
 
 def held_back_s(client: ClientBase, spec: LockSpec) -> float:
     """Return for how much longer this client holds a lock back."""
-    wait_s, _ = client.session.renewer.continuity.doubt(spec.turnstile, spec.ttl_s)
+    wait_s, _ = client.session.renewer.continuity.delay_of(spec.turnstile, spec.ttl_s)
     return wait_s
 
 

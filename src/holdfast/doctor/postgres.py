@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from .._util.numbers import duration
-from ..continuity import LONGEST_PAUSE_S
+from ..continuity import LONGEST_RECOVERY_DELAY_S
 from ..engines.common.facts import EngineFacts, NodeFacts
 from .findings import Finding, fine, note, number, of_nodes, risky, run, unknown, unsafe
 from .shared import clock
@@ -153,7 +153,8 @@ def standbys(node: NodeFacts) -> Finding:
             (
                 "after a failover, the newest locks may be missing on the new primary. Another client can then "
                 "acquire a lock that is still in use; the first client finds out at its next renewal. To make that "
-                f"rare, clients acquire no free lock for up to {LONGEST_PAUSE_S:g} s, even after a clean switchover"
+                f"rare, clients acquire no free lock for up to {LONGEST_RECOVERY_DELAY_S:g} s, even after a clean "
+                "switchover"
             ),
             (
                 "set synchronous_standby_names = 'ANY 1 (*)', or with Patroni synchronous_mode: true, which also "

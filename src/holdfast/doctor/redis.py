@@ -6,14 +6,14 @@ from functools import partial
 
 from .._transport.redis.protocol import ACL_ADDITIONS, ACL_COMMANDS
 from .._util.numbers import duration
-from ..continuity import Pause
+from ..continuity import RecoveryDelay
 from ..engines.common.facts import EngineFacts, NodeFacts
-from . import pause
+from . import recovery_delay
 from .findings import Finding, called, fine, note, number, of_nodes, risky, run, unknown, unsafe
 from .redis_failover import (
+    delay_after_failover,
+    delay_after_restart,
     is_replica,
-    pause_after_failover,
-    pause_after_restart,
     replicas,
     sentinels,
     shards,
@@ -49,18 +49,20 @@ def judge(facts: EngineFacts) -> list[Finding]:
     readable = [node for node in facts.nodes if "settings" not in node.unread]
     replication = called("replicas")(partial(replicas, facts))
     found += of_nodes(primaries, version, role, cluster, shards, writes, memory, replication, forks, idle)
-    found += of_nodes(primaries, pause_after_restart, called("failover")(partial(pause_after_failover, facts)))
+    found += of_nodes(primaries, delay_after_restart, called("failover")(partial(delay_after_failover, facts)))
     found += of_nodes(readable, persistence, eviction, rights)
     found += of_nodes(facts.nodes, unread_replicas)
-    found += pause.judge(*_longest_pause(primaries))
+    found += recovery_delay.judge(*_longest_delay(primaries))
     return found + run(clock, facts.nodes, CLOCK_WHY)
 
 
-def _longest_pause(primaries: list[NodeFacts]) -> tuple[Pause | None, str]:
-    """Return the longest pause of any primary, or else why that of one could not be read."""
-    pauses = [Pause(number(node, "pause_s"), node.says["pause_why"]) for node in primaries if "pause_s" in node.says]
-    if pauses:
-        return max(pauses), ""
+def _longest_delay(primaries: list[NodeFacts]) -> tuple[RecoveryDelay | None, str]:
+    """Return the longest recovery delay of any primary, or else why that of one could not be read."""
+    delays = [
+        RecoveryDelay(number(node, "pause_s"), node.says["pause_why"]) for node in primaries if "pause_s" in node.says
+    ]
+    if delays:
+        return max(delays), ""
     return None, next((node.unread["pause"] for node in primaries if "pause" in node.unread), "")
 
 

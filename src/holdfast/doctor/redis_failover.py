@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ..continuity import LONGEST_PAUSE_S
+from ..continuity import LONGEST_RECOVERY_DELAY_S
 from ..engines.common.facts import EngineFacts, NodeFacts
 from .findings import Finding, Findings, called, fine, note, number, risky, unknown, unsafe
 
@@ -66,27 +66,29 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
 
 
 @called("restart")
-def pause_after_restart(node: NodeFacts) -> Finding | None:
+def delay_after_restart(node: NodeFacts) -> Finding | None:
     """Return a note if even a clean restart of this server holds locks back."""
     has_no_log = node.says.get("appendonly") == "no"
     syncs_rarely = node.says.get("appendfsync", "always") != "always"
     if not has_no_log and not syncs_rarely:
         return None
     return note(
-        f"even after a clean restart, free locks are held back for up to {LONGEST_PAUSE_S:g} s, or for recovery_s",
+        f"even after a clean restart, free locks are held back for up to {LONGEST_RECOVERY_DELAY_S:g} s, "
+        "or for recovery_s",
         "Redis does not record whether it was shut down or has crashed, so clients cannot know that no lock was lost",
         "set appendfsync always, with appendonly yes",
     )
 
 
 @called("failover")
-def pause_after_failover(facts: EngineFacts, node: NodeFacts) -> Finding | None:
+def delay_after_failover(facts: EngineFacts, node: NodeFacts) -> Finding | None:
     """Return a note if even a failover that loses nothing holds locks back."""
     connected = int(node.says.get("replicas", node.says.get("connected_slaves", 0)))
     if facts.says["deployment"] != "standalone" or is_replica(node) or not connected:
         return None
     return note(
-        f"even after a planned failover, free locks are held back for up to {LONGEST_PAUSE_S:g} s, or for recovery_s",
+        f"even after a planned failover, free locks are held back for up to {LONGEST_RECOVERY_DELAY_S:g} s, "
+        "or for recovery_s",
         "only the former primary can prove that no lock was lost, and clients cannot reach it behind one address",
         "use a redis+sentinel:// or redis+cluster:// URL if your service has one. Otherwise only ?recovery_s=0 removes "
         "the pause. Every lock that Redis loses can then have two holders, so combine it with "

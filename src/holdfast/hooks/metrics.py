@@ -44,7 +44,7 @@ class OldestLease(HeldSince):
             self._gauge.set(0)
 
 
-class PauseEnd(HeldBackUntil):
+class DelayEnd(HeldBackUntil):
     """A gauge of the time until which claims are held back."""
 
     def __init__(self, gauge: Gauge) -> None:
@@ -73,7 +73,7 @@ class PrometheusSeries(NamedTuple):
     wait_s: Histogram
     held_s: Histogram
     oldest: OldestLease
-    pause: PauseEnd
+    delay: DelayEnd
 
 
 class Prometheus(HearsHeldBack, CountsInside):
@@ -148,8 +148,8 @@ class Prometheus(HearsHeldBack, CountsInside):
         series = self._series.get(key) or self._make(key)
         kind = event.kind
         series.events[kind].inc()
-        if kind == "held_back" or series.pause.lives:
-            series.pause.note(event)
+        if kind == "held_back" or series.delay.lives:
+            series.delay.note(event)
         if kind == "waiting":
             series.waiting.inc()
         elif kind == "refused" and event.waited:  # a try that is held back is in the queue for a moment
@@ -192,7 +192,7 @@ class Prometheus(HearsHeldBack, CountsInside):
             wait_s=self._wait_s.labels(*key),
             held_s=self._held_s.labels(*key),
             oldest=OldestLease(self._oldest.labels(*key)),
-            pause=PauseEnd(self._held_back.labels(*key)),
+            delay=DelayEnd(self._held_back.labels(*key)),
         )
         return self._series.setdefault(key, series)
 

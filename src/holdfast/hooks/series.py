@@ -1,4 +1,4 @@
-"""What the Prometheus and OpenTelemetry metrics share: buckets, labels, the oldest lease, and the pause."""
+"""What the Prometheus and OpenTelemetry metrics share: buckets, labels, the oldest lease, and the recovery delay."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class HeldBackUntil:
             self.lives.add(event.life)
             self.until = max(self.until, clock.wall() + event.left_s)
         elif event.kind in NOT_HELD:
-            self.lives.discard(event.life)  # the pause goes on without this claim
+            self.lives.discard(event.life)  # the recovery delay goes on without this claim
         elif event.kind == "held" and event.life in self.lives:
             self.lives.remove(event.life)
             if not self.lives:

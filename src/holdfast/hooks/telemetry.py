@@ -27,7 +27,7 @@ ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
 class OpenTelemetrySeries:
     """The counts of events for one set of attributes."""
 
-    __slots__ = ("attributes", "events", "pause", "since", "unavailable", "waiting")
+    __slots__ = ("attributes", "delay", "events", "since", "unavailable", "waiting")
 
     def __init__(self, key: Key) -> None:
         self.attributes: dict[str, str] = dict(zip(ATTRIBUTES, key, strict=False))
@@ -35,7 +35,7 @@ class OpenTelemetrySeries:
         self.waiting = 0
         self.unavailable = 0
         self.since = HeldSince()
-        self.pause = HeldBackUntil()
+        self.delay = HeldBackUntil()
 
 
 class OpenTelemetry(HearsHeldBack, CountsInside):
@@ -111,8 +111,8 @@ class OpenTelemetry(HearsHeldBack, CountsInside):
             series = self._series.get(key) or self._series.setdefault(key, OpenTelemetrySeries(key))
             series.events[kind] += 1
             series.since.note(event)
-            if kind == "held_back" or series.pause.lives:
-                series.pause.note(event)
+            if kind == "held_back" or series.delay.lives:
+                series.delay.note(event)
             if kind == "waiting":
                 series.waiting += 1
             elif kind == "gave_up" and event.is_outage:
@@ -150,7 +150,7 @@ class OpenTelemetry(HearsHeldBack, CountsInside):
 
     def _held_back(self, _: CallbackOptions) -> Iterator[Observation]:
         for series in list(self._series.values()):
-            yield Observation(max(0.0, series.pause.until - clock.wall()), series.attributes)
+            yield Observation(max(0.0, series.delay.until - clock.wall()), series.attributes)
 
     def _trace(self, event: Event) -> None:
         kind = event.kind

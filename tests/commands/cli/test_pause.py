@@ -110,7 +110,7 @@ def test_the_console_and_watch_follow_the_pause(restarted: RedisServer) -> None:
         follower = StatusFollower(client.session)
         assert [event.kind for event in drive(follower.look())] == ["held_back"]
         assert drive(follower.look()) == []
-        drive(recovery.end_pause(client.session.renewer))
+        drive(recovery.end_delay(client.session.renewer))
         eventually(lambda: [event.kind for event in drive(follower.look())] == ["resumed"])
 
 

@@ -62,7 +62,7 @@ BUGS = {
     "a_timeout_shows_an_overload": (Overload, "note_timeout", "self.until = now + LASTS_S", "pass"),
     "the_metric_follows": (local_waiting, "wait_for_turn", "local_queue.count_inside(-1)", "pass"),
     "the_turn_of_a_caller": (LocalQueue, "sweep", "self.remove(caller, now)", "pass"),
-    "one_job_of_a_crowd": (lease, "acquire", "is_job and await outwait_pause(session, claim_state)", "False"),
+    "one_job_of_a_crowd": (lease, "acquire", "is_job and await outwait_recovery_delay(session, claim_state)", "False"),
     "a_wait_for_an_own_lease": (local_waiting, "wait_for_turn", "now + own_waits.WARN_AFTER_S", "NEVER_S"),
     "a_claim_that_expires": (session.Session, "stands", "claim.id in self.claim_states and ", ""),
     "callers_that_come_and_give_up": (LocalQueue, "remove", "self._late.pop(caller, None)", "self.wake_all()"),

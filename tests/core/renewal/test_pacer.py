@@ -1,4 +1,4 @@
-"""Who gets a turn when, and which renewals share a call."""
+"""Who gets a slot when, and which renewals share a call."""
 
 from functools import partial
 
@@ -10,9 +10,9 @@ from tests.support.scripted import START_S
 from tests.support.stage import since_start
 
 
-def turns_of(stage, at_once, *requests):
+def slots_of(stage, at_once, *requests):
     """Start requests, each with its duration and its timeout. A task's result is when its request began."""
-    turns = pacer.Pacer(stage, stage.session.patience, at_once)
+    slots = pacer.Pacer(stage, stage.session.patience, at_once)
 
     async def send(takes_s, give_up_at):
         began = since_start(stage.time)
@@ -20,8 +20,8 @@ def turns_of(stage, at_once, *requests):
         await stage.sleep(takes_s)
         return began if has_retries else (began, "once")
 
-    return turns, [
-        stage.start(turns.run(object(), stage.time + timeout_s, partial(send, takes_s)))
+    return slots, [
+        stage.start(slots.run(object(), stage.time + timeout_s, partial(send, takes_s)))
         for takes_s, timeout_s in requests
     ]
 
@@ -35,46 +35,46 @@ HANGS = (99, NEVER_S)
     [
         pytest.param(2, [QUICK] * 5, [0, 0, 0.25, 0.25, 0.5], id="in order"),
         pytest.param(
-            1, [QUICK] * 30, [turn / 4 for turn in range(30)], id="past the patience while others are answered"
+            1, [QUICK] * 30, [slot / 4 for slot in range(30)], id="past the patience while others are answered"
         ),
-        pytest.param(1, [HANGS, QUICK, QUICK, QUICK], [0, 1, 1.25, 1.5], id="a turn that hangs lapses"),
+        pytest.param(1, [HANGS, QUICK, QUICK, QUICK], [0, 1, 1.25, 1.5], id="a slot that hangs lapses"),
         pytest.param(1, [HANGS] * 6, [0, 1, 2, 4, 5, (5, "once")], id="a silent engine"),
         pytest.param(
             1,
             [*[QUICK] * 8, (0, 0.375), QUICK],
-            [*(turn / 4 for turn in range(8)), (1.375, "once"), 2],
+            [*(slot / 4 for slot in range(8)), (1.375, "once"), 2],
             id="a second past the timeout",
         ),
         pytest.param(1, [HANGS, HANGS, (0, 1.5)], [0, 1, (1.5, "once")], id="not past the timeout in silence"),
     ],
 )
-def test_each_request_begins_at_its_turn(stage, at_once, requests, began):
-    turns, tasks = turns_of(stage, at_once, *requests)
-    assert turns.is_full
+def test_each_request_begins_at_its_slot(stage, at_once, requests, began):
+    slots, tasks = slots_of(stage, at_once, *requests)
+    assert slots.is_full
     stage.until(200)
     assert [task.result for task in tasks] == began
-    assert not turns.under_way
+    assert not slots.under_way
 
 
-def test_a_turn_lapses_once_many_later_ones_were_answered(stage, monkeypatch):
+def test_a_slot_lapses_once_many_later_ones_were_answered(stage, monkeypatch):
     monkeypatch.setattr(pacer, "AT_ONCE", 2)
-    _, tasks = turns_of(stage, 2, HANGS, *[QUICK] * 4)
+    _, tasks = slots_of(stage, 2, HANGS, *[QUICK] * 4)
     stage.until(2)
     assert [task.result for task in tasks[1:]] == [0, 0.25, 0.5, 0.5]
 
 
-def test_closing_ends_each_wait_without_a_turn(stage):
-    turns, tasks = turns_of(stage, 1, HANGS, QUICK)
-    turns.close()
+def test_closing_ends_each_wait_without_a_slot(stage):
+    slots, tasks = slots_of(stage, 1, HANGS, QUICK)
+    slots.close()
     assert stage.finish(tasks[1]).result == (0, "once")
-    assert stage.outcome(turns.take("late", NEVER_S)) == (False, 0.25)
+    assert stage.outcome(slots.take("late", NEVER_S)) == (False, 0.25)
 
 
-def test_a_turn_that_comes_with_a_cancellation_goes_to_the_next(stage):
-    turns, _ = turns_of(stage, 1)
-    assert turns.try_take("first")
-    second, third = (stage.start(turns.take(key, NEVER_S)) for key in ("second", "third"))
-    turns.give_back("first", answered=True)
+def test_a_slot_that_comes_with_a_cancellation_goes_to_the_next(stage):
+    slots, _ = slots_of(stage, 1)
+    assert slots.try_take("first")
+    second, third = (stage.start(slots.take(key, NEVER_S)) for key in ("second", "third"))
+    slots.give_back("first", answered=True)
     stage.cancel(second)
     assert stage.finish(third).outcome == (True, 0)
 

@@ -48,6 +48,6 @@ def test_a_release_is_done_while_the_enters_of_other_locks_are_stuck(connections
                 store.may_answer.set()
                 await enters
 
-    monkeypatch.setattr("holdfast.core.renewal.pacer.TURN_S", 600)
+    monkeypatch.setattr("holdfast.core.renewal.pacer.SLOT_S", 600)
     store = StuckStore(connections)
     asyncio.run(main())

@@ -271,11 +271,11 @@ def test_a_vanished_lease_is_asked_about_until_etcd_can_tell() -> None:
 
     with pytest.raises(Unavailable):
         run(state.explain_vanished(), lambda _: [Unavailable("no reply")])
-    assert (state.vanished, continuity.pause()) == ({lease}, None)
+    assert (state.vanished, continuity.recovery_delay()) == ({lease}, None)
 
     run(state.explain_vanished(), lambda _: [RevisionMissing("a future revision")])
     assert not state.vanished
-    assert continuity.pause() is not None
+    assert continuity.recovery_delay() is not None
 
 
 def test_a_term_that_went_back_reveals_a_restore_that_raised_the_revision() -> None:

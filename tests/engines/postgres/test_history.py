@@ -179,7 +179,7 @@ def shut_down(server: LivePostgres) -> None:
 def test_idle_and_forked_clients_do_not_wait_anew_after_a_switchover(
     server: LivePostgres, standby: LivePostgres, connect: Connect, option: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(continuity, "LONGEST_PAUSE_S", 2.0)
+    monkeypatch.setattr(continuity, "LONGEST_RECOVERY_DELAY_S", 2.0)
     url = both(server, standby) + option
     idle = connect(url, patience_s=30.0)
     with holdfast.connect(url, patience_s=30.0) as parent:
@@ -193,7 +193,7 @@ def test_idle_and_forked_clients_do_not_wait_anew_after_a_switchover(
         )
         # The others count from the mark. The pause of `first` may end sooner, since it began before the mark was set.
         mark_age_s = "SELECT (holdfast.now_us() - touched) / 1e6 FROM holdfast.turnstile WHERE address = ':once:loss'"
-        eventually(lambda: standby.sql(mark_age_s)[0][0] >= continuity.LONGEST_PAUSE_S)
+        eventually(lambda: standby.sql(mark_age_s)[0][0] >= continuity.LONGEST_RECOVERY_DELAY_S)
         if (child := os.fork()) == 0:
             try:
                 os._exit(0 if is_let_in(parent, "forked") else 1)
@@ -249,7 +249,7 @@ def noted_delay_s(server: LivePostgres) -> float:
 def test_nobody_waits_who_comes_long_after_a_promotion(
     server: LivePostgres, standby: LivePostgres, connect: Connect, date: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(continuity, "LONGEST_PAUSE_S", 1.0)
+    monkeypatch.setattr(continuity, "LONGEST_RECOVERY_DELAY_S", 1.0)
     url = as_ordinary_role(server, standby)
     if date == "WAL writer":
         server.sql("GRANT pg_read_all_stats TO app; REVOKE EXECUTE ON FUNCTION pg_control_checkpoint() FROM PUBLIC")
@@ -259,7 +259,7 @@ def test_nobody_waits_who_comes_long_after_a_promotion(
     shut_down(server)
     promote(standby)
     standby.sql("CHECKPOINT")
-    time.sleep(continuity.LONGEST_PAUSE_S + 1.1)  # a checkpoint's time is rounded to a second
+    time.sleep(continuity.LONGEST_RECOVERY_DELAY_S + 1.1)  # a checkpoint's time is rounded to a second
     assert is_let_in(first)
     standby.sql("CHECKPOINT")  # now an ordinary role has only the mark of the first client
     assert is_let_in(second)

@@ -62,7 +62,7 @@ class Client:
             eventually(is_stamped)
 
     def is_paused(self) -> bool:
-        return self.engine.continuity.pause() is not None
+        return self.engine.continuity.recovery_delay() is not None
 
 
 NewClient = Callable[[str], Client]
@@ -70,7 +70,7 @@ NewClient = Callable[[str], Client]
 
 @pytest.fixture
 def new_client(monkeypatch: pytest.MonkeyPatch) -> Iterator[NewClient]:
-    monkeypatch.setattr("holdfast.continuity.LONGEST_PAUSE_S", LONG_S)
+    monkeypatch.setattr("holdfast.continuity.LONGEST_RECOVERY_DELAY_S", LONG_S)
     monkeypatch.setattr(losses, "STAMP_EVERY_S", 0.0)
     monkeypatch.setattr(losses, "FRESH_S", math.inf)
     clients: list[Client] = []
@@ -126,7 +126,7 @@ def test_restored_nodes_pause_all_clients_until_an_operator_ends_that(
     newcomer = new_client(quorum.url)
     newcomer.use()
     assert newcomer.is_paused()
-    newcomer.call(newcomer.engine._board.end_pause())
+    newcomer.call(newcomer.engine._board.end_delay())
     client.call(client.engine._board.share())
     assert not client.is_paused()
     assert not newcomer.is_paused()
@@ -171,7 +171,7 @@ def test_a_move_to_old_servers_counts_from_when_the_first_client_noticed_it(
         client.engine._losses._processes.clear()  # the real nodes take the place of those
         client.engine._losses.unposted = unposted._replace(at=unposted.at - idle_s)
         client.call(client.engine._board.share())
-    assert 0 < late.engine.continuity.pause().left_s <= LONG_S - 100.0
+    assert 0 < late.engine.continuity.recovery_delay().left_s <= LONG_S - 100.0
 
 
 def test_a_history_that_may_not_be_read_and_an_outdated_handshake_are_no_loss() -> None:
@@ -182,4 +182,4 @@ def test_a_history_that_may_not_be_read_and_an_outdated_handshake_are_no_loss() 
     for identity in (first, second, first, ServerIdentity(b"third", True, history=None)):
         for node in range(3):
             known.connected(node, identity)
-    assert continuity.pause() is None
+    assert continuity.recovery_delay() is None

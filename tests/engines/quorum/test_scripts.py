@@ -348,7 +348,7 @@ def test_an_emptied_majority_ends_long_leases_and_stops_all_locks_for_a_default_
 def test_an_operator_who_ends_the_pause_readmits_an_emptied_majority(quorum: Quorum) -> None:
     for database in quorum.databases[:2]:
         database.forget()
-    quorum.call(quorum.engine._board.end_pause())
+    quorum.call(quorum.engine._board.end_delay())
     assert all(map(quorum.has_vote, range(3)))
 
 

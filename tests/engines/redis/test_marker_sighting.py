@@ -102,7 +102,7 @@ def test_a_new_client_notices_a_restart_from_a_snapshot(server: LiveRedis) -> No
     server.restart()
     client = Checker()
     assert client.check(server).ended == before.now
-    assert client.pause().why == marker.RESTARTED
+    assert client.recovery_delay().why == marker.RESTARTED
 
 
 def test_a_check_of_an_unchanged_server_takes_one_round_trip(server: LiveRedis) -> None:
@@ -110,7 +110,7 @@ def test_a_check_of_an_unchanged_server_takes_one_round_trip(server: LiveRedis) 
     client.check(server)
     client.round_trips = 0
     assert client.check(server).run.decode() == server.client.info()["run_id"]
-    assert (client.round_trips, client.changes, client.pause()) == (1, 0, None)
+    assert (client.round_trips, client.changes, client.recovery_delay()) == (1, 0, None)
 
 
 @pytest.mark.parametrize("is_noted", [False, True])
@@ -123,7 +123,7 @@ def test_a_failover_in_mid_check_is_noticed_and_keeps_its_first_date(
     promote_copy(server, spare)  # a first replica changes the primary's history, so the next check tells the script
     noted = Checker().check(spare) if is_noted else None
     found = client.check(*[server] * commands_before, spare)
-    assert client.pause().why == marker.PROMOTED
+    assert client.recovery_delay().why == marker.PROMOTED
     assert client.changes
     assert found.started == 0
     assert noted is None or found.promoted == noted.promoted
@@ -139,7 +139,7 @@ def test_a_promotion_that_is_long_past_delays_nobody_but_counts_as_a_change(
     monkeypatch.setattr(marker, "KEPT_S", 0)
     for client in (nightly, idle):
         client.check(spare)
-        assert client.pause() is None
+        assert client.recovery_delay() is None
     assert idle.changes == 1
     assert ask(spare.port, "TTL", MARKER) == -1  # to a client that has no INFO, the marker gives the server's age
 
@@ -154,7 +154,7 @@ def test_an_info_that_fails_is_asked_again_and_one_that_is_forbidden_is_not(serv
         assert client.check(server).run
     assert not client.check_by(refusing("NOPERM info")).run
     assert not client.check(server).run
-    assert client.pause() is None
+    assert client.recovery_delay() is None
 
 
 def test_an_info_that_names_another_process_each_time_is_done_without(server: LiveRedis) -> None:
@@ -169,4 +169,4 @@ def test_an_info_that_names_another_process_each_time_is_done_without(server: Li
     client.check_by(answer)
     client.round_trips = 0
     assert not client.check_by(answer).run
-    assert (client.round_trips, client.pause()) == (1, None)
+    assert (client.round_trips, client.recovery_delay()) == (1, None)

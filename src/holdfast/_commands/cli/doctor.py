@@ -12,12 +12,12 @@ import click
 
 from ..._util.secret_url import SecretUrl
 from ...contract import Engine
-from ...doctor import TIMEOUT_S, WATCH_S, examine, pause
+from ...doctor import TIMEOUT_S, WATCH_S, examine, recovery_delay
 from ...doctor.findings import Finding, Findings, by_severity, called, fine, note, run, unsafe
 from ...engines import engine_for, target_or_default
 from ...engines.common.facts import EngineFacts
 from ...errors import HoldfastError, Misuse
-from ..core_access import current_pause, drive
+from ..core_access import current_delay, drive
 from .doctor_output import as_document, print_report
 from .engine_options import lacks_file, look_only, name_engine
 from .output import UNSAFE
@@ -121,7 +121,7 @@ def command(
     name_engine(target, engine.capabilities.scope)
     look_only(engine)
     report = examine(engine, **times)
-    found = [*report.findings, *judge_pause(engine, report.facts), *judge_stores(engine, stores)]
+    found = [*report.findings, *judge_delay(engine, report.facts), *judge_stores(engine, stores)]
     if try_lock:
         found += run(real_lock, engine_for(target, namespace))
     report = replace(report, findings=accepted(found, accept or ()))
@@ -134,21 +134,21 @@ def command(
         sys.exit(UNSAFE)
 
 
-def judge_pause(engine: Engine, facts: EngineFacts) -> list[Finding]:
-    """Return the finding on the pause after a loss, which a client reads."""
+def judge_delay(engine: Engine, facts: EngineFacts) -> list[Finding]:
+    """Return the finding on the recovery delay, which a client reads."""
     if facts.engine in ("memory", "redis", "quorum"):
         return []  # a client would write to Redis, so the rules for Redis read its marker themselves
     reports = [facts.says, *(node.says for node in facts.nodes)]
     is_unused = any(says.get("schema") == "missing" or says.get("in_use") == "no" for says in reports)
     if is_unused or lacks_file(engine):
-        return pause.judge(None)  # a client would set up the engine
+        return recovery_delay.judge(None)  # a client would set up the engine
     from ...sync import Client
 
     try:
         with Client(engine, liveness_dir="") as client:  # it would make the folder
-            return pause.judge(drive(current_pause(client.session)))
+            return recovery_delay.judge(drive(current_delay(client.session)))
     except HoldfastError as error:
-        return pause.judge(None, str(error))
+        return recovery_delay.judge(None, str(error))
 
 
 @called("lock")

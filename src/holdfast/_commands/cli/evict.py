@@ -87,7 +87,7 @@ def command(
     if pause:
         if name is not None or token is not None or include_waiting or kind != "lock":
             raise Misuse("--pause ends the pause of all locks: leave out NAME, --kind, --token and --all")
-        end_pause(client)
+        end_delay(client)
         return
     assert name is not None
     chosen = drive(core_access.choose_claims(client.session, kind, name, token=token, waiting=include_waiting))
@@ -103,18 +103,18 @@ def command(
             click.echo(f"evicted {printable(shown_owner(kind, claim.owner))} (token {claim.token})")
 
 
-def end_pause(client: Client) -> None:
-    """End the pause for all clients, or exit with 1 if there is none."""
-    if not core_access.shares_pause(client):
+def end_delay(client: Client) -> None:
+    """End the recovery delay for all clients, or exit with 1 if there is none."""
+    if not core_access.shares_delay(client):
         raise Unsupported(f"the {client.capabilities.engine} engine cannot note that a pause is over: wait for its end")
-    core_access.ping(client)  # unlike the requests about the pause, this one is retried
-    pause = drive(core_access.current_pause(client.session))
-    if pause is None:
+    core_access.ping(client)  # unlike the requests about the recovery delay, this one is retried
+    delay = drive(core_access.current_delay(client.session))
+    if delay is None:
         # An end that is noted now would also cancel the wait of a client that has yet to notice a loss.
         say("no lock is held back; if your programs set recovery_s in their URL, give this command the same URL")
         sys.exit(1)
-    core_access.end_pause(client)
-    click.echo(f"ended the pause {span(pause.left_s)} early; locks were held back because {printable(pause.why)}")
+    core_access.end_delay(client)
+    click.echo(f"ended the pause {span(delay.left_s)} early; locks were held back because {printable(delay.why)}")
     say("if a holder that the engine has forgotten is still at work, its lock can now have two holders")
 
 

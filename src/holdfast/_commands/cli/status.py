@@ -14,7 +14,7 @@ from ..core_access import Session, drive
 from ..status.document import document_pieces
 from ..status.listing import find, find_exactly
 from ..status.overview import Overview, gather, look_at, look_at_turnstiles
-from ..status.pause import read_pause
+from ..status.recovery_delay import read_delay
 from .engine_options import looking_options
 from .output import console_for_results, printable
 from .parameters import flag_option
@@ -71,7 +71,7 @@ def command(
         if as_json:  # JSON knows a rate limit only by the name of its semaphore
             locks = [lock for lock in found.locks if lock.turnstile.address != RATE_LIMITS + prefix]
             found = replace(found, locks=locks)
-        view = with_pause(session, drive(look_at(session, found, prefix)))
+        view = with_delay(session, drive(look_at(session, found, prefix)))
     elif as_json:
         view, pages = in_pages(session, prefix, as_stored=True, with_marks=with_marks)
     elif failovers:
@@ -79,7 +79,7 @@ def command(
     elif everything:
         view, pages = in_pages(session, prefix, with_marks=with_marks)
     else:
-        view = with_pause(session, drive(gather(session, prefix, most=_rows(), with_marks=with_marks)))
+        view = with_delay(session, drive(gather(session, prefix, most=_rows(), with_marks=with_marks)))
 
     if as_json:
         # The document is built first, so that an error cannot leave a part of it.
@@ -117,14 +117,14 @@ def in_pages(
         locks = sorted(named, key=lambda lock: lock.turnstile.address)
     first = locks[:PAGE]
     others = [lock.turnstile for lock in locks[PAGE:]]
-    view = with_pause(session, drive(look_at(session, replace(found, locks=first), prefix)))
+    view = with_delay(session, drive(look_at(session, replace(found, locks=first), prefix)))
     return view, (
         drive(look_at_turnstiles(session, others[start : start + PAGE])) for start in range(0, len(others), PAGE)
     )
 
 
-def with_pause(session: Session, view: Overview) -> Overview:
-    return replace(view, pause=drive(read_pause(session)))
+def with_delay(session: Session, view: Overview) -> Overview:
+    return replace(view, delay=drive(read_delay(session)))
 
 
 def named(prefix: str, exact: bool) -> str:
@@ -137,15 +137,15 @@ def print_overview(
     view: Overview, pages: Iterable[Sequence[Snapshot]], rows: int | None, prefix: str, *, exact: bool = False
 ) -> None:
     """Print what `in_pages` returns, in tables of at most ``rows`` rows. ``prefix`` is named if nothing matched."""
-    from .status_output import StatusTables, pause_notice
+    from .status_output import StatusTables, delay_notice
 
-    if view.pause is not None:
-        click.echo(pause_notice(view.pause, view.at) + "\n")
+    if view.delay is not None:
+        click.echo(delay_notice(view.delay, view.at) + "\n")
     if view.is_empty:
         click.echo("nobody holds anything" + named(prefix, exact))
         return
     console = console_for_results()
-    tables = StatusTables(console.width, rows, is_paused=view.pause is not None)
+    tables = StatusTables(console.width, rows, is_held_back=view.delay is not None)
 
     def show(part: Any, is_first: bool = False) -> None:
         if not is_first:

@@ -22,7 +22,7 @@ from ..status.members import ALIVE, MemberStatus
 from ..status.overview import ElectionStatus, Failover, GroupStatus, Overview
 from ..status.pages import MOST_MARKS
 from ..status.partitions import MemberPartitions, PartitionsStatus, PartitionStatus
-from ..status.pause import PauseStatus
+from ..status.recovery_delay import DelayStatus
 from .formatting import clock, exact, short, span
 from .output import printable
 from .tables import fits, fitted, grouped, plain_table
@@ -53,11 +53,11 @@ RATE_COLUMNS = ("name", "calls", "limit", "waiting")
 class StatusTables:
     """The tables for a terminal of ``width`` characters, with at most ``rows`` rows each, or all if that is None.
 
-    While the engine ``is_paused``, only its own process knows whether an admitted claim holds its lock.
+    While locks are held back, only its own process knows whether an admitted claim holds its lock.
     """
 
-    def __init__(self, width: int, rows: int | None = ROWS, *, is_paused: bool = False) -> None:
-        self._is_paused = is_paused
+    def __init__(self, width: int, rows: int | None = ROWS, *, is_held_back: bool = False) -> None:
+        self._is_held_back = is_held_back
         self.width = width - 2  # less the indentation
         self.wide = width >= NARROW
         self.rows = rows
@@ -95,7 +95,7 @@ class StatusTables:
                 yield Text(f"nobody leads {printable_name(election.name)}", style="red")
 
     def _state_of_leader(self, election: ElectionStatus) -> str:
-        if self._is_paused and election.since_s is None:  # it has not recorded that it leads
+        if self._is_held_back and election.since_s is None:  # it has not recorded that it leads
             return "admitted"
         return election.state or "leads"
 
@@ -148,7 +148,7 @@ class StatusTables:
                 "only some locks, give the start of their names: holdfast status lock:NAME"
             )
         waited_for, _ = self._bounded([lock for lock in busiest_first if lock.waiting])
-        yield from (Text(waits(lock, is_paused=self._is_paused)) for lock in waited_for)
+        yield from (Text(waits(lock, is_held_back=self._is_held_back)) for lock in waited_for)
 
     def rate_limits(self, rates: Sequence[Snapshot], unseen: int) -> Iterator[RenderableType]:
         table = self._table(*RATE_COLUMNS, right=RATE_COLUMNS[1:])
@@ -162,12 +162,12 @@ class StatusTables:
         """Yield the same as `locks` and `rate_limits` in plain lines, which is much faster than tables of ``rich``."""
         locks, rates = _locks_and_rates(page)
         yield from _plain(self._claim_columns, [self._cells(lock, claim) for lock in locks for claim in lock.claims])
-        yield from ("  " + waits(lock, is_paused=self._is_paused) for lock in locks if lock.waiting)
+        yield from ("  " + waits(lock, is_held_back=self._is_held_back) for lock in locks if lock.waiting)
         yield from _plain(("rate limit", *RATE_COLUMNS[1:]), [_rate_cells(rate) for rate in rates])
 
     def _cells(self, lock: Snapshot, claim: ClaimView) -> tuple[str, ...]:
         state = "holds" if claim.admitted and lock.kind != "barrier" else "waits"
-        if state == "holds" and self._is_paused:
+        if state == "holds" and self._is_held_back:
             state = "admitted"
         if lock.kind == MARK:
             state = lock.name.partition(":")[0]
@@ -211,12 +211,12 @@ class StatusTables:
         return things[: self.rows], len(things) - self.rows
 
 
-def pause_notice(pause: PauseStatus, now: float) -> str:
+def delay_notice(delay: DelayStatus, now: float) -> str:
     """Return the lines that say why locks are held back, until when, and how to end that."""
-    left_s = pause.until - now
-    until = clock(pause.until, date=left_s > 3600)
+    left_s = delay.until - now
+    until = clock(delay.until, date=left_s > 3600)
     return (
-        f"locks are held back until {until} at the latest ({span(left_s)} more), because {printable(pause.why)}\n"
+        f"locks are held back until {until} at the latest ({span(left_s)} more), because {printable(delay.why)}\n"
         "  A forgotten holder may still be at work. An admitted claim may be waiting for that time.\n"
         "  If you know that no such holder is at work, end the wait: holdfast evict --pause"
     )
@@ -314,7 +314,7 @@ def _load(load: float | None) -> str:
     return f"{load:.3g}" if load < 100 else f"{load:,.0f}"
 
 
-def waits(lock: Snapshot, *, is_paused: bool = False) -> str:
+def waits(lock: Snapshot, *, is_held_back: bool = False) -> str:
     """Return a line that says how many wait for ``lock`` and since when, and who holds it."""
     waiting = lock.waiting
     holding = lock.admitted
@@ -326,7 +326,7 @@ def waits(lock: Snapshot, *, is_paused: bool = False) -> str:
         return f"{text}; nobody holds it now"
     oldest = max(holding, key=lambda claim: claim.age_s)
     others = f" and {len(holding) - 1:,} more" if len(holding) > 1 else ""
-    relation = "first is" if is_paused else "held by"
+    relation = "first is" if is_held_back else "held by"
     asked = f" (asked {span(oldest.age_s)} ago)" if _has_age(lock, oldest) else ""
     return f"{text}; {relation} {printable(oldest.owner)}{asked}{others}"
 

@@ -15,7 +15,7 @@ from ..._util.clock import wall
 from ...model import CHANGED, NUDGE, Signal
 from ...sync import Client
 from ..core_access import drive
-from ..status.follow import PAUSE_KINDS, StatusEvent, StatusFollower
+from ..status.follow import DELAY_KINDS, StatusEvent, StatusFollower
 from .engine_options import looking_options
 from .formatting import clock, span
 from .output import literal_console, printable
@@ -58,7 +58,7 @@ def command(client: Client, prefix: str, interval: float, as_json: bool) -> None
             for event in drive(follower.look()):
                 if not as_json:
                     click.echo(line(event))
-                elif event.kind not in PAUSE_KINDS:  # programs rely on the documented kinds
+                elif event.kind not in DELAY_KINDS:  # programs rely on the documented kinds
                     click.echo(json.dumps(event._asdict()))
             sys.stdout.flush()
             drive(follower.wait())
@@ -102,14 +102,14 @@ def screen(follower: StatusFollower, events: list[StatusEvent], width: int, heig
     from rich.layout import Layout
     from rich.text import Text
 
-    from .status_output import StatusTables, pause_notice
+    from .status_output import StatusTables, delay_notice
 
     parts: list[Any] = []
     view = follower.view
     if view is not None:
-        if view.pause is not None:
-            parts += [Text(pause_notice(view.pause, view.at), style="yellow"), Text("")]
-        for part in StatusTables(width, max(3, height // 2), is_paused=view.pause is not None).sections(view):
+        if view.delay is not None:
+            parts += [Text(delay_notice(view.delay, view.at), style="yellow"), Text("")]
+        for part in StatusTables(width, max(3, height // 2), is_held_back=view.delay is not None).sections(view):
             parts += [part, Text("")]
         if view.is_empty:
             parts.append(Text("nobody holds anything"))

@@ -94,7 +94,7 @@ def _lock(records: JobRecords, may_go_on: Callable[[], bool]) -> Lease | None:
         try:
             return lock.acquire(timeout_s=LOCK_WAIT_S)
         except AcquireTimeout:
-            time.sleep(max(0.0, retry_at - monotonic()))  # in a pause, ``fail_fast_s`` ends a wait early
+            time.sleep(max(0.0, retry_at - monotonic()))  # in a recovery delay, ``fail_fast_s`` ends a wait early
     return None
 
 

@@ -55,7 +55,7 @@ class RunLock:
     """A lock for one writer (``holders=1``), or for up to ``holders`` readers; None means no limit.
 
     ``tell`` gets a message if the command has to wait. A command that ``is_job`` is skipped if its lock is busy. So it
-    waits out the pause after a loss even beyond its timeout.
+    waits out the recovery delay even beyond its timeout.
     """
 
     def __init__(
@@ -136,7 +136,7 @@ class RunLock:
             return lease
         is_joining = spec is self._lock and not self._is_alone
         if monotonic() >= until and is_joining and self._is_busy_only_briefly():
-            # The reader ahead may be waiting out a pause.
+            # The reader ahead may be waiting out a recovery delay.
             until = monotonic() + self._held_back_s() + JOINING_S
         left_s = until - monotonic()
         if left_s > 0:
@@ -146,8 +146,8 @@ class RunLock:
                     "process), so waiting for it would deadlock: use another lock name, or run the inner "
                     "command without holdfast"
                 )
-            if pause := self._held_back():
-                self._tell(f"waiting for {self._lock.turnstile.address}, which {pause}")
+            if held_back := self._held_back():
+                self._tell(f"waiting for {self._lock.turnstile.address}, which {held_back}")
             elif holders := self._holders():
                 self._tell(f"waiting for {self._lock.turnstile.address}, held by {holders}")
             with contextlib.suppress(AcquireTimeout):
@@ -178,7 +178,7 @@ class RunLock:
         )
 
     def _held_back_s(self) -> float:
-        """Return for how long a job has to wait because of a pause."""
+        """Return for how long a job has to wait because of a recovery delay."""
         if self._lock.on_busy != "skip":
             return 0.0
         return max(core_access.held_back_s(self._client, spec) for spec in (self._lock, self._share) if spec)
@@ -188,9 +188,9 @@ class RunLock:
 
     def _not_acquired(self) -> AcquireTimeout:
         holders = self._holders()
-        if pause := self._held_back():
+        if held_back := self._held_back():
             ahead = f"; ahead of this command: {holders}" if holders else ""
-            return AcquireTimeout(f"{self._lock.turnstile.address} was not acquired: it {pause}{ahead}")
+            return AcquireTimeout(f"{self._lock.turnstile.address} was not acquired: it {held_back}{ahead}")
         why = f": held by {holders}" if holders else " in time"
         return AcquireTimeout(f"{self._lock.turnstile.address} was not acquired{why}")
 

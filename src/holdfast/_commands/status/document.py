@@ -11,7 +11,7 @@ from ...model import ClaimView, Snapshot
 from .members import MemberStatus
 from .overview import Overview
 from .partitions import PartitionsStatus
-from .pause import PauseStatus
+from .recovery_delay import DelayStatus
 
 
 def document(view: Overview, everything: bool = False) -> dict[str, Any]:
@@ -50,12 +50,12 @@ def document(view: Overview, everything: bool = False) -> dict[str, Any]:
             }
             for failover in view.failovers
         ],
-        "pause": view.pause and pause_as_dict(view.pause, view.at),
+        "pause": view.delay and delay_as_dict(view.delay, view.at),
     }
 
 
-def pause_as_dict(pause: PauseStatus, now: float) -> dict[str, Any]:
-    return {"why": pause.why, "until": round(pause.until, 3), "left_s": round(max(0.0, pause.until - now), 3)}
+def delay_as_dict(delay: DelayStatus, now: float) -> dict[str, Any]:
+    return {"why": delay.why, "until": round(delay.until, 3), "left_s": round(max(0.0, delay.until - now), 3)}
 
 
 def claim_as_dict(claim: ClaimView) -> dict[str, Any]:

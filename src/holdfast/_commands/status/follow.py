@@ -19,7 +19,7 @@ from ..core_access import ChangeStep, Session
 from .members import ALIVE, LeaseLengths, MemberStatus
 from .overview import ElectionStatus, Failover, Overview, gather
 from .partitions import PartitionsStatus
-from .pause import read_pause
+from .recovery_delay import read_delay
 
 T = TypeVar("T", ElectionStatus, PartitionsStatus)
 
@@ -36,8 +36,8 @@ BUSY_SHARE = 0.2
 """The largest fraction of the time spent on polling, so that watching many locks does not overload the engine."""
 
 
-PAUSE_KINDS = ("held_back", "resumed")
-"""The kinds of the events about a pause."""
+DELAY_KINDS = ("held_back", "resumed")
+"""The kinds of the events about a recovery delay."""
 
 GatherOverview = Callable[[LeaseLengths, float], Awaitable[Overview]]
 """Reads the status, given the estimates of TTLs and the timeout of each request in seconds."""
@@ -107,7 +107,7 @@ class StatusFollower:
                 return []
             self.out_since = runtime.wall()
             return [StatusEvent(self.out_since, "", "out", f"the engine cannot be reached, still trying: {trouble}")]
-        view = replace(view, pause=await read_pause(self._session, self.view.pause if self.view else None))
+        view = replace(view, delay=await read_delay(self._session, self.view.delay if self.view else None))
         self._took_s = runtime.now() - self._looked_at
         before = self.view
         self.view = view
@@ -150,7 +150,7 @@ def changes(before: Overview | None, now: Overview) -> list[StatusEvent]:
     """Return an event for each change. If ``before`` is None, everything but past failovers is reported as new."""
     was = before or Overview(now.at)
     found = [
-        *_pauses(was, now),
+        *_delays(was, now),
         *_leaders(was, now),
         *_memberships(was, now),
         *_moves(was, now),
@@ -159,11 +159,11 @@ def changes(before: Overview | None, now: Overview) -> list[StatusEvent]:
     return [StatusEvent(now.at, *change) for change in found]
 
 
-def _pauses(was: Overview, now: Overview) -> Iterator[tuple[str, str, str]]:
-    if now.pause is not None and was.pause is None:
-        left = duration(max(0.0, now.pause.until - now.at))
-        yield "", "held_back", f"locks are held back for at most {left}, because {now.pause.why}"
-    elif now.pause is None and was.pause is not None:
+def _delays(was: Overview, now: Overview) -> Iterator[tuple[str, str, str]]:
+    if now.delay is not None and was.delay is None:
+        left = duration(max(0.0, now.delay.until - now.at))
+        yield "", "held_back", f"locks are held back for at most {left}, because {now.delay.why}"
+    elif now.delay is None and was.delay is not None:
         yield "", "resumed", "locks are no longer held back"
 
 

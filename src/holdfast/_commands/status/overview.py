@@ -18,7 +18,7 @@ from . import partitions
 from .listing import NONE, FoundTurnstiles, LockTotals, find, give_up_at
 from .members import LeaseLengths, MemberStatus
 from .partitions import PartitionsStatus
-from .pause import PauseStatus
+from .recovery_delay import DelayStatus
 
 T = TypeVar("T")
 
@@ -103,8 +103,8 @@ class Overview:
     read_at: float = 0.0
     """When this was read, by the client's monotonic clock."""
 
-    pause: PauseStatus | None = None
-    """The pause after a loss. `gather` leaves this to its caller, who may know an earlier one."""
+    delay: DelayStatus | None = None
+    """The recovery delay. `gather` leaves this to its caller, who may know an earlier one."""
 
     has_more_marks: bool = False
     """Whether there are records of `once` that neither ``locks`` nor ``unseen`` has."""

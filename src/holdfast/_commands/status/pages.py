@@ -5,7 +5,7 @@ from __future__ import annotations
 from ...contract import Request, as_skipping_marks
 from ...model import MARK, NEVER_S, Listed, Page, is_named
 from ..core_access import Session
-from .pause import is_pause_mark
+from .recovery_delay import is_delay_mark
 
 MOST_MARKS = 100
 """How many records of `once` a shortened listing reads, unless its prefix asks for them."""
@@ -45,7 +45,7 @@ class Pages:
         found: list[Listed] = []
         for listed in page.found:
             turnstile = listed.turnstile
-            if turnstile.address in self._seen or is_pause_mark(turnstile):
+            if turnstile.address in self._seen or is_delay_mark(turnstile):
                 continue
             if turnstile.kind == MARK:
                 if self._marks == self._most_marks:

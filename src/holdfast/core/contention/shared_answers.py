@@ -14,7 +14,7 @@ from ..._runtime.interface import Runtime
 from ...errors import Unavailable
 from ...model import NEVER_S
 from ..patience import Patience, replies_until
-from ..renewal.pacer import TURN_S, Pacer
+from ..renewal.pacer import SLOT_S, Pacer
 
 T = TypeVar("T")
 
@@ -80,8 +80,8 @@ class SharedAnswers(Generic[T]):
                 return answer.value
             silent_since = max(called_at, question.answered_at)
             has_failed = question.failed_at > silent_since
-            is_silent = sent >= max(silent_since, self._patience.continuity.progress_at) + TURN_S
-            if has_failed or is_silent:  # in an outage, the wait for the turn has used up patience
+            is_silent = sent >= max(silent_since, self._patience.continuity.progress_at) + SLOT_S
+            if has_failed or is_silent:  # in an outage, the wait for the slot has used up patience
                 give_up_at = self._patience.ends_at(silent_since, give_up_at)
                 if has_failed and sent >= give_up_at:
                     raise Unavailable(question.failure)

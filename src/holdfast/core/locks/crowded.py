@@ -23,8 +23,8 @@ def call_in_crowd(session: Session, spec: LockSpec, strategy: Strategy, timeout_
     if local_queue is None or now >= local_queue.overload.until or type(strategy) is not Queue or timeout_s == 0:
         return None
     if session.outages.fail_fast_s != NEVER_S:
-        pause_s, _ = session.renewer.continuity.doubt(spec.turnstile, spec.ttl_s)
-        if pause_s or session.outages.open_breaker(address):  # such a call may have to fail fast
+        delay_s, _ = session.renewer.continuity.delay_of(spec.turnstile, spec.ttl_s)
+        if delay_s or session.outages.open_breaker(address):  # such a call may have to fail fast
             return None
     if timeout_s is not spec.timeout_s:
         check_timeout(timeout_s)

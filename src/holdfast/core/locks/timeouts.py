@@ -8,7 +8,7 @@ from ..claim_state import ClaimState
 from ..session import Session
 
 LEAST_WAIT_S = 0.01
-"""A caller that cannot outlast a pause still waits this long, so that a loop of retries does not flood the server."""
+"""A caller that cannot outlast a recovery delay still waits this long, so that its retries do not flood the server."""
 
 _SHOWS_HOLDERS = {
     "rwlock": "rwlock.write().holders()",
@@ -18,12 +18,12 @@ _SHOWS_HOLDERS = {
 
 
 def fails_early_at(session: Session, claim_state: ClaimState, deadline: float) -> float:
-    """Return from when ``fail_fast_s`` ends a wait whose ``deadline`` lies within a pause, or else infinity."""
+    """Return from when ``fail_fast_s`` ends a wait whose ``deadline`` is within a recovery delay, or infinity."""
     if claim_state not in session.failing_early:
         return NEVER_S
     continuity = session.renewer.continuity
-    pause_s, _ = continuity.doubt(claim_state.turnstile, claim_state.claim.ttl_s)
-    if not pause_s or session.runtime.now() + pause_s <= deadline:
+    delay_s, _ = continuity.delay_of(claim_state.turnstile, claim_state.claim.ttl_s)
+    if not delay_s or session.runtime.now() + delay_s <= deadline:
         return NEVER_S
     return continuity.noticed_at + session.outages.fail_fast_s
 
@@ -35,30 +35,30 @@ def wait_ends_at(session: Session, claim_state: ClaimState, deadline: float) -> 
 
 
 def is_final(session: Session, claim_state: ClaimState, until: float, deadline: float) -> bool:
-    """Return whether a waiter that has slept ``until`` then gives up. The pause may have been ended meanwhile."""
+    """Return whether a waiter that has slept ``until`` then gives up. The recovery delay may have ended early."""
     return until == deadline or fails_early_at(session, claim_state, deadline) <= until
 
 
 def held_back(session: Session, turnstile: Turnstile, ttl_s: float) -> str:
     """Return a clause that says why a lock is held back and for how long, or nothing if it is not."""
-    wait_s, why = session.renewer.continuity.doubt(turnstile, ttl_s)
+    wait_s, why = session.renewer.continuity.delay_of(turnstile, ttl_s)
     return f"is held back for {wait_s:.1f} s more, since a lost lease may still be in use ({why})" if wait_s else ""
 
 
-def pause_error(session: Session, turnstile: Turnstile, ttl_s: float, ending: str = "") -> AcquireTimeout | None:
+def held_back_error(session: Session, turnstile: Turnstile, ttl_s: float, ending: str = "") -> AcquireTimeout | None:
     """Return the error for a lock that is held back, or None if it is not. ``ending`` is added to the message."""
-    wait_s, _ = session.renewer.continuity.doubt(turnstile, ttl_s)
-    pause = wait_s and held_back(session, turnstile, ttl_s)
-    if not pause:
+    wait_s, _ = session.renewer.continuity.delay_of(turnstile, ttl_s)
+    held_back_text = wait_s and held_back(session, turnstile, ttl_s)
+    if not held_back_text:
         return None
-    error = AcquireTimeout(f"{turnstile.address} {pause}{ending}")
+    error = AcquireTimeout(f"{turnstile.address} {held_back_text}{ending}")
     error.held_back_s = wait_s
     return error
 
 
 def refusal_of(session: Session, turnstile: Turnstile, ttl_s: float) -> AcquireTimeout:
     """Return the error for a lock that was not free at once."""
-    error = pause_error(session, turnstile, ttl_s)
+    error = held_back_error(session, turnstile, ttl_s)
     return error or AcquireTimeout(f"{turnstile.address} is taken by another holder{_how_to_see(turnstile)}")
 
 
@@ -69,7 +69,7 @@ def timeout_of(session: Session, claim_state: ClaimState) -> AcquireTimeout:
 
 def timeout_for(session: Session, turnstile: Turnstile, ttl_s: float, *, guards: bool) -> AcquireTimeout:
     """Do as `timeout_of` does, for a caller that may have no claim."""
-    error = pause_error(session, turnstile, ttl_s, "; this client has left the lock's queue") if guards else None
+    error = held_back_error(session, turnstile, ttl_s, "; this client has left the lock's queue") if guards else None
     return error or AcquireTimeout(f"{turnstile.address} was not free in time{_how_to_see(turnstile)}")
 
 

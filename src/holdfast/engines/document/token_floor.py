@@ -83,7 +83,7 @@ class TokenFloor:
         elif is_other or floor < gone:
             # A test suite deletes documents, and then makes new clients. Only a restore is to stop those.
             is_restored = is_other and created == before.get("created")
-            # With a rough time, each client would take the others' marks for new losses, and pause again.
+            # With a rough time, each client would take the others' marks for new losses, and wait again.
             binds = is_restored and self._has_exact_time()
             self._continuity.lost("it has lost its data, or has gone back to an earlier state", binds=binds)
         self.token = max(self.token, floor)

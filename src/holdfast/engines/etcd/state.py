@@ -241,7 +241,7 @@ class LinkState:
         return lease
 
     def _heed_loss_mark(self, reply: Any) -> None:
-        """Have the client find out about the pause, if ``reply`` shows a mark that is new to this link."""
+        """Have the client find out about the recovery delay, if ``reply`` shows a mark that is new to this link."""
         if isinstance(reply, PermissionDenied):  # the role may use only certain locks
             return
         marks = checked(reply).responses[0].kvs

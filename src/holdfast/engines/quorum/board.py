@@ -13,7 +13,7 @@ from .rounds import Operation, QuorumRound, answers_are_decided, at_once, check_
 
 
 class QuorumBoard:
-    """The `LossBoard` of a quorum. A loss concerns all namespaces, and an operator ends the pause of one."""
+    """The `LossBoard` of a quorum. A loss concerns all namespaces, and an operator ends the recovery delay of one."""
 
     def __init__(self, losses: QuorumLosses, namespace: str) -> None:
         self._losses = losses
@@ -27,8 +27,8 @@ class QuorumBoard:
     def share(self) -> Request[None]:
         return Request("share", QuorumOperation(self._share))
 
-    def end_pause(self) -> Request[None]:
-        return Request("end_pause", QuorumOperation(self._end_pause))
+    def end_delay(self) -> Request[None]:
+        return Request("end_delay", QuorumOperation(self._end_delay))
 
     def _share(self, nodes: QuorumNodes) -> Operation[None]:
         losses = self._losses
@@ -45,8 +45,8 @@ class QuorumBoard:
         for loss in undated:
             losses.continuity.date(loss, min(reply.loss_age_s for reply in replies))
 
-    def _end_pause(self, nodes: QuorumNodes) -> Operation[None]:
-        yield from self._exchange(nodes, "end_pause", self._call(ends=True))
+    def _end_delay(self, nodes: QuorumNodes) -> Operation[None]:
+        yield from self._exchange(nodes, "end_delay", self._call(ends=True))
         yield from nodes.readmit(longest_stop_s=0.0)
 
     def _exchange(self, nodes: QuorumNodes, what: str, call: ScriptCall) -> Operation[list[Stamped]]:

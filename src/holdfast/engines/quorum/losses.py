@@ -21,7 +21,7 @@ from .rounds import majority
 STAMP_EVERY_S = 1.0
 
 ENDED_KEPT_S = 60.0
-"""For how long an operator's end of the pause also counts for a loss that an idle client notices only then."""
+"""For how long an operator's end of the recovery delay also counts for a loss that an idle client notices only then."""
 
 FRESH_S = 2.0
 """A reply to a stamp may lie unread while its client is idle. After this time, it no longer dates a loss."""
@@ -41,7 +41,7 @@ class Stamped(NamedTuple):
     loss_age_s: float
     """The age of the last loss that a client has posted."""
     end_age_s: float
-    """How long ago an operator has ended the pause."""
+    """How long ago an operator has ended the recovery delay."""
 
     @classmethod
     def of(cls, reply: object) -> Stamped | None:
@@ -132,7 +132,7 @@ class QuorumLosses:
         # Only a minority has forgotten anything after `at`. So a later lease is still on a majority, or on a node that
         # makes the others sit out.
         at, deciding_node = oldest_first[-self._majority]
-        if now - at >= self.continuity.longest_pause_s:
+        if now - at >= self.continuity.longest_delay_s:
             return
         moved_since = self._moved_since.get(deciding_node)
         if moved_since is None:
@@ -170,8 +170,8 @@ class QuorumLosses:
                 known.number = max(known.number, reply.number)
                 known.heard_at = max(known.heard_at, reply.sent)
         continuity = self.continuity
-        if reply.end_age_s < max(ENDED_KEPT_S, continuity.longest_pause_s):
+        if reply.end_age_s < max(ENDED_KEPT_S, continuity.longest_delay_s):
             continuity.end(reply.sent - reply.end_age_s)
-        is_recent_loss = reply.loss_age_s < continuity.longest_pause_s
+        is_recent_loss = reply.loss_age_s < continuity.longest_delay_s
         if is_recent_loss and self.now() - reply.sent < FRESH_S:
             continuity.lost(WHY, reply.loss_age_s, name=reply.loss_name)

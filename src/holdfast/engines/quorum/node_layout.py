@@ -46,7 +46,7 @@ class QuorumField:
     LOSS_AT_S = "loss"
     """When a majority last may have lost claims, as a client has posted it."""
     ENDED_AT_S_PREFIX = "ended:"
-    """With a namespace: when an operator last ended the pause there."""
+    """With a namespace: when an operator last ended the recovery delay there."""
 
 
 class QuorumConstant:
@@ -138,7 +138,7 @@ class QuorumStamp:
     SENT_AT = LuaArgument(1)
     """The client's time, which is only returned."""
     NAMESPACE = LuaArgument(2)
-    ENDS_PAUSE = LuaArgument(3)
+    ENDS_DELAY = LuaArgument(3)
     LOSS_AGE_S = LuaArgument(4)
     """The age of a loss to post, or empty."""
     SAME_LOSS_AGE_S = LuaArgument(5)

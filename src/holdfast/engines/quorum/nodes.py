@@ -15,7 +15,7 @@ from ..._util.chance import chance
 from ..._util.clock import monotonic
 from ..._util.messages import get_logger
 from ..._util.pauses import GrowingPause
-from ...continuity import LONGEST_PAUSE_S, Continuity
+from ...continuity import LONGEST_RECOVERY_DELAY_S, Continuity
 from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from ...model import NEVER_S, CellReply
@@ -276,7 +276,7 @@ class QuorumNodes(NodeGroup[int]):
     def longest_stop_s(self) -> float:
         """For how long nodes that have lost their data may stop all locks. Longer leases are lost by that."""
         recovery_s = self._losses.continuity.recovery_s
-        return LONGEST_PAUSE_S if recovery_s is None else recovery_s
+        return LONGEST_RECOVERY_DELAY_S if recovery_s is None else recovery_s
 
     def has_lost_long_leases(self) -> Operation[bool]:
         """Return whether the leases that are longer than `longest_stop_s` are lost. Call this after a failure."""

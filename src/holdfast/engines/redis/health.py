@@ -32,7 +32,7 @@ from ..common.facts import (
 from .deployments import Address, ClusterAddresses, SentinelAddresses
 from .engine import RedisEngine
 from .marker import Place
-from .marker_reading import read_pause
+from .marker_reading import read_delay
 from .one_endpoint import PROBES
 from .sentinel import connect_to_primary, without_login
 from .slots import SLOTS, NodeBatch, SlotMap, load_slots, slot_of
@@ -243,7 +243,7 @@ def _as_primary(
     engine: RedisEngine, connection: RedisConnection, facts: NodeFacts, place: Place, timeout_s: float
 ) -> NodeFacts:
     """Add the facts that only a primary has. This is the last use of ``connection``."""
-    facts = _with_pause(engine, connection, facts, place, timeout_s)
+    facts = _with_delay(engine, connection, facts, place, timeout_s)
     # This key is in the namespace, and in a hash slot of the server.
     key = engine._keys.marker(place.part) + b":none"  # pyright: ignore[reportPrivateUsage]
     return with_trial(
@@ -251,19 +251,19 @@ def _as_primary(
     )
 
 
-def _with_pause(
+def _with_delay(
     engine: RedisEngine, connection: RedisConnection, facts: NodeFacts, place: Place, timeout_s: float
 ) -> NodeFacts:
     """Add to a primary's facts for how long its locks are held back and why, or why that could not be read."""
     recovery_s = engine.continuity.recovery_s
     keys = engine._keys  # pyright: ignore[reportPrivateUsage]
     try:
-        pause = read_pause(connection, keys, place, info=facts.says, recovery_s=recovery_s, timeout_s=timeout_s)
+        delay = read_delay(connection, keys, place, info=facts.says, recovery_s=recovery_s, timeout_s=timeout_s)
     except HoldfastError as error:
         return replace(facts, unread={**facts.unread, "pause": one_line(str(error))})
-    if pause is None:
+    if delay is None:
         return facts
-    return replace(facts, says={**facts.says, "pause_s": f"{pause.left_s:.3f}", "pause_why": pause.why})
+    return replace(facts, says={**facts.says, "pause_s": f"{delay.left_s:.3f}", "pause_why": delay.why})
 
 
 def _with_redirection(

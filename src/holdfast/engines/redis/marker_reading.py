@@ -1,4 +1,4 @@
-"""Reading the pause from a server's marker, for `holdfast doctor`. A client's own check would write the marker."""
+"""Reads the recovery delay from a server's marker, for `holdfast doctor`. A client's check would write the marker."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ..._transport.operations import run, unwrap
 from ..._transport.redis.connections import RedisConnection
 from ..._transport.redis.protocol import pack, pack_body, reply_or_error
 from ..._util import clock
-from ...continuity import Continuity, Pause
+from ...continuity import Continuity, RecoveryDelay
 from .keys import RedisKeys
 from .marker import Markers, Place
 from .marker_scripts import MarkerField
@@ -32,7 +32,7 @@ TIMES = (
 TEXTS = (MarkerField.RUN, MarkerField.FORMER, MarkerField.HEIR, MarkerField.WHY)
 
 
-def read_pause(
+def read_delay(
     connection: RedisConnection,
     keys: RedisKeys,
     place: Place,
@@ -40,8 +40,8 @@ def read_pause(
     info: Mapping[str, str],
     recovery_s: float | None,
     timeout_s: float,
-) -> Pause | None:
-    """Return the pause that a new client would keep. ``info`` has the server's INFO, as far as that could be read.
+) -> RecoveryDelay | None:
+    """Return the recovery delay that a new client would keep. ``info`` has what could be read of the server's INFO.
 
     A promotion shows only after a client has noticed it. Raises a `HoldfastError` if the marker cannot be read.
     """
@@ -57,7 +57,7 @@ def read_pause(
     continuity.recovery_s = recovery_s
     judgement = Markers(keys, continuity).judge(place, UNSEEN, found)  # of a first sighting, which only reads
     unwrap(run(judgement, lambda commands: [execute(pack_body(command)) for command in commands]))
-    return continuity.pause()
+    return continuity.recovery_delay()
 
 
 def _sighting(stored: Mapping[str, bytes | None], info: Mapping[str, str], now: int) -> Sighting:

@@ -1,4 +1,4 @@
-"""Shares the time of a loss, and an operator's end of the pause, between the clients of a ZooKeeper.
+"""Shares the time of a loss, and an operator's end of the recovery delay, between the clients of a ZooKeeper.
 
 A claim ends with its session here, so the marks of `core.recovery` cannot be used. Persistent znodes take their place:
 
@@ -46,8 +46,8 @@ class ZooKeeperLossBoard:
     def share(self) -> Request[None]:
         return _request("look", self._share)
 
-    def end_pause(self) -> Request[None]:
-        kept_s = math.ceil(max(ENDED_KEPT_S, self._continuity.longest_pause_s))
+    def end_delay(self) -> Request[None]:
+        kept_s = math.ceil(max(ENDED_KEPT_S, self._continuity.longest_delay_s))
         return _request("put", lambda state: _post(state, "ended", b"%d" % kept_s))
 
     def _share(self, state: SessionState) -> Operation[None]:
@@ -74,12 +74,12 @@ class ZooKeeperLossBoard:
 
 
 def ask_for_loss(state: SessionState) -> Any:
-    """Build the request whose reply `join_pause` takes."""
+    """Build the request whose reply `join_delay` takes."""
     return GetData(f"{state.space}/l/loss", None)
 
 
-def join_pause(state: SessionState, continuity: Continuity, loss_reply: Any) -> Operation[None]:
-    """Keep the pause that another client has posted. A client does this as it connects, before any claim."""
+def join_delay(state: SessionState, continuity: Continuity, loss_reply: Any) -> Operation[None]:
+    """Keep the recovery delay that another client has posted. A client does this as it connects, before any claim."""
     if _notice(state, loss_reply) is None:
         return
     posted, ended = yield from _read(state)
@@ -89,7 +89,7 @@ def join_pause(state: SessionState, continuity: Continuity, loss_reply: Any) -> 
 
 
 def _heed(continuity: Continuity, posted: Notice | None, ended: Notice | None, server_ms: int) -> None:
-    """Report the posted loss, unless an operator has ended its pause."""
+    """Report the posted loss, unless an operator has ended its recovery delay."""
     if posted is not None and (ended is None or ended.at_ms < posted.at_ms):
         why = posted.data.partition(b" ")[2].decode(errors="replace")
         continuity.lost(why, _age_s(posted, server_ms), name=posted)

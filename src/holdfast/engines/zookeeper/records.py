@@ -74,7 +74,7 @@ class _BorrowedLink(ZooKeeperLink):
 
 
 class RecordStore(DocumentStore):
-    """The documents of one namespace. Its record of losses is its own, so that it never pauses a lock."""
+    """The documents of one namespace. Its record of losses is its own, so that it never holds a lock back."""
 
     name = "zookeeper"
     is_reentrant = True

@@ -134,7 +134,7 @@ class Asker:
     def note_arrival(self, who: str) -> None:
         self.recorder.write("note", who=who, text=ARRIVED)
 
-    def look_for_pause(self, busy: Client) -> None:
+    def look_for_delay(self, busy: Client) -> None:
         """Try a free lock, and note if it is held back."""
         if (lease := busy.lock(self._unused_name(), ttl_s=self._setup.ttl_s).try_acquire()) is None:
             self.recorder.write("note", text=RECORDED)

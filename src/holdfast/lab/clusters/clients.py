@@ -173,7 +173,7 @@ class Side:
         self.repeat(5 * PACE_S, self.arrive)
         if self.name == "far":
             self.repeat(5 * PACE_S, self.take_long_turn)
-            self.repeat(2 * PACE_S, self.asker.look_for_pause, self.clients[0])
+            self.repeat(2 * PACE_S, self.asker.look_for_delay, self.clients[0])
         yield "contending"
         self.turned.clear()
         self.turned.wait(3 * self.ttl_s)

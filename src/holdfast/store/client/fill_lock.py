@@ -97,7 +97,7 @@ async def _acquire(client: Client | AsyncClient, name: str, wait_s: float, *, is
                 acquired = lock.acquire(timeout_s=timeout_s)
                 lease = await acquired if is_async else acquired
             except AcquireTimeout:
-                if (left_s := recheck_at - monotonic()) > 0:  # in a pause, ``fail_fast_s`` ends a wait early
+                if (left_s := recheck_at - monotonic()) > 0:  # in a recovery delay, ``fail_fast_s`` ends a wait early
                     await session.runtime.sleep(left_s)
                 queue = await session.call(session.engine.look(Turnstile("lock", name, 1)))
                 holder = max((claim.token for claim in queue.admitted), default=first_holder)

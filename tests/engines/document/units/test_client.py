@@ -179,7 +179,7 @@ def test_a_waiter_is_admitted_by_any_newer_copy(way: str) -> None:
             rig.run(me.link.look(LOCK, pushed if way == "push" else None))
             assert rig.labels == [READ] * (way == "read")
         assert me.client.observed.is_admitted(LOCK, "a")
-    assert (me.signals, me.errors, rig.continuity.pause()) == ([Signal(ADMITTED, "a")], [], None)
+    assert (me.signals, me.errors, rig.continuity.recovery_delay()) == ([Signal(ADMITTED, "a")], [], None)
 
 
 def test_a_push_serves_a_client_without_a_copy() -> None:
@@ -207,7 +207,7 @@ def test_a_queue_that_goes_back_or_vanishes_with_a_live_claim_is_a_loss(
     rig.now += after_s
     rig.run(me.link.look(LOCK))
     me.enter("c", dataclasses.replace(LOCK, name="new"))
-    assert bool(rig.continuity.pause()) == is_loss
+    assert bool(rig.continuity.recovery_delay()) == is_loss
 
 
 def test_a_waiter_polls_no_faster_than_a_slow_backend_reads() -> None:

@@ -119,7 +119,7 @@ def test_a_lease_that_ends_early_is_a_loss_unless_history_shows_it(
     assert getattr(me, operation)("a").state is (State.GONE if operation == "renew" else State.ADMITTED)
     assert etcd.labels.count("write") <= 1
     assert me.signals == [Signal(GONE, "a")]
-    assert bool(me.continuity.pause()) == is_loss
+    assert bool(me.continuity.recovery_delay()) == is_loss
     assert not me.state.vanished
 
 
@@ -129,7 +129,7 @@ def test_a_lease_without_a_witness_cannot_be_explained_and_others_stay(etcd: Etc
     etcd.revoke(lease.id)
     me.enter("a")
     assert etcd.labels == ["write", "grant", "mark", "write"]
-    assert me.continuity.pause()
+    assert me.continuity.recovery_delay()
     me.state.forget_lease(lease)
     me.enter("longer", ttl_s=80.0)
     assert etcd.labels == ["write"]
@@ -154,7 +154,7 @@ def test_after_a_stray_claim_the_lease_is_left_to_expire_and_held_claims_move(et
         etcd.run(me.state.extend([me.own("held").lease]))
     assert etcd.labels == ["lease", "read", "read"]
     assert me.signals == [Signal(CHECK, "held")]
-    assert me.continuity.pause()
+    assert me.continuity.recovery_delay()
     assert me.renew("held").state is State.ADMITTED
     assert [claim.lease for claim in etcd.claims] == [2, 1]
 
@@ -176,7 +176,7 @@ def test_a_claim_that_changes_while_it_is_looked_at_is_not_stray(
     for labels in (["lease", *["read"] * reads], []):
         etcd.run(me.state.extend([me.own("held").lease]))
         assert etcd.labels == [*labels, "keepalive"]
-    assert not me.continuity.pause()
+    assert not me.continuity.recovery_delay()
 
 
 def test_a_renewal_during_which_the_cluster_forgets_does_not_call_its_claim_gone(etcd: Etcd, me: EtcdClient) -> None:

@@ -310,7 +310,7 @@ def test_a_release_that_finds_its_lease_vanished_asks_whether_data_was_lost(etcd
     etcd.on("write", EtcdLeaseExpired("no such lease"))
     etcd.on("read", RevisionMissing("future"))
     assert not me.leave("b")
-    assert me.continuity.pause()
+    assert me.continuity.recovery_delay()
 
 
 def test_a_renewal_without_news_keeps_the_witness_ahead_of_compaction(etcd: Etcd, me: EtcdClient) -> None:

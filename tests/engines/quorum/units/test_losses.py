@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from holdfast._transport.redis.nodes.group import ServerIdentity
-from holdfast.continuity import LONGEST_PAUSE_S, Continuity
+from holdfast.continuity import LONGEST_RECOVERY_DELAY_S, Continuity
 from holdfast.engines.quorum.board import QuorumBoard
 from holdfast.engines.quorum.losses import ENDED_KEPT_S, FRESH_S, QuorumLosses, Stamped
 from holdfast.engines.quorum.nodes import QuorumNodes
@@ -36,8 +36,8 @@ class Witness:
 
     @property
     def lost_at(self) -> float | None:
-        pause = self.continuity.pause()
-        return pause and self.now + pause.left_s - self.continuity.longest_pause_s
+        pause = self.continuity.recovery_delay()
+        return pause and self.now + pause.left_s - self.continuity.longest_delay_s
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ class Witness:
         ({"stamps": 4}, (198, 198)),
         ({"stamps": 5, "is_synced": False}, (198, 198)),
         ({"stamps": 5, "was_replica": True}, (198, 198)),
-        ({"uptime_s": LONGEST_PAUSE_S}, None),
+        ({"uptime_s": LONGEST_RECOVERY_DELAY_S}, None),
         ({"uptime_s": 100}, None),
         ({"uptime_s": 101}, (200, 100)),
     ],
@@ -129,6 +129,6 @@ def test_a_loss_is_posted_until_a_majority_has_it_and_counts_from_their_latest_d
     for ages in ([b"1", b"101.0"], [b"", b""]):
         play(share.start(client.nodes), "stamp S,new0,1,201,a,9,inf S,new1,1,201,a,6,inf .", sent=sent)
         assert (arguments(sent[-1])[-3:], client.lost_at) == ([b"0", *ages], 195)
-    end: Any = client.board.end_pause().body
+    end: Any = client.board.end_delay().body
     play(end.start(client.nodes), "stamp S,new0,1,201,a,9,0 S,new1,1,201,a,6,0 . | state down down down", sent=sent)
     assert (arguments(sent[-4])[-3], client.lost_at) == (b"1", None)

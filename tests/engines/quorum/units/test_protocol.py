@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from holdfast.continuity import LONGEST_PAUSE_S
+from holdfast.continuity import LONGEST_RECOVERY_DELAY_S
 from holdfast.contract import LongLeasesLost
 from holdfast.engines.quorum import engine
 from holdfast.engines.quorum.engine import QuorumEngine
@@ -166,7 +166,7 @@ def test_a_longer_ttl_is_announced_until_a_majority_has_it() -> None:
 @pytest.mark.parametrize(
     ("ttl_s", "states", "outcome"),
     [
-        (LONGEST_PAUSE_S, "", OutcomeUnknown),
+        (LONGEST_RECOVERY_DELAY_S, "", OutcomeUnknown),
         (60, "state empty empty down", LOST),
         (60, "state empty down down", OutcomeUnknown),
     ],

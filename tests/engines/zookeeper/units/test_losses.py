@@ -26,8 +26,8 @@ class Reporter(Keeper):
     def share(self) -> float:
         """Return when the loss was that this client then waits for, or 0."""
         self.send(self.board.share())
-        pause = self.continuity.pause()
-        return round(self.server.now + pause.left_s - self.continuity.longest_pause_s, 3) if pause else 0
+        pause = self.continuity.recovery_delay()
+        return round(self.server.now + pause.left_s - self.continuity.longest_delay_s, 3) if pause else 0
 
     def notice(self, life: str = "new", heard_at: float = 0.0) -> float:
         self.continuity.heard_at = heard_at
@@ -59,7 +59,7 @@ def test_an_operator_ends_the_losses_that_may_have_been_before(
 ) -> None:
     operator, client = (Reporter(me.server) for _ in range(2))
     operator.notice()
-    operator.send(operator.board.end_pause())
+    operator.send(operator.board.end_delay())
     me.server.now += after_s
     client.delay_clock()
     assert (client.notice("newer", heard_at) == 0) == is_ended
@@ -71,7 +71,7 @@ def test_a_client_that_may_only_read_keeps_its_own_pause_and_cannot_end_one(me: 
     client.on("SetData", NoAuthError(), NoAuthError())
     assert client.notice() == 100
     with pytest.raises(Misuse):
-        client.send(client.board.end_pause())
+        client.send(client.board.end_delay())
     client.on("Sync", BROKEN)
     with pytest.raises(Unavailable):
         client.share()

@@ -21,13 +21,13 @@ let order = []; // all locks, sorted
 let shown = []; // the locks that match the filter, sorted
 let sort = { by: "waiting", down: true };
 let stale = false, drawing = false, complete = false;
-let paused = false; // during a pause, only its own process knows whether an admitted claim holds its lock
+let is_held_back = false; // in a recovery delay, only its own process knows whether an admitted claim holds its lock
 let more_records = false; // whether the engine has records of `once` that the console does not read
 let kinds = []; // the kinds of locks that the server can look up by name
 let open = null; // the lock whose details dialog is open
 
 export const set_complete = () => { if (!complete) { complete = stale = true; draw(); } };
-export const set_paused = (value) => { if (value !== paused) { paused = value; draw(); } };
+export const set_held_back = (value) => { if (value !== is_held_back) { is_held_back = value; draw(); } };
 export const set_more_records = (value) => { if (value !== more_records) { more_records = value; stale = true; draw(); } };
 export const set_kinds = (value) => { kinds = value; };
 export const address = (one) => `${one.kind}:${one.name}`;
@@ -185,7 +185,7 @@ function fill(row, one, place) {
   set_text(name.firstChild.lastChild, name_of(one));
   const more = one.holders > 1 ? ` and ${one.holders - 1} more` : "";
   if (one.first && is_rate_limit(one)) set_text(who, usage(one));
-  else set_text(who, one.first && record(one) ? `nobody: ${record(one)}` : one.first ? one.first.owner + more + (paused ? " (may be held back)" : "") : one.gone ? "free now" : one.at ? "" : "…");
+  else set_text(who, one.first && record(one) ? `nobody: ${record(one)}` : one.first ? one.first.owner + more + (is_held_back ? " (may be held back)" : "") : one.gone ? "free now" : one.at ? "" : "…");
   set_text(age, one.first ? span(held(one)) : "");
   set_text(waiting, one.waiting ? number(one.waiting) : "");
   set_text(longest, one.next ? span(wait(one)) : "");
@@ -213,7 +213,7 @@ function detail() {
   set_text(element("detail-title"), `${kind_of(one)}:${name_of(one)}`);
   const capacity = one.capacity > 1 && one.capacity < 1 << 30 ? `, of ${number(one.capacity)} permits` : "";
   const taken = is_rate_limit(one) ? `A rate limit: ${usage(one)}` : `${count(one.holders, "holder")}${capacity}`;
-  const admitted = is_rate_limit(one) ? "counts" : paused ? "admitted" : "holds";
+  const admitted = is_rate_limit(one) ? "counts" : is_held_back ? "admitted" : "holds";
   const queue = record(one) ? "A record of once. Nobody holds it." : `${taken}; ${number(one.waiting)} waiting`;
   set_text(element("detail-text"), one.claims.length ? queue : "Nobody holds or waits for it now.");
   set_rows(element("detail").querySelector("tbody"), one.claims.slice(0, 200), (claim) => [

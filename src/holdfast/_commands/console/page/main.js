@@ -12,7 +12,7 @@ import { clock, set_clock, now, number, span } from "./format.js";
 
 let engine = null, has_locks = false;
 let listed_at = null; // when the last complete listing of names began
-let paused_until = 0;
+let held_back_until = 0;
 let silent = "connecting"; // why no updates are arriving, or "" if they are
 
 // The console sends an empty list of locks also before its first answer from the engine.
@@ -35,7 +35,7 @@ const handlers = {
   fleet(data) {
     fleet.update(data);
     locks.set_more_records(data.has_more_marks);
-    show_pause(data.pause);
+    show_recovery_delay(data.pause);
     state();
     figures();
   },
@@ -76,15 +76,15 @@ function state() {
   tick();
 }
 
-// Say why free locks are held back. `pause` is null if they are not.
-function show_pause(pause) {
+// Say why free locks are held back. `delay` is null if they are not.
+function show_recovery_delay(delay) {
   // Each poll computes the end anew. Screen readers would announce the text whenever that flips to another second.
-  if (pause && Math.abs(pause.until - paused_until) > 1) paused_until = pause.until;
-  const text = pause && `Locks are held back until ${clock(paused_until)} at the latest, because ${pause.why}. ` +
+  if (delay && Math.abs(delay.until - held_back_until) > 1) held_back_until = delay.until;
+  const text = delay && `Locks are held back until ${clock(held_back_until)} at the latest, because ${delay.why}. ` +
     "If you know that no forgotten holder is at work, end the wait: holdfast evict --pause";
   set_text(element("pause"), text ?? "");
-  element("pause").hidden = !pause;
-  locks.set_paused(Boolean(pause));
+  element("pause").hidden = !delay;
+  locks.set_held_back(Boolean(delay));
 }
 
 // Update the text beside the status: when the data was read and, during an outage, its duration and cause.

@@ -42,7 +42,7 @@ if QuorumStamp.LOSS_AGE_S ~= '' then
   local is_new_loss = not loss_at_s or now_s - loss_at_s > tonumber(QuorumStamp.SAME_LOSS_AGE_S)
   if is_new_loss then loss_at_s = store_time(QuorumField.LOSS_AT_S, now_s - QuorumStamp.LOSS_AGE_S) end
 end
-if QuorumStamp.ENDS_PAUSE == QuorumFlag.YES then ended_at_s = store_time(ended_field, now_s) end
+if QuorumStamp.ENDS_DELAY == QuorumFlag.YES then ended_at_s = store_time(ended_field, now_s) end
 
 return QuorumReply.STAMPED_PREFIX .. table.concat({
   run_id,

@@ -1,4 +1,4 @@
--- Notes that an operator has ended the pause.
+-- Notes that an operator has ended the recovery delay.
 
 --#include marker/_common.lua
 

@@ -54,7 +54,7 @@ class Command(_migrate.Command):  # type: ignore[misc]
         from ... import hf
 
         connection = _db.connections[database]
-        # This try waits out a pause, and so fails only if another process has the lock.
+        # This try waits out a recovery delay, and so fails only if another process has the lock.
         name = f"django:migrate:{connection.settings_dict['NAME'] or database}"
         lock = JobLock.like(hf.lock(name, on_busy="skip"))
         lease = lock.try_acquire()
