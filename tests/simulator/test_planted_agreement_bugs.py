@@ -48,7 +48,7 @@ def counts_from_the_first_try(patch: Patch) -> None:
         return (began, reply[1]) if operation == "renew" else reply
 
     patch.setattr(engine_client.EngineClient, "retry", retried)
-    patch.setattr(session.Session, "stands", lambda self, claim_state: True)
+    patch.setattr(session.Session, "is_usable", lambda self, claim_state: True)
 
 
 def nobody_admits_the_rest(patch: Patch) -> None:

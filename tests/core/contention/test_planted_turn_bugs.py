@@ -64,7 +64,7 @@ BUGS = {
     "the_turn_of_a_caller": (LocalQueue, "sweep", "self.remove(caller, now)", "pass"),
     "one_job_of_a_crowd": (lease, "acquire", "is_job and await outwait_recovery_delay(session, claim_state)", "False"),
     "a_wait_for_an_own_lease": (local_waiting, "wait_for_turn", "now + own_waits.WARN_AFTER_S", "NEVER_S"),
-    "a_claim_that_expires": (session.Session, "stands", "claim.id in self.claim_states and ", ""),
+    "a_claim_that_expires": (session.Session, "is_usable", "claim.id in self.claim_states and ", ""),
     "callers_that_come_and_give_up": (LocalQueue, "remove", "self._late.pop(caller, None)", "self.wake_all()"),
     "a_claim_is_checked_if": (queueing, "wait_in_queue", "has_just_subscribed or not", "not"),
     "a_waiters_patience_counts": (local_waiting, "_unanswered_since", "if answers.has_lost_patience:", "if False:"),
