@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from holdfast import Misuse
-from holdfast.core.transactions import transaction_of
+from holdfast._orms import transaction_of
 from tests.support.stage import Cancelled
 
 orm = pytest.importorskip("sqlalchemy.orm")

@@ -11,7 +11,7 @@ from .mutant import Change, Mutant, named
 PACKAGE = "src/holdfast"
 
 PARTS = {
-    "core": ("core/**/*.py", "engines/common/*_change.py"),
+    "core": ("core/**/*.py", "_orms/*.py", "engines/common/*_change.py"),
     "Lua": ("engines/**/*.lua", "store/**/*.lua"),
     "SQL": ("engines/postgres/*.sql",),
     "etcd": ("engines/etcd/*.py",),

@@ -25,6 +25,7 @@ from typing import Annotated, Any, Literal
 
 from ..._insides.interruptions import raise_interruption
 from ..._insides.modules import imported
+from ..._orms import rows
 from .fields import DeclaredField, declared_fields, has_fields, is_model
 
 StoredTypes = dict[str, str]
@@ -115,11 +116,7 @@ def restore_model(kind: Any, types: StoredTypes | None, state: dict[str, Any]) -
 
 
 def restore_row(kind: Any, types: StoredTypes, stored: dict[str, Any], is_saved: bool) -> object:
-    """Return a row of SQLModel, whose constructor does not validate."""
-    row = kind(**_fit_fields(kind, stored, types)[0])
-    if is_saved:  # or else its relationships would seem empty, and a session would insert it again
-        imported("sqlalchemy.orm").make_transient_to_detached(row)
-    return row
+    return rows.make_row(kind, _fit_fields(kind, stored, types)[0], is_saved=is_saved)
 
 
 def _private_values(kind: Any, stored: dict[str, Any]) -> dict[str, Any] | None:

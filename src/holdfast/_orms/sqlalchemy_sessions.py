@@ -1,49 +1,23 @@
-"""Tells when a transaction of Django or SQLAlchemy has ended, and how. Neither is imported unless the program has."""
+"""Tells when the transaction of an SQLAlchemy session has ended, and how."""
 
 from __future__ import annotations
 
 import sys
 import weakref
-from collections.abc import Coroutine, Hashable
-from typing import Any, Literal, Protocol
+from collections.abc import Hashable
+from typing import Any, Literal
 
-from .._insides.django_atomic import is_of_test_case
 from .._insides.interruptions import raise_interruption
-from .._insides.modules import imported
 from .._runtime.threads import drive
 from .._util.wrappers import unwrapped
 from ..errors import Misuse, shown
-from .failed_transactions import DjangoStatus, has_session_failed, warn_of_failed_commit
-from .outer_transactions import RunRecords, SessionCommit
+from .failed_transactions import has_session_failed, warn_of_failed_commit
+from .interface import Transaction, Waiter
+from .sqlalchemy_connections import SessionCommit
 
 
-class Waiter(Protocol):
-    """What waits for a transaction. It is told of the end, unless it is collected with its session."""
-
-    records: RunRecords
-    """What to remove if an outer transaction undoes the commit."""
-
-    def commit(self) -> Coroutine[Any, Any, None]: ...
-
-    def abort(self) -> None:
-        """Must not block, since a finalizer may call it. It may be called twice."""
-
-
-class Transaction(Protocol):
-    """The transaction that one call runs in."""
-
-    waiters: list[dict[Hashable, Any]]
-    """What earlier calls have added, for each database. A savepoint's rollback takes nothing out."""
-
-    def add(self, waiter: Waiter) -> Literal["open", "committed", "rolled back"]:
-        """Have ``waiter`` told of the end, unless that has come during the call."""
-        ...
-
-
-def transaction_of(given: Any, *, blocks: bool) -> Transaction | None:
-    """Return the transaction of an SQLAlchemy session, or else that of Django, if this thread is in one."""
-    if given is None or given is False:
-        return _django_transaction() if blocks else None
+def session_transaction(given: Any, *, blocks: bool) -> Transaction:
+    """Return the transaction of a session. Raises `Misuse` if ``given`` is no session of the client's kind."""
     given = unwrapped(given, "get_bind")  # SQLAlchemy's events need the session itself
     is_scoped = callable(given) and hasattr(given, "registry")
     outer: Any = given() if is_scoped else given
@@ -55,122 +29,11 @@ def transaction_of(given: Any, *, blocks: bool) -> Transaction | None:
     return _SqlAlchemy(session, blocks)
 
 
-# -- Django
-
-
-def _django_transaction() -> Transaction | None:
-    # Django's `TestCase` never commits, so nothing would ever be recorded.
-    connections = [connection for connection in django_connections() if not is_in_test_case(connection)]
-    return _Django(connections) if connections else None
-
-
-def django_connections() -> list[Any]:
-    """Return this thread's connections that are in a transaction other than that of a `TestCase`."""
-    db = imported("django.db")
-    if db is None or sys.modules["django"].VERSION < (4, 2) or not sys.modules["django.conf"].settings.configured:
-        return []
-    return [
-        connection
-        for connection in db.connections.all(initialized_only=True)
-        if connection.in_atomic_block and not all(map(is_of_test_case, connection.atomic_blocks))
-    ]
-
-
-def is_in_test_case(connection: Any) -> bool:
-    return any(map(is_of_test_case, connection.atomic_blocks))
-
-
-class DjangoEnd:
-    """A callback for ``on_commit`` that calls ``hold.end(is_committed)``, also after a rollback.
-
-    Django has no hook for a rollback. But it drops the callbacks of a transaction or savepoint that is rolled back.
-    """
-
-    def __init__(self, connection: Any, hold: Any) -> None:
-        self.hold = hold
-        connection.on_commit(self)
-        if not is_in_test_case(connection):  # whose tests may count the callbacks
-            _Commit.of(connection).ends[self] = None
-
-    def __call__(self, is_committed: bool = True) -> None:
-        hold, self.hold = self.hold, None
-        if hold is not None:
-            hold.end(is_committed)
-
-    def __del__(self) -> None:
-        self(is_committed=False)
-
-
-class _Commit:
-    """The first ``on_commit`` callback of a transaction, which runs ours.
-
-    Django skips the callbacks after one that raises, and a dropped one looks like a rollback.
-    """
-
-    def __init__(self) -> None:
-        self.ends = weakref.WeakKeyDictionary[DjangoEnd, None]()
-        self.waiters: dict[Hashable, Any] = {}
-
-    @classmethod
-    def of(cls, connection: Any) -> _Commit:
-        if not connection.run_on_commit or not isinstance(connection.run_on_commit[0][1], cls):
-            # The empty set of savepoints keeps Django from dropping the callback when one is rolled back.
-            connection.run_on_commit.insert(0, (set[str](), cls(), False))
-        found: _Commit = connection.run_on_commit[0][1]
-        return found
-
-    def __call__(self) -> None:
-        for end in list(self.ends):
-            end()
-
-
-class _Django:
-    """The open transactions of a thread. All must commit."""
-
-    _waiter: Waiter
-
-    def __init__(self, connections: list[Any]) -> None:
-        self._connections = connections
-        self._uncommitted = len(connections)
-        self.waiters = [_Commit.of(connection).waiters for connection in connections]
-
-    def add(self, waiter: Waiter) -> Literal["open"]:
-        self._waiter = waiter
-        for connection in self._connections:
-            DjangoEnd(connection, _DjangoPart(self, connection))
-        return "open"
-
-    def end(self, is_committed: bool) -> None:
-        if not is_committed:
-            self._waiter.abort()
-            return
-        self._uncommitted -= 1
-        if not self._uncommitted:
-            drive(self._waiter.commit())
-
-
-class _DjangoPart:
-    """The transaction of one database, which passes its true outcome on to ``whole``."""
-
-    def __init__(self, whole: _Django, connection: Any) -> None:
-        self._whole = whole
-        self._status = DjangoStatus.of(connection)
-
-    def end(self, is_committed: bool) -> None:
-        if is_committed and self._status.has_failed:
-            warn_of_failed_commit()
-            is_committed = False
-        self._whole.end(is_committed)
-
-
-# -- SQLAlchemy
-
-
 class _SessionEnds:
     """Follows the transactions of one session. Its listeners stay, since none can be removed while it runs."""
 
     def __init__(self, session: Any, blocks: bool) -> None:
-        self.waiters: dict[Hashable, Any] = {}
+        self.waiters: dict[Hashable, Waiter] = {}
         self.commits = 0
         self.rollbacks = 0
         self.inside: dict[Waiter, list[Any]] = {}  # each waiter's savepoints and transaction

@@ -1,4 +1,4 @@
-"""Removes the records of `once` if the transaction that an SQLAlchemy session has joined is rolled back.
+"""Has the records of `once` removed if the transaction that an SQLAlchemy session has joined is rolled back.
 
 The commit of such a session saves nothing yet. Its keys are recorded all the same, since the outer transaction of a
 test suite never commits.
@@ -6,40 +6,14 @@ test suite never commits.
 
 from __future__ import annotations
 
-import contextlib
 import sys
 import weakref
-from collections import deque
 from collections.abc import Callable, Coroutine
-from typing import Any, NamedTuple
+from typing import Any
 
 from .._util.autocommit import has_committed
-from .._util.messages import get_logger
-from ..errors import HoldfastError, OutcomeUnknown, Unavailable
-from ..model import Turnstile
 from .failed_transactions import has_connection_failed, warn_of_failed_commit
-from .session import CLEANUP_S, Session
-
-PAUSE_S = 0.1
-"""The pause between two attempts to remove a record while the engine is down."""
-
-log = get_logger("holdfast.once")
-
-
-class SentRecord(NamedTuple):
-    """A record that a run has sent. A later run of the key has another ``claim_id``."""
-
-    turnstile: Turnstile
-    claim_id: str
-
-
-class RunRecords(NamedTuple):
-    """The records of one run. The run adds each to ``sent`` before it sends it, since the reply may be lost."""
-
-    session: Session
-    retry_s: float
-    """How long to go on trying to remove them while the engine is down."""
-    sent: list[SentRecord]
+from .interface import Records
 
 
 class SessionCommit:
@@ -48,7 +22,7 @@ class SessionCommit:
     def __init__(self, run: Callable[[Coroutine[Any, Any, None]], None]) -> None:
         self.run = run
         """Runs a coroutine of the session's clients from a listener of SQLAlchemy."""
-        self.records: list[RunRecords] = []
+        self.records: list[Records] = []
         self.is_rolled_back = False
         self._binds_left = 0
 
@@ -167,7 +141,7 @@ class _Follower:
         if not records:
             return
         try:
-            commits[0].run(_remove(records))
+            commits[0].run(records[0].remove(records))
         except BaseException:
             # After an interruption here SQLAlchemy sends no ROLLBACK, and the next commit would save the rows.
             self._connection.invalidate()
@@ -177,63 +151,3 @@ class _Follower:
 def _on_error(context: Any) -> None:
     if follower := _followers.get(id(context.connection)):
         follower.on_error()
-
-
-async def _remove(runs: list[RunRecords]) -> None:
-    """Remove records before the program can retry their keys. An interruption waits for that."""
-    for session in {run.session for run in runs}:
-        own_runs = [run for run in runs if run.session is session]
-        removal = _Removal(session, own_runs)
-        try:
-            session.refuse_closed()
-            await session.runtime.shield(removal.begin(), CLEANUP_S * len(own_runs))
-        except HoldfastError as error:  # an error here would keep the transaction from rolling back
-            removal.give_up(error)
-
-
-class _Removal:
-    """The removal of one client's records."""
-
-    def __init__(self, session: Session, runs: list[RunRecords]) -> None:
-        self._session = session
-        self._left = deque(record for run in runs for record in run.sent)
-        self._give_up_at = session.runtime.now() + max(run.retry_s for run in runs)
-
-    async def begin(self) -> None:
-        """Try once, and then in the background: an outage of the engine must not hold the rollback up."""
-        try:
-            await self._remove_left()
-        except (Unavailable, OutcomeUnknown):
-            self._session.runtime.spawn(self._keep_trying(), "holdfast-cleanup")
-        except HoldfastError as error:
-            self.give_up(error)
-
-    async def _keep_trying(self) -> None:
-        runtime = self._session.runtime
-        try:
-            while self._left and runtime.now() < self._give_up_at:
-                await runtime.sleep(PAUSE_S)
-                self._session.refuse_closed()
-                with contextlib.suppress(Unavailable, OutcomeUnknown):
-                    await self._remove_left()
-        except HoldfastError as error:
-            self.give_up(error)
-        else:
-            self.give_up("the engine did not answer")
-
-    async def _remove_left(self) -> None:
-        session = self._session
-        while self._left:
-            record = self._left[0]
-            request = session.engine.leave(record.turnstile, record.claim_id, True)
-            await session.runtime.call(request, session.patience_s / 2)
-            self._left.popleft()
-
-    def give_up(self, why: object) -> None:
-        for record in self._left:
-            log.error(
-                "a transaction was rolled back, but the record %r may remain (%s): call forget() for its key, unless "
-                "that has run again",
-                record.turnstile.name,
-                why,
-            )

@@ -1,20 +1,58 @@
-"""Reads the columns of an SQLModel row that a commit has expired, without disturbing the row's session."""
+"""Reads and makes rows of SQLModel. Columns that a commit has expired are read without disturbing the session."""
 
 from __future__ import annotations
 
 import contextlib
 import re
+import sys
 from collections.abc import Generator, Iterable
 from typing import Any
 
-from ..._insides.modules import imported
+from .._insides.modules import imported
 
 _INFO_KEY = "holdfast loaded rows"
 _UPSERT_CLAUSES = ("OnConflictDoUpdate", "OnDuplicateClause")  # each dialect has its own class
 
 
+def can_exist() -> bool:
+    """Return whether the program can have rows at all."""
+    return "sqlmodel" in sys.modules
+
+
+def is_table(model: Any) -> bool:
+    """Return whether the instances of a model of pydantic are rows."""
+    return bool(model.model_config.get("table"))
+
+
+def refuse_mapped(dataclass: type) -> None:
+    """Raise `TypeError` if SQLAlchemy maps a dataclass to a table."""
+    if hasattr(dataclass, "__mapper__"):
+        raise TypeError(f"a row of SQLAlchemy, such as this {dataclass.__name__}, cannot be stored")
+
+
+def read_row(row: Any) -> tuple[dict[str, object], bool]:
+    """Return a row's columns, and whether it is saved. Raises `TypeError` if `make_row` could not bring it back."""
+    kind = row.__class__
+    state = imported("sqlalchemy").inspect(row)
+    if any(state.dict.get(relationship.key) for relationship in state.mapper.relationships):
+        raise TypeError(f"the related rows of a {kind.__name__} cannot be stored")
+    if state.async_session and state.unloaded & kind.model_fields.keys():  # a load would fail and keep a connection
+        raise TypeError(f"the columns of a {kind.__name__} are not loaded, as after a commit")
+    with _loading_columns(state):
+        columns = {name: getattr(row, name) for name in kind.model_fields}
+    return columns, state.has_identity
+
+
+def make_row(kind: type[object], columns: dict[str, object], *, is_saved: bool) -> object:
+    """Return a row with these columns. Its constructor does not validate them."""
+    row = kind(**columns)
+    if is_saved:  # or else its relationships would seem empty, and a session would insert it again
+        imported("sqlalchemy.orm").make_transient_to_detached(row)
+    return row
+
+
 @contextlib.contextmanager
-def loading_columns(state: Any) -> Generator[None]:
+def _loading_columns(state: Any) -> Generator[None]:
     """Leave a row's session as it was, although the block reads columns that a commit has expired.
 
     Only the database has those values. Another session would lack this one's settings, such as its tenant's schema.
@@ -88,7 +126,7 @@ class _LoadedRows:
     def __init__(self, session: Any) -> None:
         self.columns: dict[Any, set[str]] = {}
         self.is_loading = False
-        """Whether the query is that of `loading_columns`, whose values are no fresher than the earlier ones."""
+        """Whether the query is that of `_loading_columns`, whose values are no fresher than the earlier ones."""
         listen = imported("sqlalchemy").event.listen
         listen(session, "after_transaction_create", self._expire_at_begin)
         listen(session, "do_orm_execute", self._expire_at_update)
