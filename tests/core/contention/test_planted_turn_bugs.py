@@ -23,7 +23,7 @@ BUGS = {
     "the_last_waiter_waits": (withdrawal, "_outwait_leaves", "+ GRACE_S", "+ 3 * GRACE_S"),
     "a_waiter_that_comes_in_an_outage": (LocalQueue, "counts_as_queued", " < self.answers.silent_since", " < NEVER_S"),
     "a_waiter_learns_of_an_outage": (local_waiting, "_unanswered_since", " + caller.lasts_s", ""),
-    "a_waiter_whose_turn_comes": (turns, "_outlasts", "if not caller.was_inside:", "if True:"),
+    "a_waiter_whose_turn_comes": (turns, "_is_part_of_wait", "if not caller.was_inside:", "if True:"),
     "newcomers_fail_fast": (survey, "_needs_look", "silent_since + SURVEY_EVERY_S", "silent_since + 99"),
     "short_timeouts_fail_fast": (
         survey,
@@ -59,7 +59,7 @@ BUGS = {
     "only_under_overload": (Overload, "is_late", "left_s < LATE_TURNS * self._turn_s and ", ""),
     "a_waiter_is_taken_to_have": (Overload, "note_cancellation", ">= CANCELLED_TURNS", ">= 1"),
     "timeouts_do_not_overload": (local_waiting, "leave", "len(renewer.unreleased)", "len(renewer.claim_states)"),
-    "a_timeout_shows_an_overload": (Overload, "note_timeout", "self.until = now + LASTS_S", "pass"),
+    "a_timeout_shows_an_overload": (Overload, "note_timeout", "self.until = now + COOL_DOWN_S", "pass"),
     "the_metric_follows": (local_waiting, "wait_for_turn", "local_queue.count_inside(-1)", "pass"),
     "the_turn_of_a_caller": (LocalQueue, "sweep", "self.remove(caller, now)", "pass"),
     "one_job_of_a_crowd": (lease, "acquire", "is_job and await outwait_recovery_delay(session, claim_state)", "False"),

@@ -102,7 +102,7 @@ async def queue_in_turn(
                 answers.note_answer(now, taken_at=caller.turn_at)
             else:
                 answers.note_failure(caller.turn_at, error, was_cut_short=now >= deadline)
-                is_busy = await _outlasts(session, local_queue, caller, error)
+                is_busy = await _is_part_of_wait(session, local_queue, caller, error)
             if not is_busy:
                 raise
             if session.runtime.now() >= deadline:
@@ -122,7 +122,7 @@ def _enter_until(session: Session, local_queue: LocalQueue, caller: LocalCaller)
     return patience_ends_at if patience_ends_at < caller.deadline else until
 
 
-async def _outlasts(session: Session, local_queue: LocalQueue, caller: LocalCaller, error: Unavailable) -> bool:
+async def _is_part_of_wait(session: Session, local_queue: LocalQueue, caller: LocalCaller, error: Unavailable) -> bool:
     """Return whether a failed request is part of a caller's wait, so that it tries again or else times out."""
     now = session.runtime.now()
     answers = local_queue.answers
