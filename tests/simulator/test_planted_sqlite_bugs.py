@@ -72,7 +72,7 @@ def lets_waiters_oversleep(patch: pytest.MonkeyPatch) -> None:
 
 def ignores_an_overflow(patch: pytest.MonkeyPatch) -> None:
     """A client whose socket was full does not ask for what it has missed."""
-    rewrite(patch, SignalListener, "receive", "self._in_a_row >= FULL", "False")
+    rewrite(patch, SignalListener, "_receive", "self._in_a_row >= FULL", "False")
 
 
 def ignores_a_reboot(patch: pytest.MonkeyPatch) -> None:

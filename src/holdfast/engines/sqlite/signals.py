@@ -95,7 +95,7 @@ class SignalPort(ABC):
         return True
 
     def wake(self) -> None:
-        """Wake the thread of this process that waits for signals."""
+        """Wake the background thread that reads this socket."""
         with contextlib.suppress(OSError):
             self._send(self._inbox, WAKE)
 
