@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
+from holdfast.engines import engine_for
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
 from holdfast.model import WANTED, CellReply, Change, Claim, ClaimStatus, Fence, Turnstile
@@ -46,6 +47,11 @@ class RenewCreates(MemoryEngine):
         return super()._renew(turnstile, claim)
 
 
+class PermitsArePlainClaims(MemoryEngine):
+    def _renew(self, turnstile: Turnstile, claim: Claim) -> ClaimStatus:
+        return super()._renew(turnstile, Claim(*claim))
+
+
 class OpeningsAreOne(MemoryEngine):
     def _open(self, name: str, fence: Fence) -> CellReply:
         return super()._open(name, fence._replace(opening=1))
@@ -66,6 +72,7 @@ class OpeningsAreOne(MemoryEngine):
         (NoTombstones, turnstile.test_an_enter_that_arrives_after_its_leave_leaves_no_orphan),
         (TokensRestart, turnstile.test_tokens_rise_in_admission_order_and_after_the_turnstile_emptied),
         (RenewCreates, turnstile.test_renewing_never_creates),
+        (PermitsArePlainClaims, turnstile.test_a_late_renewal_does_not_shorten_a_waiting_permit),
         (NoFenceOnOpen, cell.test_an_older_token_is_refused_from_the_opening_on),
         (NoVersion, cell.test_a_put_needs_the_version),
         (NoVersion, cell.test_a_resent_put_answers_as_before_and_lands_once),
@@ -95,3 +102,11 @@ def test_a_planted_bug_in_what_is_told_is_caught(
         engine = kind()
         with pytest.raises(AssertionError) if kind is broken else contextlib.nullcontext():
             check(lambda engine=engine: Seat(engine, None))
+
+
+def test_an_engine_that_takes_a_recorded_turnstile_for_a_semaphore_is_caught(
+    zookeeper_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("holdfast.engines.zookeeper.engine.is_record", lambda turnstile: False)
+    with contextlib.closing(Seat(engine_for(zookeeper_url))) as seat, pytest.raises(AssertionError):
+        turnstile.test_a_permit_of_a_rate_limit_outlives_its_client(seat)

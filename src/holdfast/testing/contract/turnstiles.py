@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 
 import pytest
 
 from ..._util.clock import monotonic
+from ...core.recovery import keeps_marks
 from ...errors import Misuse
-from ...model import ADMITTED, UNBOUNDED, ClaimStatus, State, Turnstile
+from ...model import ADMITTED, UNBOUNDED, ClaimStatus, RecordedTurnstile, State, Turnstile, WaitingPermit
 from .seats import Seat, eventually
 
 MUTEX = Turnstile("lock", "m", 1)
@@ -255,6 +257,36 @@ def test_renewing_extends_holders_and_waiters(seat: Seat) -> None:
     eventually(lambda: all(left_s < entered[id] - 0.2 for id, left_s in remaining().items()))
     low = remaining()
     eventually(extended)
+
+
+def _rate_limit(seat: Seat) -> Turnstile:
+    """Return the turnstile of a rate limit, with the class that a client would give it on this engine."""
+    engine = seat.engine.capabilities
+    if engine.tied or not keeps_marks(engine):
+        pytest.skip("the engine has no rate limits")
+    turnstile_type = RecordedTurnstile if engine.keeps_records else Turnstile
+    return turnstile_type("semaphore", "rate:api", 2)
+
+
+@pytest.mark.queue
+def test_a_late_renewal_does_not_shorten_a_waiting_permit(seat: Seat) -> None:
+    limit = _rate_limit(seat)
+    permit = WaitingPermit(*seat.claim("permit", weight=2, ttl_s=60.0))
+    seat.enter(limit, permit)
+    assert seat.state(limit, permit._replace(ttl_s=3600.0, inbox="")) is State.ADMITTED
+    seat.renew(limit, permit)  # was sent while the permit waited
+    (stored,) = seat.look(limit).admitted
+    assert stored.remaining_s > 2 * permit.ttl_s
+
+
+@pytest.mark.queue
+def test_a_permit_of_a_rate_limit_outlives_its_client(seat: Seat) -> None:
+    limit = _rate_limit(seat)
+    with closing(Seat(seat.engine, seat.loop)) as caller:
+        permit = caller.claim("permit")
+        caller.enter(limit, permit)
+        assert caller.state(limit, permit._replace(inbox="")) is State.ADMITTED
+    assert seat.admitted(limit) == ["permit"]
 
 
 def test_renewing_never_creates(seat: Seat) -> None:
