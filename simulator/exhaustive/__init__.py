@@ -11,5 +11,5 @@ It does not cover:
 - Threads and signal handlers. Tasks switch only where they wait, and run by their age unless they are stalled.
 - The drift of clocks, an engine that loses its data, a failed subscription, and a signal that comes twice.
 - Several local waiters, a second acquire, sticky and reentrant locks, semaphores, sets, the other strategies, hooks,
-  the second renewer, ``Client`` and ``Lock``.
+  the helper process, ``Client`` and ``Lock``.
 """

@@ -19,7 +19,15 @@ from holdfast.core.renewal.pacer import Pacer
 from holdfast.core.renewal.schedule import RenewalSchedule
 
 IGNORED = frozenset(
-    {"__weakref__", "__dict__", "_does", "_receivers", "engine", "_engine", "held_leases"}  # these never change here
+    {
+        "__weakref__",
+        "__dict__",
+        "_effect_handlers",
+        "_receivers",
+        "engine",
+        "_engine",
+        "held_leases",
+    }  # these never change here
     | {"why", "renewal_error"}  # texts for messages
     | {"_numbers", "_answered_number"}  # counters that break ties, or matter only among dozens of requests
     | {"_shares"}  # addresses in memory

@@ -70,7 +70,7 @@ class Application(Workload):
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
         verdict = Verdict("hooks")
         for host in hosts:
-            going_on = {one.life._id for one in host.session.claim_states.values() if one.life is not None}
+            going_on = {one.reporter._id for one in host.session.claim_states.values() if one.reporter is not None}
             for id, life in host.memory.get("lives", {}).items() if host.process is not None else ():
                 kinds = " ".join(event.kind for event in life)
                 goes_on = life[-1].kind not in ENDS + NOT_HELD and id in going_on

@@ -190,7 +190,7 @@ def test_a_leader_hears_its_own_request_once_and_only_while_it_leads(stage, is_a
     stage.until(7)
     assert heard == ([] if resigns else [("host", 7)])
     assert not stage.running("hand-over")
-    assert not stage.session.watchers
+    assert not stage.session.turnstile_watchers
     assert not lease.watchers
 
 
@@ -212,7 +212,7 @@ def test_a_hand_over_keeps_one_request_for_whoever_stands_in_the_way(stage):
     assert stage.finish(handing).result.id == "c"
     assert len(stage.sent("enter")) == 3
     assert len(stage.sent("read")) < 30
-    assert not stage.session.watchers
+    assert not stage.session.turnstile_watchers
     stage.assert_tidy()
 
 

@@ -208,7 +208,7 @@ def test_a_caller_that_cannot_outlast_a_pause_gets_its_timeout_early(client, str
         with pytest.raises(holdfast.AcquireTimeout, match="is held back"):
             client.acquire(5, strategy=strategy)
         assert client.time - began == pytest.approx(wait_s, abs=0.05)
-    assert not client.session.failing_early
+    assert not client.session.fail_fast_waiters
 
 
 @pytest.mark.parametrize(("timeout_s", "is_job"), [(20, False), (None, False), (5, True)])

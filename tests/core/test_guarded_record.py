@@ -31,7 +31,7 @@ def count_down(stage, parties, rules=LATCH):
 
 
 def assert_tidy(stage):
-    assert not stage.session.watchers
+    assert not stage.session.turnstile_watchers
     stage.assert_tidy()
 
 

@@ -331,10 +331,10 @@ def test_a_reentrant_lock_that_is_taken_again_and_again_grows_no_list(api: Api) 
 def test_a_health_view_that_was_thrown_away_looks_no_more(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         health = await go(hf.group("g").health())
-        assert hf.session.watchers
+        assert hf.session.turnstile_watchers
         del health
         await go(hf.clock.advance(1))
-        assert not hf.session.watchers
+        assert not hf.session.turnstile_watchers
 
     api.run(scenario)
 

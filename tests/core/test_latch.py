@@ -34,7 +34,7 @@ def test_a_slow_waiter_sees_that_the_latch_was_open_before_its_reset() -> None:
         slow = hf.other()
         waiting = asyncio.create_task(slow.latch("l", 1).wait(1000))
         await hf.clock.advance(0)
-        slow.session.watchers.clear()  # it hears nothing until its next poll
+        slow.session.turnstile_watchers.clear()  # it hears nothing until its next poll
         await hf.latch("l", 1).count_down("a")
         await hf.latch("l", 1).reset()
         await hf.clock.advance(1001)
@@ -84,7 +84,7 @@ def test_a_waiter_whose_latch_was_dropped_is_told_even_if_the_name_is_used_again
         slow, latch = hf.other(), hf.latch("l", 1)
         waiting = asyncio.create_task(slow.latch("l", 1).wait())
         await hf.clock.advance(0)
-        slow.session.watchers.clear()  # it hears nothing until its next poll
+        slow.session.turnstile_watchers.clear()  # it hears nothing until its next poll
         if has_opened:
             await latch.count_down("a")
         await asyncio.gather(latch.drop(), hf.clock.advance(2))

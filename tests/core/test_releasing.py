@@ -23,7 +23,7 @@ class Records:
         self.stage = stage
         self.strands = {"me": Strand(self), "other": Strand(self), "ended": Strand(Box())}
         self.running = "me"
-        self.held = held_leases.HeldLeases(lambda: self.strands[self.running], stage.mutex, blocks=False)
+        self.held = held_leases.HeldLeases(lambda: self.strands[self.running], stage.mutex, stops_thread=False)
 
     def acquire(self, story):
         """Acquire a permit in the thread that the story names first. Its other words say what happens then."""

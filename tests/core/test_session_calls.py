@@ -261,7 +261,7 @@ def test_giving_back_in_the_background_is_done_in_bounded_rounds(runtime: Runtim
         drive(runtime.session.renewer._round())
         sizes.append(len(runtime.ops()))
     assert sum(sizes) == 600
-    assert max(sizes) <= releases.AT_ONCE
+    assert max(sizes) <= releases.BATCH_SIZE
 
 
 @pytest.mark.parametrize(("answer", "buries"), [(unavailable, False), (request_lost, True), (reply_lost, True)])

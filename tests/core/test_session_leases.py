@@ -285,7 +285,7 @@ def test_closing_gives_all_back_however_long_an_engine_that_answers_takes(
         runtime.pass_time(0.6)
         return do()
 
-    monkeypatch.setattr(releases, "AT_ONCE", 1)
+    monkeypatch.setattr(releases, "BATCH_SIZE", 1)
     locks = [Turnstile("lock", name, 1) for name in "abcd"]
     handles = [held(runtime, lock)[1] for lock in locks]
     runtime.answers["leave"] = [slowly] * len(handles)

@@ -209,7 +209,7 @@ def test_watchers_share_a_subscription_which_the_last_one_ends(stage):
     first, second, late = Box(), Box(), Box()
     stage.answers["watch"] = [fails(Misuse("refused"))]
     assert stage.outcome(session.watch(LOCK, first)) == (Misuse, 0)
-    assert not session.watchers
+    assert not session.turnstile_watchers
     stage.calls.clear()
     for mailbox in (first, second):
         stage.run(session.watch(LOCK, mailbox))

@@ -55,7 +55,7 @@ def test_a_handler_may_close_the_client_in_the_middle_of_an_acquire(
         ClaimState._step,
         ClaimState._end,
         ClaimState.sent_first,
-        ClaimState.taken_at_once,
+        ClaimState.acquired_at_once,
         ClaimState.released_in_time,
         ClaimState.left_as_asked,
     ],

@@ -189,7 +189,7 @@ def is_asynchronous(method):
 def background_loops():
     """Return the tasks that the protocols start, by the names that they give them."""
     source = "".join(path.read_text("utf-8") for path in Path(holdfast.__file__).with_name("core").rglob("*.py"))
-    return {f"loop {name}" for name in re.findall(r'(?:spawn|_run_beside)\([^"]*"holdfast-([\w-]+)"', source)}
+    return {f"loop {name}" for name in re.findall(r'(?:spawn|_run_in_background)\([^"]*"holdfast-([\w-]+)"', source)}
 
 
 def test_the_table_has_every_public_call_and_background_loop():

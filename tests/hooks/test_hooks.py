@@ -21,7 +21,7 @@ from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks import ENDS, KINDS, Event
-from holdfast.hooks.event import LeaseLife
+from holdfast.hooks.event import HookReporter
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim
 from tests.support.apis import Api, go, held
@@ -35,7 +35,7 @@ CLAIM = Claim("c", 1, 15.0)
 
 
 def life_of(*heard: Callable[[Event], None]) -> Callable[[str], None]:
-    life = LeaseLife(heard, "memory", time.monotonic)
+    life = HookReporter(heard, "memory", time.monotonic)
     return lambda kind: life.step(kind, LOCK, CLAIM, 1)
 
 

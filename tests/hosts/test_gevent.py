@@ -83,7 +83,7 @@ import ctypes, sys
 import holdfast
 
 hf = holdfast.connect(sys.argv[1], renewer="process")
-for lost in range(5):  # the second renewer finds no processor in time now and then, above all while it starts
+for lost in range(5):  # the helper process finds no processor in time now and then, above all while it starts
     lease = hf.lock("x", ttl_s=4.0).acquire()
     ctypes.PyDLL(None).usleep(5_000_000)
     if lease.state == "HELD":

@@ -226,7 +226,7 @@ def test_a_ring_that_is_closed_or_dropped_stops_following(api: Api) -> None:
             gc.collect()
         await join(hf, "b")
         assert await after(hf, 6, ring) == "a"
-        assert not hf.session.watchers
+        assert not hf.session.turnstile_watchers
 
     api.run(scenario)
 

@@ -27,7 +27,7 @@ NEVER_TAKEN: dict[Row, str] = {
     ): "a live claim enters again in a set of locks, or after more faults than these",
     (ClaimEvent.UNUSED, Phase.HELD): "only a sticky lock keeps a lease, and no client here has one",
     (
-        ClaimEvent.TAKEN,
+        ClaimEvent.ACQUIRED,
         Phase.NEW,
     ): "a thread must end the claim between two lines of its caller that have no await",
 }

@@ -148,7 +148,7 @@ def expires_between_requests(patch: pytest.MonkeyPatch) -> None:
     async def run_here(self: renewer.Renewer, protocol: Any, name: str) -> None:
         await protocol
 
-    patch.setattr(renewer.Renewer, "_run_beside", run_here)
+    patch.setattr(renewer.Renewer, "_run_in_background", run_here)
 
 
 def nobody_is_missed(patch: pytest.MonkeyPatch) -> None:

@@ -33,7 +33,7 @@ from holdfast.core.partitions.assigner import Assigner
 from holdfast.core.partitions.membership import Membership
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
-from holdfast.hooks.event import LeaseLife
+from holdfast.hooks.event import HookReporter
 from holdfast.routing.health import FleetHealth, RoutedCall
 from holdfast.routing.routes import Routes
 from simulator.plan import Plan
@@ -146,7 +146,7 @@ BUGS = {
         "self._session.renewer.release_unused(self._claim_state)", "self._claim_state.handle = None",
     ),
     "a hook hears of two ends": Bug(
-        "lock-uses", "hooks: order", LeaseLife, "_next_kind", "self._is_over = True", "pass"
+        "lock-uses", "hooks: order", HookReporter, "_next_kind", "self._is_over = True", "pass"
     ),
     "an extension counts before the engine has confirmed it": Bug(
         "extend", "admission", claim_layers, "extend", "end = validity.hold_until if",

@@ -13,14 +13,19 @@ from tests.simulator.test_planted_step_bugs import found
 
 CALLERS = {
     "sent_first": "list_first_enter",
-    "taken_at_once": "hold_at_once",
+    "acquired_at_once": "hold_at_once",
     "released_in_time": "begin_release",
     "left_as_asked": "confirm_release",
 }
 
 
 def listing(registry: ClaimRegistry, claim_state: ClaimState) -> object:
-    return dict(registry.claim_states), dict(registry.unreleased), dict(registry._changed), claim_state.pin
+    return (
+        dict(registry.claim_states),
+        dict(registry.unreleased),
+        dict(registry._to_schedule),
+        claim_state.pinned_session,
+    )
 
 
 @pytest.mark.parametrize("step", CALLERS)

@@ -125,7 +125,7 @@ class Runtime:
         """Return the time of the renewer's next round."""
         renewer = self.session.renewer
         drive(renewer._update_schedule())
-        return renewer._times.next_at
+        return renewer._timetable.next_at
 
     def pass_time(self, seconds: float) -> None:
         self._turn(self.time + seconds)

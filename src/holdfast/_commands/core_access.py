@@ -130,7 +130,7 @@ def look(client: ClientBase, turnstile: Turnstile) -> Snapshot:
 
 async def take_and_release_s(session: Session, turnstile: Turnstile, ttl_s: float) -> float:
     """Return how long it takes to acquire a lock that guards nothing, and to release it."""
-    claim_state = session.new_claim_state(turnstile, 1, ttl_s, guards=False)
+    claim_state = session.new_claim_state(turnstile, 1, ttl_s, heeds_delay=False)
     began = session.runtime.now()
     if await try_acquire(session, claim_state):
         await session.release(claim_state)

@@ -7,7 +7,7 @@ from collections import deque
 from .._util import forks
 from .._util.clock import monotonic
 from ..hooks import Hook
-from ..hooks.event import EventKind, LeaseLife
+from ..hooks.event import EventKind, HookReporter
 from ..model import PLAIN_LOCK, Claim, Turnstile
 
 
@@ -16,7 +16,7 @@ class Events:
 
     def __init__(self, hooks: tuple[Hook, ...], name: str, claim: Claim) -> None:
         self.token = 0
-        self._life = LeaseLife(hooks, "redis", monotonic)
+        self._life = HookReporter(hooks, "redis", monotonic)
         self._turnstile = Turnstile(PLAIN_LOCK, name, 1)
         self._claim = claim
 

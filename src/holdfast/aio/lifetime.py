@@ -75,8 +75,8 @@ class AsyncClientBase(CommonClient):
             if runtime_of(session).is_over() and self._live.pop(loop, None) is not None:
                 self._stranded.add(session)
                 stranded.watch(session)
-                if session.renewer.helper is not None:
-                    session.renewer.helper.dismiss()
+                if session.renewer.helper_process is not None:
+                    session.renewer.helper_process.dismiss()
 
     def _new_session(self) -> Session:
         if not _is_on_asyncio():

@@ -70,8 +70,8 @@ def release(session: Session, closer: Strand) -> None:
         last_release.wait_for(told, last_release.TELL_S)
     for claim_state in list(session.claim_states.values()):
         renewer.drop(claim_state, why=CLOSED)
-    if renewer.helper is not None:
-        renewer.helper.dismiss()
+    if renewer.helper_process is not None:
+        renewer.helper_process.dismiss()
     # The newest claims leave first, so that a release does not admit another claim of this client.
     if unreleased := list(renewer.unreleased.values())[::-1]:
         with contextlib.suppress(HoldfastError):  # then they expire

@@ -20,7 +20,7 @@ def _near(held: HeldLeases, key: str) -> list[Acquisition]:
     if held.movable:  # a generator may have been resumed here, with a block that it began in another thread or task
         moved = [found for found in [*held.movable] if found.key == key and found.strand is not strand]
     # A thread that has a lock, and runs an event loop under it, stands still meanwhile.
-    outer = held.acquisitions_by(key, strand.thread) if held.blocks and strand.thread is not strand else ()
+    outer = held.acquisitions_by(key, strand.thread) if held.stops_thread and strand.thread is not strand else ()
     return [*filter(_encloses_caller, moved), *outer, *held.acquisitions_by(key, strand)]
 
 
@@ -45,7 +45,7 @@ def _is_callers(held: HeldLeases, found: Acquisition) -> bool:
         return True
     if not work.owns(found):
         return False
-    if not held.blocks:  # each job has a task of its own
+    if not held.stops_thread:  # each job has a task of its own
         return True
     # Hosts run many jobs in one thread and one context, which only the call stack tells apart.
     if (origin := found.origin) is not None:
@@ -59,14 +59,14 @@ def stuck(held: HeldLeases, key: str, *, for_ever: bool) -> list[Acquisition]:
     # The statements around the caller cannot end while it waits.
     stuck = [acquisition for acquisition in near if acquisition.is_in_statement and _is_callers(held, acquisition)]
     caller = held.strand()
-    if held.blocks and caller.thread.has_tasks:
+    if held.stops_thread and caller.thread.has_tasks:
         # A blocking wait stops all tasks of its thread, so their statements cannot end either.
         of_thread = _held_in(held, caller.thread, key)
         near += of_thread
         of_other_tasks = [found for found in of_thread if found.strand not in (caller, caller.thread)]
         stuck += [found for found in of_other_tasks if found.is_in_statement]
     # Without another thread, nobody can have been given a lease, so nothing is released at all.
-    if near and for_ever and held.blocks and other_stacks.is_only_thread():
+    if near and for_ever and held.stops_thread and other_stacks.is_only_thread():
         stuck = near
     one_per_claim = {id(acquisition.shares): acquisition for acquisition in stuck}
     return [*one_per_claim.values()]
@@ -79,10 +79,10 @@ def _held_in(held: HeldLeases, thread: Strand, key: str) -> list[Acquisition]:
 
 def may_have_moved(held: HeldLeases, stuck: list[Acquisition], *, for_ever: bool) -> bool:
     """Return whether other code may end one of these blocks, such as a worker that resumes its generator."""
-    if for_ever and held.blocks and other_stacks.is_only_thread():
+    if for_ever and held.stops_thread and other_stacks.is_only_thread():
         return False
     sites = [acquisition.block.site if acquisition.block else None for acquisition in stuck]
-    if any(call_stack.may_end_elsewhere(site, stops_loop=held.blocks) for site in sites):
+    if any(call_stack.may_end_elsewhere(site, stops_loop=held.stops_thread) for site in sites):
         return True
     # Another thread may have released one of the leases meanwhile.
     return not all(acquisition.is_held for acquisition in stuck)

@@ -191,8 +191,8 @@ class FakeTasks(AsyncioRuntime):
 class AsyncFakeSession(Session):
     """A session whose leases have the method ``lose()``."""
 
-    def watch_handle(self, claim_state: ClaimState, handle: object) -> None:
-        super().watch_handle(claim_state, handle)
+    def release_if_collected(self, claim_state: ClaimState, handle: object) -> None:
+        super().release_if_collected(claim_state, handle)
         make_losable(handle)
 
 

@@ -114,7 +114,7 @@ def test_events_end_once_nothing_happened_for_as_long_as_was_asked(api: Api) -> 
         assert await following(events) is None
         assert 60 <= hf.clock.now() - began < 61
         await go(lease.release())
-        assert not hf.session.watchers, "nothing is left of it"
+        assert not hf.session.turnstile_watchers, "nothing is left of it"
 
     api.run(scenario)
 
@@ -223,7 +223,7 @@ def test_a_router_reads_who_is_well_from_a_view_that_keeps_itself_up_to_date(api
         await go(hf.clock.advance(100))
         assert health.alive() == (b, c), "what was seen last stays when it is closed"
         assert health.age_s > 99
-        assert not hf.session.watchers
+        assert not hf.session.turnstile_watchers
 
     api.run(scenario)
 
@@ -262,7 +262,7 @@ def test_without_an_engine_there_is_no_view_to_begin_with(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         with hf.engine.unavailable(), pytest.raises(Unavailable):
             await go(hf.group("g").health())
-        assert not hf.session.watchers
+        assert not hf.session.turnstile_watchers
 
     api.run(scenario, patience_s=2)
 
@@ -437,7 +437,7 @@ def test_ending_a_watch_wakes_its_waiter(runtime: scripted.Runtime) -> None:
     assert runtime.time == scripted.START_S + 3.0
     drive(watch.stop())
     with contextlib.suppress(KeyError):
-        assert not runtime.session.watchers[GROUP.address]
+        assert not runtime.session.turnstile_watchers[GROUP.address]
 
 
 def test_one_thread_that_stops_watching_costs_no_other_thread_its_signals() -> None:

@@ -95,14 +95,14 @@ def test_a_background_watch_rests_after_an_error_and_ends_at_once(stage, caplog,
     assert reads == [0, 0, 1]
     assert len(caplog.records) == 1
     assert not stage.running("health")
-    assert not stage.session.watchers
+    assert not stage.session.turnstile_watchers
 
 
 @pytest.mark.parametrize("announces", [True, False])
 def test_a_failed_start_keeps_no_subscription_and_the_next_makes_one(stage, announces):
     watch, _ = watch_of(stage, Unavailable, "state", turnstile=Turnstile("group", "g", 1, announces))
     assert stage.outcome(watch.begin()) == (Unavailable, 0)
-    assert not stage.session.watchers
+    assert not stage.session.turnstile_watchers
     stage.run(watch.begin())
     stage.until(6)
     assert len(stage.sent("watch")) == (2 if announces else 0)
@@ -127,4 +127,4 @@ def test_a_member_is_suspected_only_where_renewals_show(new_stage, session_ttl_s
     assert stage.outcome(events.next_change(stage.time + 1)) == (None, 1)
     assert stage.run(events.next_change(NEVER_S))[0].kind == kind
     stage.run(events.stop())
-    assert not stage.session.watchers
+    assert not stage.session.turnstile_watchers

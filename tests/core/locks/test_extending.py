@@ -123,7 +123,7 @@ def test_extending_an_evicted_lease_raises(runtime: Runtime) -> None:
 
 def test_the_second_renewer_learns_of_an_extension_at_once(runtime: Runtime) -> None:
     told: list[float] = []
-    helper = runtime.session.renewer.helper = Mock()
+    helper = runtime.session.renewer.helper_process = Mock()
     helper.add.side_effect = helper.update.side_effect = lambda claim_state: told.append(
         claim_state.validity.hold_until
     )

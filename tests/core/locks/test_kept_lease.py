@@ -59,7 +59,7 @@ def test_each_use_has_its_own_limit_users_callbacks_and_events(stage, lock, is_q
         lock.end(use)
         use.on_lost.append(pytest.fail)
         assert held.users is not use.users
-        assert (held.context, held.life, held.on_lost, len(watcher.signals)) == (None, None, [], 1)
+        assert (held.context, held.reporter, held.on_lost, len(watcher.signals)) == (None, None, [], 1)
         assert use.ended == use.released_copy().ended == "released"
     stage.until(5)
     use = lock.use(max_hold_s=2, is_quick=is_quick)

@@ -8,7 +8,7 @@ from holdfast import model
 from holdfast.core import claim_layers
 from holdfast.core.locks import detaching, extending, several
 from holdfast.core.locks import lease as leases
-from holdfast.core.renewal.helper import RenewalHelper
+from holdfast.core.renewal.helper import HelperProcess
 from holdfast.errors import AcquireTimeout, LeaseLost, Misuse, Unavailable, Unsupported
 from holdfast.model import NEVER_S, ClaimStatus, Signal, State
 from tests.support.scripted import LOCK, START_S, done, says, unavailable
@@ -33,7 +33,7 @@ def lease_of(stage, **terms):
 def test_an_extension_is_confirmed_at_once_and_never_shortens_a_lease(stage, terms, seconds, lost_at, told):
     lease = lease_of(stage, **terms)
     stage.until(1)
-    helper = stage.renewer.helper = Mock(RenewalHelper)
+    helper = stage.renewer.helper_process = Mock(HelperProcess)
     stage.latency_s = 0.5
     assert stage.outcome(extending.extend(stage.session, [lease], seconds)) == (None, 1.5)
     assert helper.method_calls[0][0] == told
@@ -92,7 +92,7 @@ def test_a_detach_outwaits_a_renewal_and_its_last_request_names_the_wait_and_no_
 @pytest.mark.parametrize("renews", [True, False])
 def test_a_failed_detach_leaves_the_lease_as_it_was(stage, renews):
     lease = lease_of(stage, renews=renews)
-    helper = stage.renewer.helper = Mock(RenewalHelper)
+    helper = stage.renewer.helper_process = Mock(HelperProcess)
     stage.answers["renew"] = [fails(Cancelled())]
     with pytest.raises(Cancelled):
         detach(stage, lease)
@@ -214,7 +214,7 @@ def gather(stage, timeout_s, **settings):
     [({}, [], "update"), ({"max_hold_s": 2}, [15] * 3, "update"), ({"renew": False}, [23.878, 23.878, 24.878], "drop")],
 )
 def test_the_limits_of_a_set_count_from_when_it_is_whole(stage, settings, lost_at, told):
-    helper = stage.renewer.helper = Mock(RenewalHelper)
+    helper = stage.renewer.helper_process = Mock(HelperProcess)
     stage.rival(named("b"))
     gathering, task = gather(stage, None, **settings)
     stage.until(13)

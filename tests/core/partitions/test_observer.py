@@ -160,9 +160,9 @@ def test_a_member_subscribes_once_and_until_it_stops(stage):
     view = one_of_ten(stage, "a")
     for _ in range(2):
         stage.run(view.look())
-        assert set(stage.session.watchers) == {MEMBERS.address, ASSIGN_LOCK.address}
+        assert set(stage.session.turnstile_watchers) == {MEMBERS.address, ASSIGN_LOCK.address}
         stage.run(view.stop())
-        assert not stage.session.watchers
+        assert not stage.session.turnstile_watchers
     assert len(stage.sent("watch")) == 2
 
 

@@ -53,7 +53,7 @@ def lose(stage, claim_id, turnstile=FIRST):
 def assert_gone(stage):
     stage.until(since_start(stage.time))
     assert not stage.queue(MEMBERS)
-    assert not stage.session.watchers
+    assert not stage.session.turnstile_watchers
     stage.assert_tidy()
 
 

@@ -83,12 +83,12 @@ def run_renewer(runtime: Runtime, for_s: float) -> None:
 def outdate_the_schedule(runtime: Runtime) -> None:
     """Fill the schedule with entries of ended claims, until the renewer begins a new schedule."""
     renewer = runtime.session.renewer
-    before = renewer._times
+    before = renewer._timetable
     for number in range(5000):
         claim_state = acquire(runtime, f"brief {number}", ttl_s=7200.0 - number / 10)
         assert runtime.next_round_at() < NEVER_S
         drive(runtime.session.release(claim_state))
-        if renewer._times is not before:
+        if renewer._timetable is not before:
             return
     pytest.fail("the schedule was never rebuilt")
 
@@ -123,7 +123,7 @@ def test_every_claim_is_kept_whichever_request_fails(op: str, failure: Answer) -
 
 def test_others_can_remove_each_kind_of_claim_after_a_death_until_it_is_released(runtime: Runtime) -> None:
     noted: dict[str, Turnstile] = {}
-    runtime.session.renewer.liveness = Mock(note=noted.__setitem__, strike=lambda claim_id: noted.pop(claim_id, None))
+    runtime.session.renewer.liveness = Mock(note=noted.__setitem__, forget=lambda claim_id: noted.pop(claim_id, None))
     claims = Claims(runtime)
     assert set(noted) == {claims.held.claim.id, claims.waiting.claim.id, claims.unreleased.claim.id}
     drive(runtime.session.release(claims.held))

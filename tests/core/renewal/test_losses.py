@@ -16,7 +16,7 @@ from tests.support.stage import TTL_S, fails, named
     [
         ({}, {"ttl_s": 60}, [5.5, 10.5]),
         ({}, {"ttl_s": 15}, []),
-        ({}, {"ttl_s": 60, "guards": False}, []),
+        ({}, {"ttl_s": 60, "heeds_delay": False}, []),
         ({}, {"ttl_s": 60, "weight": 0}, []),
         ({"ttl_s": 60}, {"ttl_s": 60}, []),
     ],
@@ -146,7 +146,7 @@ def test_a_release_is_looked_after_until_its_claim_has_expired(stage):
 
 @pytest.mark.parametrize(("ttl_s", "looks"), [(15, []), (60, [13])])
 def test_a_client_that_falls_idle_looks_once_after_its_last_long_lease(stage, ttl_s, looks):
-    held = [stage.hold(named(name), ttl_s=ttl_s, guards=False) for name in range(2)]
+    held = [stage.hold(named(name), ttl_s=ttl_s, heeds_delay=False) for name in range(2)]
     for at in (6, 8):
         stage.until(at)
         stage.release(held.pop())
@@ -176,7 +176,7 @@ def test_a_closing_client_spends_at_most_a_second_on_its_doubted_releases(stage)
 
 def test_only_the_first_caller_that_guards_work_shares_a_loss_before_it_goes_on(stage):
     stage.continuity.suspect()
-    for name, (guards, has_looked) in enumerate([(False, False), (True, True), (True, False)]):
+    for name, (heeds_delay, has_looked) in enumerate([(False, False), (True, True), (True, False)]):
         stage.calls.clear()
-        stage.hold(named(name), guards=guards)
+        stage.hold(named(name), heeds_delay=heeds_delay)
         assert bool(stage.sent("look")) is has_looked

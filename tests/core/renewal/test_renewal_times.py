@@ -12,7 +12,7 @@ from holdfast.core import batches, claim_layers
 from holdfast.core.claim_state import REFUTED
 from holdfast.core.locks import lease as leases
 from holdfast.core.renewal import queue, releases, renewer, schedule
-from holdfast.core.renewal.helper import RenewalHelper
+from holdfast.core.renewal.helper import HelperProcess
 from holdfast.errors import LeaseLost, Unavailable
 from holdfast.model import NEVER_S, ClaimStatus, State, Turnstile
 from tests.support.scripted import LOCK, START_S, Box, says, unavailable
@@ -31,10 +31,10 @@ def test_renewals_and_deadlines_count_from_requests_and_not_from_replies(stage, 
     assert since_start(held.validity.deadline) == pytest.approx(2 * every_s + TRUSTED_S - (stop_s or 0))
     assert since_start(stage.continuity.heard_at) == 2 * every_s
     assert stage.continuity.has_claims
-    assert held.pin is stage.session
+    assert held.pinned_session is stage.session
     stage.release(held)
     assert stage.leaves() == [(2 * every_s + 1, False)]
-    assert (held.pin, held.context) == (None, None)
+    assert (held.pinned_session, held.context) == (None, None)
     stage.assert_tidy()
 
 
@@ -152,7 +152,7 @@ def test_a_request_that_fails_by_a_bug_is_logged_and_repeated_after_a_pause(stag
 def test_a_round_that_fails_by_a_bug_is_repeated_after_a_pause(stage, caplog):
     stage.hold()
     stage.until(3)
-    stage.renewer.helper = Mock(RenewalHelper, beat=Mock(side_effect=[KeyError("bug"), *[None] * 9]))
+    stage.renewer.helper_process = Mock(HelperProcess, beat=Mock(side_effect=[KeyError("bug"), *[None] * 9]))
     stage.until(5)
     assert stage.times("renew") == [4.1]
     caplog.clear()
@@ -180,7 +180,7 @@ def test_a_lease_that_was_refuted_to_the_second_renewer_is_over_at_once(stage, i
 
 @pytest.mark.parametrize(("renews", "told"), [(True, ["add", "update", "drop"]), (False, ["drop"])])
 def test_the_second_renewer_hears_of_each_step_of_a_renewed_lease(stage, renews, told):
-    helper = stage.renewer.helper = Mock(RenewalHelper)
+    helper = stage.renewer.helper_process = Mock(HelperProcess)
     held = stage.hold(renews=renews)
     stage.until(5)
     stage.release(held)
@@ -191,15 +191,15 @@ def test_the_second_renewer_hears_of_each_step_of_a_renewed_lease(stage, renews,
     ("has_ended", "closed_at"), [(lambda kill: True, 0), (lambda kill: kill, 1), (lambda kill: False, 2)]
 )
 def test_closing_gives_the_second_renewer_a_second_to_exit_and_another_to_die(stage, has_ended, closed_at):
-    helper = stage.renewer.helper = Mock(RenewalHelper, has_ended=has_ended)
+    helper = stage.renewer.helper_process = Mock(HelperProcess, has_ended=has_ended)
     assert stage.outcome(stage.session.close()) == (None, pytest.approx(closed_at, abs=0.005))
     helper.dismiss.assert_called_once()
 
 
 @pytest.mark.parametrize(("is_down", "sent_at"), [(False, [0, 0, 0.5, 0.5, 1, 1, 1.5]), (True, [0, 0, 0.5, 0.5])])
 def test_closing_releases_in_batches_for_as_long_as_the_engine_answers(stage, monkeypatch, is_down, sent_at):
-    monkeypatch.setattr(releases, "AT_ONCE", 2)
-    monkeypatch.setattr(renewer, "AT_ONCE", 2)
+    monkeypatch.setattr(releases, "BATCH_SIZE", 2)
+    monkeypatch.setattr(renewer, "BATCH_SIZE", 2)
     for name in range(7):
         stage.hold(named(name))
     stage.until(0)
@@ -222,10 +222,10 @@ def test_closing_repeats_a_failed_leave_after_its_pause_and_ends_after_a_second(
 
 @pytest.mark.parametrize("closes", [False, True])
 def test_background_releases_go_in_batches_and_none_is_sent_twice(stage, monkeypatch, closes):
-    monkeypatch.setattr(releases, "AT_ONCE", 2)
+    monkeypatch.setattr(releases, "BATCH_SIZE", 2)
     for held in [stage.hold(named(name)) for name in range(3)]:
         stage.renewer.drop(held, 1)
-        assert held.pin is stage.session
+        assert held.pinned_session is stage.session
     stage.latency_s = 0.5
     stage.until(1.25)
     stage.renewer.wake()
@@ -237,7 +237,7 @@ def test_background_releases_go_in_batches_and_none_is_sent_twice(stage, monkeyp
 
 
 def test_a_forked_child_neither_relies_on_its_parents_claims_nor_sends_anything_for_them(stage):
-    helper = stage.renewer.helper = Mock(RenewalHelper)
+    helper = stage.renewer.helper_process = Mock(HelperProcess)
     held = stage.hold(ttl_s=60)
     claim_layers.renew_also_by(held, lambda: NEVER_S)
     lease = leases.LeaseBase(stage.session, held)
@@ -248,7 +248,7 @@ def test_a_forked_child_neither_relies_on_its_parents_claims_nor_sends_anything_
     stage.events.clear()
     session = stage.session
     session.abandon("forked")
-    assert (lease.state, held.handle, session.watchers) == ("LOST", None, {})
+    assert (lease.state, held.handle, session.turnstile_watchers) == ("LOST", None, {})
     assert held.is_over(stage.time)
     stage.assert_tidy()
     for protocol in (session.listen(), session.call_many([]), session.enter(stage.claim(), False)):
@@ -393,7 +393,7 @@ def test_of_two_loops_that_are_started_together_one_runs(stage):
 
 
 def test_collected_leases_are_released_with_one_warning_that_names_the_live_ones(stage, monkeypatch):
-    monkeypatch.setattr(renewer, "AT_ONCE", 2)
+    monkeypatch.setattr(renewer, "BATCH_SIZE", 2)
     held = [stage.hold(named(name)) for name in "abcd"]
     stage.until(1)
     for claim in held:
@@ -418,10 +418,10 @@ def test_an_end_whose_effects_were_interrupted_is_made_up_for(stage):
 def test_a_lease_is_still_renewed_after_a_schedule_full_of_outdated_entries_was_replaced(stage):
     stage.hold()
     stage.until(1)
-    stage.renewer._times.add(SimpleNamespace(wake_at=START_S + 99, scheduled_at=NEVER_S) for _ in range(1100))
+    stage.renewer._timetable.add(SimpleNamespace(wake_at=START_S + 99, scheduled_at=NEVER_S) for _ in range(1100))
     stage.renewer.wake()
     stage.until(5)
-    assert len(stage.renewer._times) < 9
+    assert len(stage.renewer._timetable) < 9
     assert stage.times("renew") == [4]
 
 

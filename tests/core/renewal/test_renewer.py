@@ -195,8 +195,8 @@ def test_leases_that_end_by_themselves_take_no_time_from_the_renewals_of_others(
 def test_renewals_do_not_wait_for_the_end_of_a_round_whose_pauses_are_long(
     runtime: Runtime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(schedule, "AT_ONCE", 10)
-    monkeypatch.setattr(renewer, "AT_ONCE", 10)
+    monkeypatch.setattr(schedule, "BATCH_SIZE", 10)
+    monkeypatch.setattr(renewer, "BATCH_SIZE", 10)
     claim_states = take(runtime, *numbered(100))
     runtime.pass_time(5.0)
     sleep = runtime.sleep
@@ -449,7 +449,7 @@ def close(runtime: Runtime) -> None:
 def test_a_step_for_all_leases_costs_each_the_same_however_many_there_are(
     action: Callable[[Runtime], object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(releases, "AT_ONCE", 20)
+    monkeypatch.setattr(releases, "BATCH_SIZE", 20)
     assert cost(action, 1600) < 5 * cost(action, 400)
 
 
@@ -459,7 +459,7 @@ def test_the_agenda_keeps_little_of_what_has_ended(runtime: Runtime) -> None:
         (claim_state,) = take(runtime, str(number), ttl_s=3600.0 - number / 10)
         drive(runtime.session.renewer._round())
         drive(runtime.session.release(claim_state))
-    assert len(runtime.session.renewer._times) < 1500
+    assert len(runtime.session.renewer._timetable) < 1500
 
 
 def test_a_claim_is_in_the_agenda_at_the_moment_that_was_last_said(runtime: Runtime) -> None:

@@ -87,7 +87,7 @@ async def drain(membership: MemberLeaseBase, wait_s: float | None) -> None:
         return
     claim = member.claim
     if not rejoiner.notices:
-        notice = session.new_claim_state(member.turnstile, 1, claim.ttl_s, payload=claim.id.encode(), guards=False)
+        notice = session.new_claim_state(member.turnstile, 1, claim.ttl_s, payload=claim.id.encode(), heeds_delay=False)
         await group.join(session, notice)
         rejoiner.notices.append(notice)
         notice.observer = rejoiner

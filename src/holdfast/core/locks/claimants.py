@@ -88,5 +88,5 @@ def report_wait(session: Session, claim_state: ClaimState) -> None:
     if now - asked_at >= LEAST_REPORTED_S and len(session.claim_states) <= MOST_CLAIMS:
         claim = WaitedClaim(*claim_state.claim)
         claim.waited_s = now - asked_at
-        claim_state.describe(claim)
+        claim_state.replace_claim(claim)
         session.renewer.hurry(claim_state, now + REPORT_AFTER_S)

@@ -36,15 +36,15 @@ def call_in_crowd(session: Session, spec: LockSpec, strategy: Strategy, timeout_
 class CrowdedCall:
     """One call for an overloaded lock: `wait_for_turn`, then `acquire`, and after any error `give_up`."""
 
-    __slots__ = ("_caller", "_claim", "_life", "_local_queue", "_session", "_spec")
+    __slots__ = ("_caller", "_claim", "_local_queue", "_reporter", "_session", "_spec")
 
     def __init__(self, session: Session, spec: LockSpec, local_queue: LocalQueue, caller: LocalCaller) -> None:
         self._session = session
         self._spec = spec
         self._local_queue = local_queue
         self._caller = caller
-        self._life = session.new_life()
-        if self._life is not None:
+        self._reporter = session.new_reporter()
+        if self._reporter is not None:
             self._claim = Claim(
                 session.new_id(), spec.weight, spec.ttl_s, session.runtime.inbox, session.owner, spec.payload
             )
@@ -56,12 +56,12 @@ class CrowdedCall:
         caller = self._caller
         local_waiting.arrive(session, self._local_queue, caller)
         if caller.turn_at == NEVER_S:
-            if self._life is not None:
-                self._life.step("waiting", spec.turnstile, self._claim, token=0)
+            if self._reporter is not None:
+                self._reporter.step("waiting", spec.turnstile, self._claim, token=0)
             if not await local_waiting.wait_for_turn(session, self._local_queue, caller, caller.deadline):
-                raise timeout_for(session, spec.turnstile, spec.ttl_s, guards=True)
+                raise timeout_for(session, spec.turnstile, spec.ttl_s, heeds_delay=True)
         claim_state = leases.new_claim_state(session, spec)
-        claim_state.life = self._life
+        claim_state.reporter = self._reporter
         return claim_state
 
     async def acquire(self, claim_state: ClaimState, *, is_job: bool) -> None:
@@ -90,8 +90,8 @@ class CrowdedCall:
         if self._caller.uses_turn and self._caller not in local_queue.callers:
             return  # it has left with its claim, which reports its own end
         local_waiting.leave(self._session, local_queue, self._caller, error)
-        if self._life is not None:
-            self._life.note_failure(error)
-            self._life.step("gave_up", self._spec.turnstile, self._claim, token=0)
+        if self._reporter is not None:
+            self._reporter.note_failure(error)
+            self._reporter.step("gave_up", self._spec.turnstile, self._claim, token=0)
         if not local_queue.callers:
             await outwait_leaves(self._session, local_queue, error)

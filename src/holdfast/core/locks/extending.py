@@ -33,7 +33,7 @@ def _move_end(session: Session, lease: LeaseBase, until: float) -> ClaimState:
         _refuse_ended(claim_state, session.runtime.now())
         was_renewed = claim_state.is_renewed
         effects = claim_layers.extend(claim_state, session.runtime.now(), until)
-    if (helper := session.renewer.helper) is not None:
+    if (helper := session.renewer.helper_process) is not None:
         if was_renewed:
             helper.update(claim_state)
         else:

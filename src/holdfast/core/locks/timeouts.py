@@ -19,7 +19,7 @@ _SHOWS_HOLDERS = {
 
 def fails_early_at(session: Session, claim_state: ClaimState, deadline: float) -> float:
     """Return from when ``fail_fast_s`` ends a wait whose ``deadline`` is within a recovery delay, or infinity."""
-    if claim_state not in session.failing_early:
+    if claim_state not in session.fail_fast_waiters:
         return NEVER_S
     continuity = session.renewer.continuity
     delay_s, _ = continuity.delay_of(claim_state.turnstile, claim_state.claim.ttl_s)
@@ -34,7 +34,7 @@ def wait_ends_at(session: Session, claim_state: ClaimState, deadline: float) -> 
     return deadline if early_at >= deadline else min(deadline, max(early_at, session.runtime.now() + LEAST_WAIT_S))
 
 
-def is_final(session: Session, claim_state: ClaimState, until: float, deadline: float) -> bool:
+def must_give_up(session: Session, claim_state: ClaimState, until: float, deadline: float) -> bool:
     """Return whether a waiter that has slept ``until`` then gives up. The recovery delay may have ended early."""
     return until == deadline or fails_early_at(session, claim_state, deadline) <= until
 
@@ -64,12 +64,16 @@ def refusal_of(session: Session, turnstile: Turnstile, ttl_s: float) -> AcquireT
 
 def timeout_of(session: Session, claim_state: ClaimState) -> AcquireTimeout:
     """Return the error for a claim that was not admitted in time."""
-    return timeout_for(session, claim_state.turnstile, claim_state.claim.ttl_s, guards=claim_state.terms.guards)
+    return timeout_for(
+        session, claim_state.turnstile, claim_state.claim.ttl_s, heeds_delay=claim_state.terms.heeds_delay
+    )
 
 
-def timeout_for(session: Session, turnstile: Turnstile, ttl_s: float, *, guards: bool) -> AcquireTimeout:
+def timeout_for(session: Session, turnstile: Turnstile, ttl_s: float, *, heeds_delay: bool) -> AcquireTimeout:
     """Do as `timeout_of` does, for a caller that may have no claim."""
-    error = held_back_error(session, turnstile, ttl_s, "; this client has left the lock's queue") if guards else None
+    error = (
+        held_back_error(session, turnstile, ttl_s, "; this client has left the lock's queue") if heeds_delay else None
+    )
     return error or AcquireTimeout(f"{turnstile.address} was not free in time{_how_to_see(turnstile)}")
 
 

@@ -19,7 +19,7 @@ from ..contention.local_waiting import GRACE_S, POLL_S
 from ..contention.overload import CROWDED_FROM, Overload
 from ..session import Session
 from .queueing import has_lost_races_for_taken_lock, must_listen_first, wait_in_queue
-from .timeouts import is_final, timeout_of, wait_ends_at
+from .timeouts import must_give_up, timeout_of, wait_ends_at
 
 RETRY_S = 0.05
 
@@ -58,13 +58,13 @@ async def wait_among_others(
     caller.claim_state = claim_state
     try:
         # A rate limit's permit is never released.
-        local_waiting.arrive(session, local_queue, caller, held_s=0.0 if claim_state.terms.guards else lasts_s)
+        local_waiting.arrive(session, local_queue, caller, held_s=0.0 if claim_state.terms.heeds_delay else lasts_s)
         while caller.turn_at == NEVER_S:
             if caller.room <= 1 or caller.arrived_at < local_queue.overload.until:  # or else it may just be paced
                 claim_state.report("waiting")
             until = wait_ends_at(session, claim_state, deadline)
             has_turn = await local_waiting.wait_for_turn(session, local_queue, caller, until)
-            if not has_turn and is_final(session, claim_state, until, deadline):
+            if not has_turn and must_give_up(session, claim_state, until, deadline):
                 claim_state.report("waiting")
                 raise timeout_of(session, claim_state)
         await queue_in_turn(session, claim_state, local_queue, caller)
@@ -82,7 +82,7 @@ async def queue_in_turn(
     deadline = caller.deadline
     caller.uses_turn = True
     if caller.turn_at < local_queue.overload.until:
-        claim_state.describe(claim_state.claim._replace(id=session.new_id(CROWDED_FROM)))
+        claim_state.replace_claim(claim_state.claim._replace(id=session.new_id(CROWDED_FROM)))
     if local_queue.counts_as_queued(caller):
         session.outages.end_new_call()
 

@@ -253,7 +253,7 @@ class Membership:
         if self._claim_state is None or self._claim_state.ended:
             return
         info = self._info._replace(name=self.worker, payload=b"")
-        retired = self._session.new_claim_state(self._turnstile, 1, self._ttl_s, payload=info.dump(), guards=False)
+        retired = self._session.new_claim_state(self._turnstile, 1, self._ttl_s, payload=info.dump(), heeds_delay=False)
         try:
             if await try_acquire(self._session, retired):
                 member = self._claim_state

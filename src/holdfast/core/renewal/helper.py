@@ -1,4 +1,4 @@
-"""The interfaces to the second renewer, and to the watch for dead processes."""
+"""The interfaces to the helper process that renews leases, and to the watch for dead processes."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ...model import Turnstile
 from ..claim_state import ClaimState
 
 
-class RenewalHelper(Protocol):
+class HelperProcess(Protocol):
     """A process that renews a client's leases while the client is stuck. Its methods never block, and log errors."""
 
     def add(self, claim_state: ClaimState) -> None:
@@ -52,7 +52,7 @@ class Liveness(Protocol):
     def note(self, claim_id: str, turnstile: Turnstile) -> None:
         """Have a claim removed if this process dies."""
 
-    def strike(self, claim_id: str) -> None:
+    def forget(self, claim_id: str) -> None:
         """Undo `note`."""
 
     def make_void(self) -> None:

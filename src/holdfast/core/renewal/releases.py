@@ -14,7 +14,7 @@ from ..claim_state import ClaimState
 
 log = get_logger("holdfast.renewer")
 
-AT_ONCE = 256
+BATCH_SIZE = 256
 """The most leases that one call releases."""
 
 CLOSE_S = 1.0
@@ -50,7 +50,7 @@ class BackgroundReleases:
             return []
         batch: list[ClaimState] = []
         with contextlib.suppress(IndexError):  # `send_all` may empty the queue from another thread
-            while len(batch) < AT_ONCE:
+            while len(batch) < BATCH_SIZE:
                 batch.append(self._due.popleft())
         self._calling = bool(batch)
         return batch
@@ -100,9 +100,9 @@ class BackgroundReleases:
                 for claim_state in list(self.claims.values())
                 if claim_state.agenda.leave_at <= now and not claim_state.agenda.under_way
             ]
-            for start in range(0, len(due), AT_ONCE):
+            for start in range(0, len(due), BATCH_SIZE):
                 owed_before = len(self.claims)
-                await self._send(due[start : start + AT_ONCE])
+                await self._send(due[start : start + BATCH_SIZE])
                 if len(self.claims) < owed_before:
                     until = self._runtime.now() + patience_s
                 elif self._runtime.now() >= until:

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from ...model import NEVER_S
 from ..claim_state import ClaimState
 
-AT_ONCE = 500
+BATCH_SIZE = 500
 """How many leases are taken before other tasks may run. That many block an event loop for about a millisecond."""
 
 
@@ -57,7 +57,7 @@ class RenewalSchedule:
         heapq.heappush(self._heap, (at, next(self._numbers), claim_states))
 
     def take(self, now: float) -> list[ClaimState]:
-        """Remove and return up to about `AT_ONCE` claims that are due.
+        """Remove and return up to about `BATCH_SIZE` claims that are due.
 
         If there is room, add those that are due shortly, so that one request renews them all.
         """
@@ -65,7 +65,7 @@ class RenewalSchedule:
         not_yet: list[tuple[float, list[ClaimState]]] = []
         early_s = 0.0  # stays 0 until a claim is really due, so that nothing is renewed early by itself
         checked = 0
-        while self.next_at <= now + early_s and checked < AT_ONCE:
+        while self.next_at <= now + early_s and checked < BATCH_SIZE:
             at, _, claim_states = heapq.heappop(self._heap)
             self._entries -= len(claim_states)
             checked += len(claim_states)
