@@ -1,7 +1,6 @@
 """The benchmarks behind the figures in the manual, with one package for each subject. They start their own servers.
 
 - `locks`: free and contended locks, beside those of the libraries in `peers` and ``java``.
-- `overhead`: the time that holdfast's Python adds to a lock.
 - `hand_overs`: what a hand-over costs among many waiters.
 - `rush`: locks under more callers than they can serve.
 - `availability`: the seconds in which a fault keeps a service from serving.

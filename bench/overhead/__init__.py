@@ -1,1 +1,0 @@
-"""The time that holdfast's Python adds to an acquire and a release."""
