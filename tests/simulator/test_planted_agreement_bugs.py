@@ -116,16 +116,16 @@ def found(protocol: str, seed: int) -> set[str]:
 
 BUGS = [
     ("long-holds", any_reply_renews, "holds, but the engine says that it waits", 2018),
-    ("lock", counts_from_the_first_try, "ended lease", 396),
+    ("lock", counts_from_the_first_try, "ended lease", 414),
     ("crowd@redis", nobody_admits_the_rest, "fits, but is not admitted", 27),
-    ("lock@redis", a_release_deletes_the_queue, "waits, but the engine does not know it", 38),
+    ("lock@redis", a_release_deletes_the_queue, "waits, but the engine does not know it", 55),
     ("rate", nobody_asks_again, "sleeps past its turn", 5047),
     ("rate@redis", nobody_asks_again, "sleeps past its turn", 615),
     ("group", members_stay_out, "is not in its group", 1),
     ("detach", everybody_gets_a_ticket, "two at once", 1),
     ("detach", attach_drops_max_hold, "too long", 1),
     ("detach", attach_does_not_renew, "lost", 65),
-    ("detach", attach_writes_no_tombstone, "left and stands", 915),
+    ("detach", attach_writes_no_tombstone, "left and stands", 1080),
 ]
 """Each bug with the protocol and the kind of violation that show it, and the seed at which the search begins."""
 

@@ -183,7 +183,7 @@ def run_on(plan: Plan, engine: type[MemoryEngine]) -> Outcome:
         return run(plan)
 
 
-BEGIN = {NoTombstones: 615, NoVersion: 134}
+BEGIN = {NoTombstones: 771, NoVersion: 214}
 """The first seeds that find the bugs which few seeds find."""
 
 

@@ -92,9 +92,9 @@ def plans_of(workload: str) -> Callable[[int], Plan]:
 
 
 BUGS = [
-    (any_answer_has_the_token, lossy_locks, "handles", 539),
+    (any_answer_has_the_token, lossy_locks, "handles", 542),
     (token_is_told_to_no_node, plans_of("lock"), "tokens", 3),
-    (minority_is_enough, plans_of("cells"), "linearizable", 2),
+    (minority_is_enough, plans_of("cells"), "linearizable", 14),
     (read_shows_a_raised_fence, plans_of("cells"), "linearizable", 7),
     (waiters_trust_the_clock, plans_of("election"), "orphans", 140),
 ]

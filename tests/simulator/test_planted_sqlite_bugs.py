@@ -96,10 +96,10 @@ class Bug(NamedTuple):
 
 
 BUGS = (
-    Bug(sweeps_one_batch, "group", "ended claims", ("pause", "sleep"), 42),
-    Bug(looks_at_one_batch, "group", "ended claims", KILLS, 18),
+    Bug(sweeps_one_batch, "group", "ended claims", ("pause", "sleep"), 47),
+    Bug(looks_at_one_batch, "group", "ended claims", KILLS, 36),
     Bug(watches_one_batch, "semaphore", "ended claims", KILLS, 99),
-    Bug(overlooks_a_dead_waiter, "rwlock", "ended claims", KILLS, 322),
+    Bug(overlooks_a_dead_waiter, "rwlock", "ended claims", KILLS, 1135),
     Bug(lets_waiters_oversleep, "rate", "agreement", (), 1),
     Bug(ignores_an_overflow, "crowd", "agreement", (), 3779),
     Bug(ignores_a_reboot, "lock", "progress", ("reboot", "power cut"), 17),
