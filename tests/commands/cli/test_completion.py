@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from holdfast._commands.cli import completion  # noqa: F401  # registers the shells, as a real start does
 from holdfast._commands.cli.main import VERBS, holdfast
 
 
