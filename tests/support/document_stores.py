@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 from collections.abc import Iterator
 from typing import Any
@@ -12,6 +13,7 @@ from holdfast.lab.servers import aws
 from holdfast.lab.servers.consul import ConsulServer
 from holdfast.lab.servers.dynamodb import DynamoServer
 from holdfast.lab.servers.s3 import S3Server
+from tests.support.shared_servers import SharedServers
 
 # These are the only settings of AWS that tests and their processes have.
 for name in [name for name in os.environ if name.startswith("AWS_")]:
@@ -19,18 +21,31 @@ for name in [name for name in os.environ if name.startswith("AWS_")]:
 os.environ.update(aws.ENVIRONMENT)
 
 
-@pytest.fixture(scope="session")
-def mongodb_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
+@pytest.fixture(scope="module")
+def mongodb_session(shared_servers: SharedServers) -> Iterator[Any]:
     """One server for all tests of a worker process that do it no harm; use `mongodb_url`."""
     servers = pytest.importorskip("holdfast.lab.servers.mongodb")
-    with servers.MongoServer(tmp_path_factory.mktemp("mongodb")) as server:
-        yield server
+    yield from shared_servers.lend("mongodb", servers.MongoServer)
 
 
 @pytest.fixture
 def mongodb_url(mongodb_session: Any) -> str:
     """An empty collection of a MongoDB."""
     return str(mongodb_session.new_url())
+
+
+@pytest.fixture
+def shared_aws_models(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let boto3's sessions share the descriptions of AWS's services. Each would read them for a tenth of a second."""
+    pytest.importorskip("boto3")
+    monkeypatch.setattr("botocore.session.create_loader", _loader_of_aws_models)
+
+
+@functools.cache
+def _loader_of_aws_models(search_path: str | None = None) -> Any:
+    from botocore.loaders import create_loader
+
+    return create_loader(search_path)
 
 
 @pytest.fixture(scope="session")
@@ -41,9 +56,8 @@ def dynamodb_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dynam
 
 
 @pytest.fixture
-def dynamodb_url(dynamodb_session: DynamoServer) -> str:
+def dynamodb_url(dynamodb_session: DynamoServer, shared_aws_models: None) -> str:
     """A table that does not exist yet."""
-    pytest.importorskip("boto3")
     return dynamodb_session.new_url()
 
 
@@ -55,9 +69,8 @@ def minio_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server
 
 
 @pytest.fixture
-def minio_url(minio_session: S3Server) -> str:
+def minio_url(minio_session: S3Server, shared_aws_models: None) -> str:
     """An empty folder of a bucket."""
-    pytest.importorskip("boto3")
     return minio_session.new_url()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
@@ -67,9 +68,14 @@ OVERHEAD = Group("collection and servers", 55, ())
 
 def group_of(test: str) -> Group | None:
     """Return the group of the test with this id, or None if it belongs to the rest."""
-    path = PurePosixPath(test.partition("::")[0])
-    groups = (one for one in GROUPS if any(path.is_relative_to(f"tests/{own}") for own in one.paths))
+    groups = _groups_with(test.partition("::")[0])
     return None if costly_server(test) else next((one for one in groups if re.search(one.sample, test)), None)
+
+
+@functools.cache
+def _groups_with(file: str) -> list[Group]:
+    path = PurePosixPath(file)
+    return [group for group in GROUPS if any(path.is_relative_to(f"tests/{own}") for own in group.paths)]
 
 
 def shares(spent_s: Mapping[str, float]) -> list[tuple[Group, float]]:
@@ -92,9 +98,11 @@ def chosen(config: pytest.Config) -> str | None:
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """Do not even import the rest. Each worker would spend seconds on it."""
+    if chosen(config) != "only":
+        return None
     own = [config.rootpath / "tests" / path for group in GROUPS for path in group.paths]
     is_needed = any(collection_path.is_relative_to(path) or path.is_relative_to(collection_path) for path in own)
-    return True if chosen(config) == "only" and not is_needed else None
+    return None if is_needed else True
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -51,6 +51,14 @@ class Meter:
         self._charge(STARTING)
 
     @pytest.hookimpl(wrapper=True)
+    def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef[object]) -> Generator[None, object, object]:
+        try:
+            return (yield)
+        finally:
+            if fixturedef.argname == "stop_idle_servers":  # the time of a server becomes known when it ends
+                self._charge(SHARED)
+
+    @pytest.hookimpl(wrapper=True)
     def pytest_runtest_teardown(self, item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None]:
         if nextitem is None:  # the last teardown stops the shared servers
             self._charge(item.nodeid)
