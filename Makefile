@@ -45,7 +45,7 @@ PYTEST   = $(BIN)/python -m pytest -n 5 $(NO_SKIPS) $(if $(IN_CI),--processor-ti
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference check bench bench-choosing bench-placement bench-fleet bench-rush bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
+.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
 .NOTPARALLEL:
 
 help:
@@ -97,6 +97,9 @@ blocking: $(VENV)/.ready-check ## generate the blocking API from the asyncio API
 
 reference: $(VENV)/.ready-check ## generate docs/reference from the signatures, docstrings and help texts
 	@$(BIN)/python -m tools.reference
+
+compile-tests: $(VENV)/.ready-test ## compile all tests once; in a fresh clone, each of pytest's workers would do that
+	@$(BIN)/python -m pytest --collect-only -q -m "slow and not slow" || [ $$? = 5 ] # 5 says that no test is selected
 
 pictures: $(VENV)/.ready-test ## retake the console's screenshots for docs/status.md in a real browser
 	@HOLDFAST_PICTURES=docs/pictures $(BIN)/python -m pytest -q tests/commands/console/test_browser.py
@@ -211,7 +214,7 @@ dist: $(VENV)/.ready-check ## build the source package, and a wheel from it, in 
 	@rm -rf dist
 	@$(BIN)/python -m build --outdir dist .
 
-release-check: servers $(VENV)/.ready-test ## all that a release needs, on one commit, in at most 90 minutes; writes docs/project/evidence.md (RELEASE_ARGS=--help)
+release-check: servers $(VENV)/.ready-test ## all that a release needs, on one commit, in under an hour after a green .ci/run; writes docs/project/evidence.md (RELEASE_ARGS=--help)
 	@$(BIN)/python -m tools.release_check $(RELEASE_ARGS)
 
 evidence: $(VENV)/.ready-test $(VENV)/.ready-bench ## go on with the long run of twelve hours: test-all, storms, clusters, soak, mutants; saves the results in build/evidence (EVIDENCE_ARGS=--help)
