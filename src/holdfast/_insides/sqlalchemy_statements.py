@@ -1,4 +1,4 @@
-"""Tells which rows a statement of SQLAlchemy changes. A missing private name raises `AttributeError`.
+"""Tells which rows a statement of SQLAlchemy changes or loads. A missing private name raises `AttributeError`.
 
 SQLAlchemy is not imported even for its types, or PyInstaller would bundle it with every program.
 """
@@ -26,3 +26,12 @@ def replaces_rows(statement: Any) -> bool:
     prefixes = " ".join(str(prefix) for prefix, _ in statement._prefixes)
     updates_on_conflict = on_conflict is not None and type(on_conflict).__name__ != "OnConflictDoNothing"
     return "REPLACE" in prefixes.upper() or updates_on_conflict
+
+
+def joined_by_options(statement: Any) -> Iterator[Any]:
+    """Yield the mappers that ``joinedload`` and ``contains_eager`` add to a query, and None for a wildcard."""
+    for option in statement._with_options:
+        for step in getattr(option, "context", [option]):  # a chain of options has several steps
+            if ("lazy", "joined") in (getattr(step, "strategy", None) or ()):
+                target = step.path[-1]
+                yield None if isinstance(target, str) else target.mapper

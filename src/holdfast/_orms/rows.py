@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import re
 import sys
+from collections import defaultdict
 from collections.abc import Generator, Iterable
 from typing import Any
 
 from .._insides.modules import imported
+from .._insides.sqlalchemy_statements import joined_by_options
 
 _INFO_KEY = "holdfast loaded rows"
 _UPSERT_CLAUSES = ("OnConflictDoUpdate", "OnDuplicateClause")  # each dialect has its own class
@@ -77,7 +79,7 @@ def _loading_columns(state: Any) -> Generator[None]:
             session.get_transaction().close()  # a commit or a rollback would expire the session's other rows
             if _INFO_KEY not in session.info:
                 session.info[_INFO_KEY] = _LoadedRows(session)
-            session.info[_INFO_KEY].columns[state] = unloaded - state.unloaded
+            session.info[_INFO_KEY].follow(state, unloaded - state.unloaded)
             if was_expired:
                 _mark_expired(state, unloaded - state.unloaded)
 
@@ -107,6 +109,44 @@ def _loads_rows_at_once(query: Any) -> bool:
     return query.is_orm_statement and not is_streamed and not only_writes
 
 
+def _selected_mappers(query: Any) -> list[Any]:
+    """Return the mappers whose rows a query returns. None stands for any."""
+    if descriptions := getattr(query.statement, "column_descriptions", None):
+        inspect = imported("sqlalchemy").inspect
+        return [inspect(column["entity"]).mapper for column in descriptions if column.get("entity") is not None]
+    if not query.statement.is_dml:
+        return [query.bind_mapper]
+    own_table = query.bind_mapper.persist_selectable
+    returned = query.statement.exported_columns
+    returns_own_columns = all(own_table.corresponding_column(column) is not None for column in returned)
+    return [query.bind_mapper if returns_own_columns else None]
+
+
+def _joined_by_default(mapper: Any) -> list[Any]:
+    relationships = [relationship for kind in mapper.self_and_descendants for relationship in kind.relationships]
+    return [relationship.mapper for relationship in relationships if relationship.lazy in ("joined", False)]
+
+
+def _loaded_families(query: Any) -> set[Any] | None:
+    """Return the base mappers whose rows a query may load, besides a row that it refreshes. None stands for all.
+
+    Only a joined relationship counts. Every other way to load one sends a query of its own.
+    """
+    try:
+        left = _joined_by_default(query.bind_mapper) if query.is_column_load else _selected_mappers(query)
+        left += joined_by_options(query.statement)
+    except AttributeError:  # an unknown kind of statement, or version of SQLAlchemy
+        return None
+    families: set[Any] = set()
+    while left:
+        if (mapper := left.pop()) is None:
+            return None
+        if mapper.base_mapper not in families:
+            families.add(mapper.base_mapper)
+            left += _joined_by_default(mapper.base_mapper)
+    return families
+
+
 def _load_missing_columns(state: Any, names: Iterable[str]) -> None:
     """Load the columns that a query has left out, as with `load_only`, or that its flush may have changed."""
     missing = [name for name in names if name in state.mapper.column_attrs and name not in state.dict]
@@ -124,7 +164,8 @@ class _LoadedRows:
     """
 
     def __init__(self, session: Any) -> None:
-        self.columns: dict[Any, set[str]] = {}
+        self._families: defaultdict[Any, dict[Any, set[str]]] = defaultdict(dict)
+        """The names of each row's loaded columns, by the row's base mapper and its state."""
         self.is_loading = False
         """Whether the query is that of `_loading_columns`, whose values are no fresher than the earlier ones."""
         listen = imported("sqlalchemy").event.listen
@@ -133,28 +174,41 @@ class _LoadedRows:
         listen(session, "do_orm_execute", self._let_query_replace)
         listen(session, "after_commit", self._forget)
 
+    def follow(self, state: Any, names: set[str]) -> None:
+        self._families[state.mapper.base_mapper][state] = names
+
+    def _rows(self, families: Iterable[Any] | None = None) -> list[Any]:
+        """Return the states of the rows of these base mappers, or of all."""
+        chosen = self._families if families is None else families
+        return [state for family in chosen for state in self._families.get(family, ())]
+
     def _forget(self, session: Any) -> None:
         if not session.in_nested_transaction():
-            self.columns.clear()
+            self._families.clear()
 
     def _expire_at_begin(self, session: Any, transaction: Any) -> None:
         if transaction.origin.name == "BEGIN":  # the end of `session.begin()` expires the rows in any case
-            for state in [*self.columns]:
+            for state in self._rows():
                 self._expire(session, state)
 
     def _expire_at_update(self, query: Any) -> None:
         # The rows stay expired. Loading them again would cost a query for each row after each statement.
-        if self.columns and (names := _updated_tables(query)):
-            for state in [*self.columns]:
+        if any(self._families.values()) and (names := _updated_tables(query)):
+            for state in self._rows():
                 if any(table.description.lower() in names for table in state.mapper.tables):
                     self._expire(query.session, state)
 
     def _let_query_replace(self, query: Any) -> Any:
-        """Hide the rows' values while a query runs. Any query may reach a row, if only by an eager relationship."""
-        if not self.columns or self.is_loading or not _loads_rows_at_once(query):
+        """Hide the values of the rows that a query may load, while it runs.
+
+        Other rows are left alone: hiding takes time, and another thread would dump a hidden row as ``{}``.
+        """
+        if not any(self._families.values()) or self.is_loading or not _loads_rows_at_once(query):
             return None
-        modified = {state for state in self.columns if state.modified}
-        old_values = {state: self._hide(query.session, state) for state in [*self.columns]}
+        if not (states := self._rows(_loaded_families(query))):
+            return None
+        modified = {state for state in states if state.modified}
+        old_values = {state: self._hide(query.session, state) for state in states}
         try:
             # Without this option, the rows would be filled only when the caller fetches them.
             result = query.invoke_statement(execution_options={"prebuffer_rows": True})
@@ -170,7 +224,7 @@ class _LoadedRows:
 
     def _take_unchanged(self, session: Any, state: Any) -> set[str]:
         """Stop following a row. Return the names of its loaded columns, except those that the caller has changed."""
-        names = self.columns.pop(state)
+        names = self._families[state.mapper.base_mapper].pop(state)
         if state.object is None or state.session is not session or not state.persistent:
             return set()
         if state.modified:
@@ -196,7 +250,7 @@ class _LoadedRows:
         """Put back the hidden values that the query has not replaced, and follow those columns again."""
         values = state.dict
         if missing := old_values.keys() - values.keys():
-            self.columns[state] = missing
+            self.follow(state, missing)
             values.update({name: old_values[name] for name in missing})
             if not state.expired:
                 state.expired_attributes.difference_update(missing)
