@@ -7,6 +7,7 @@ import contextlib
 import gc
 import itertools
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,6 +20,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 import holdfast
 from holdfast import AcquireTimeout, Misuse, testing
 from holdfast.core.once import per_key
+from holdfast.engines.memory import MemoryLink
 from tests.support.django_live import clients
 
 pytestmark = pytest.mark.live
@@ -266,10 +268,44 @@ def test_a_record_is_removed_once_the_engine_is_back_if_that_was_down_at_the_out
     assert shop.duplicate() == "ran"
 
 
-def test_a_record_that_an_outer_rollback_cannot_remove_is_logged(
-    joined: Session, caplog: pytest.LogCaptureFixture
+def test_a_retry_finds_no_record_that_its_client_has_yet_to_remove(hf: Any, joined: Session) -> None:
+    shop = Shop(hf, joined)
+    with joined.begin():
+        shop.book()
+    with hf.engine.unavailable():
+        joined.bind.rollback()
+    assert hf.once("a").call(lambda: "ran") == "ran"
+    hf.clock.advance(1)
+    assert hf.once("a").call(pytest.fail) == "ran"
+
+
+def test_an_outer_rollback_makes_one_short_attempt_if_the_engine_hangs(
+    joined: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with holdfast.connect("memory://closed-first") as hf, joined.begin():
-        Shop(hf, joined).book()
+    timeouts_s = []
+
+    def hang(link: object, request: object, timeout_s: float) -> None:
+        timeouts_s.append(timeout_s)
+        raise holdfast.OutcomeUnknown("no reply")
+
+    with testing.client() as hf:
+        with joined.begin():
+            Shop(hf, joined).book("a")
+            Shop(hf, joined).book("b")
+        with monkeypatch.context() as patch:
+            patch.setattr(MemoryLink, "call", hang)
+            joined.bind.rollback()
+        assert timeouts_s == [0.5]
+        hf.clock.advance(1)
+        assert Shop(hf, joined).duplicate("b") == "ran"
+
+
+def test_the_records_that_an_outer_rollback_cannot_remove_are_logged_in_one_line(
+    joined: Session, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    with holdfast.connect(f"sqlite:///{tmp_path}/locks.db") as hf, joined.begin():
+        Shop(hf, joined).book("first")
+        Shop(hf, joined).book("second")
     joined.bind.rollback()
-    assert "the record 'done:a' may remain" in caplog.text
+    (line,) = [line for line in caplog.messages if "may remain" in line]
+    assert line.endswith("['first', 'second']")

@@ -7,9 +7,12 @@ from collections import deque
 from typing import NamedTuple
 
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
-from ...model import Turnstile
+from ...model import DONE, Turnstile
 from ..session import CLEANUP_S, Session
 from .run import PAUSE_S, log
+
+FIRST_TRY_S = 0.5
+"""How long a rollback waits for a reply. An engine that is well answers sooner, so that a retry finds no record."""
 
 
 class SentRecord(NamedTuple):
@@ -34,10 +37,25 @@ class RunRecords(NamedTuple):
             own_runs = [run for run in runs if run.session is session]
             removal = _Removal(session, own_runs)
             try:
-                session.refuse_closed()
+                if session.engine.capabilities.scope != "process":  # memory needs no connection
+                    session.refuse_closed()
                 await session.runtime.shield(removal.begin(), CLEANUP_S * len(own_runs))
             except HoldfastError as error:  # an error here would keep the transaction from rolling back
                 removal.give_up(error)
+
+
+async def finish_removals(session: Session, name: str) -> None:
+    """Remove the records called ``name`` that a rollback has left to the background, so that a retry finds none."""
+    for removal in [*session.parts[_BackgroundRemovals].running]:
+        for record in removal.records_left(name):
+            await session.query(record.turnstile.address, session.engine.leave(record.turnstile, record.claim_id, True))
+
+
+class _BackgroundRemovals:
+    """The removals of one client whose first attempt has failed."""
+
+    def __init__(self, session: Session) -> None:
+        self.running: set[_Removal] = set()
 
 
 class _Removal:
@@ -46,13 +64,18 @@ class _Removal:
     def __init__(self, session: Session, runs: list[RunRecords]) -> None:
         self._session = session
         self._left = deque(record for run in runs for record in run.sent)
+        self._try_s = session.patience_s / 2
         self._give_up_at = session.runtime.now() + max(run.retry_s for run in runs)
 
+    def records_left(self, name: str) -> list[SentRecord]:
+        return [record for record in self._left.copy() if record.turnstile.name == name]
+
     async def begin(self) -> None:
-        """Try once, and then in the background: an outage of the engine must not hold the rollback up."""
+        """Try briefly, and then in the background: an outage of the engine must not hold the rollback up."""
         try:
-            await self._remove_left()
+            await self._remove_left(min(FIRST_TRY_S, self._try_s))
         except (Unavailable, OutcomeUnknown):
+            self._session.parts[_BackgroundRemovals].running.add(self)
             self._session.runtime.spawn(self._keep_trying(), "holdfast-cleanup")
         except HoldfastError as error:
             self.give_up(error)
@@ -64,25 +87,27 @@ class _Removal:
                 await runtime.sleep(PAUSE_S)
                 self._session.refuse_closed()
                 with contextlib.suppress(Unavailable, OutcomeUnknown):
-                    await self._remove_left()
+                    await self._remove_left(self._try_s)
         except HoldfastError as error:
             self.give_up(error)
         else:
             self.give_up("the engine did not answer")
+        finally:
+            self._session.parts[_BackgroundRemovals].running.discard(self)
 
-    async def _remove_left(self) -> None:
+    async def _remove_left(self, timeout_s: float) -> None:
         session = self._session
         while self._left:
             record = self._left[0]
             request = session.engine.leave(record.turnstile, record.claim_id, True)
-            await session.runtime.call(request, session.patience_s / 2)
+            await session.runtime.call(request, timeout_s)
             self._left.popleft()
 
     def give_up(self, why: object) -> None:
-        for record in self._left:
+        if self._left:
             log.error(
-                "a transaction was rolled back, but the record %r may remain (%s): call forget() for its key, unless "
-                "that has run again",
-                record.turnstile.name,
+                "a transaction was rolled back, but the records of its keys may remain (%s): call forget() for each "
+                "key that has not run again: %s",
                 why,
+                sorted({record.turnstile.name.removeprefix(DONE) for record in self._left}),
             )
