@@ -124,7 +124,7 @@ def test_an_operator_ends_only_the_losses_that_certainly_came_before(stage, ages
         (3, 50, 9, (10, "shared")),
     ],
 )
-def test_the_current_pause_is_the_longest_that_has_not_ended(stage, age_s, ended_s, own_s, pause):
+def test_the_current_delay_is_the_longest_that_has_not_ended(stage, age_s, ended_s, own_s, pause):
     stage.continuity.lost("own", own_s)
     stage.answers["look"] = [mark(b"60", (ended_s, 0), 60), mark(LIFE + b"+2000 shared", (age_s, 0))]
     assert stage.run(recovery.current_delay(stage.renewer)) == pause

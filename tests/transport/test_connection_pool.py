@@ -88,7 +88,7 @@ class Server:
 
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
-    monkeypatch.setattr(connection_pool, "LOOK_AGAIN_S", 10 * PATIENCE_S)  # so that a missing wake-up shows
+    monkeypatch.setattr(connection_pool, "RECHECK_S", 10 * PATIENCE_S)  # so that a missing wake-up shows
     yield (server := Server())
     for borrower in server.borrowers:
         borrower.end()
@@ -231,7 +231,7 @@ def test_an_interruption_anywhere_costs_no_room_and_leaves_nobody_waiting(
     handler: Callable[[Server], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The call waits for its turn, and another one waits behind it."""
-    monkeypatch.setattr(connection_pool, "LOOK_AGAIN_S", 0.01)
+    monkeypatch.setattr(connection_pool, "RECHECK_S", 0.01)
 
     def is_interrupted_at(number: int) -> bool:
         server = Server()
