@@ -8,8 +8,8 @@ from holdfast._runtime import crowd_alarms
 from tests.support.slow_server import VirtualLoop
 
 
-def ends_of(deadlines, cost_s=0.0):
-    """Return when each wait ends, if each task then keeps the loop busy for ``cost_s``."""
+def ends_of(deadlines, cost_s=0.0, step_s=0.0):
+    """Return when each wait ends, if each task then takes ``cost_s``, and other work ``step_s`` of each round."""
     loop = VirtualLoop()
     alarms = crowd_alarms.CrowdAlarms(loop, loop.time)
 
@@ -20,7 +20,11 @@ def ends_of(deadlines, cost_s=0.0):
         return loop.now
 
     async def main():
-        return await asyncio.gather(*map(wait, deadlines))
+        waits = asyncio.gather(*map(wait, deadlines))
+        while step_s and not waits.done():
+            loop.now += step_s
+            await asyncio.sleep(0)
+        return await waits
 
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         return runner.run(main())
@@ -39,10 +43,14 @@ def test_a_crowd_leaves_most_of_the_time_to_other_work():
     assert max(ends_of([1] * 500, cost_s=0.0002)) - 1 == pytest.approx(4 * busy_s, rel=0.15)
 
 
-def test_a_stream_that_needs_most_of_the_time_gets_it_before_it_is_three_seconds_late():
+def test_a_stream_that_needs_most_of_the_time_gets_it_before_it_is_two_seconds_late():
     deadlines = [number / 800 for number in range(16_000)]
     ends = ends_of(deadlines, cost_s=0.001)
     assert max(end - deadline for end, deadline in zip(ends, deadlines, strict=True)) < crowd_alarms.MOST_OVERDUE_S
+
+
+def test_long_rounds_of_other_work_delay_a_crowd_only_by_two_seconds():
+    assert max(ends_of([1] * 6000, step_s=0.02)) < 1 + crowd_alarms.MOST_OVERDUE_S + 0.1
 
 
 def test_a_stall_delays_the_next_wait_only_by_itself():

@@ -15,7 +15,7 @@ from .._util.contexts import in_empty_context
 from ..model import NEVER_S
 
 AT_ONCE = 16
-"""The most waits that end in one round of the event loop."""
+"""The most waits that end in one round of the event loop, unless they are overdue by `MOST_OVERDUE_S`."""
 
 REST = 3
 """The next waits end only after a rest, which is this many times as long as the last ones have kept the loop busy."""
@@ -26,7 +26,7 @@ GATHER_S = 0.005
 LONGEST_REST_S = 0.03
 """A stall of the loop must not be followed by a rest that is longer still."""
 
-MOST_OVERDUE_S = 3.0
+MOST_OVERDUE_S = 2.0
 """The rests shrink as the waits become overdue, and end at this delay. So a backlog cannot grow without a bound."""
 
 
@@ -60,8 +60,11 @@ class CrowdAlarms:
         due_by = max(began, self._rings_at)  # the loop may ring a little early, and its clock is another
         rung = 0
         try:
-            while alarms and rung < AT_ONCE:
+            while alarms:
                 deadline, _, waiter = alarms[0]
+                # If other work makes each round long, a fixed number for each would fall behind without a bound.
+                if rung >= AT_ONCE and began < deadline + MOST_OVERDUE_S:
+                    break
                 if not waiter.done():
                     if deadline > due_by:
                         break

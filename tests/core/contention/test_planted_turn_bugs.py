@@ -45,6 +45,8 @@ BUGS = {
     "a_burst_enters_a_few": (survey, "_is_needed", "has_newcomers and len", "len"),
     "callers_of_a_first_burst": (turns, "_asks_singly", " or must_listen_first(session)", ""),
     "the_survey_looks": (survey, "_needs_look", "depends_on_others and is_due", "is_due"),
+    "one_slow_holder": (Overload, "note_turn", "began >= self._turn_grew_at and ", ""),
+    "a_writer_that_waits_for": (LocalQueue, "_next", "oldest_timely is self._next_heavy or ", ""),
     "one_stalled_look": (Overload, "note_look", "min(took_s, self._last_look_s)", "took_s"),
     "each_sign_of_an_overload": (Overload, "note_queue", "len(waiting)", "0"),
     "the_first_two_callers": (withdrawal, "withdraw", "if isinstance(error, HoldfastError):", "if False:"),

@@ -10,11 +10,11 @@ import itertools
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Generic, NamedTuple, TypeVar
 
-from ..._runtime.interface import Runtime
 from ...errors import Unavailable
 from ...model import NEVER_S
-from ..patience import Patience, replies_until
+from ..patience import replies_until
 from ..renewal.pacer import SLOT_S, Pacer
+from ..session import Session
 
 T = TypeVar("T")
 
@@ -28,8 +28,8 @@ class _Answer(NamedTuple, Generic[T]):
 class _Question(Generic[T]):
     """The callers that ask one question now, and the last answer."""
 
-    def __init__(self, pacer: Pacer) -> None:
-        self.pacer = pacer
+    def __init__(self, session: Session, at_once: int) -> None:
+        self.pacer = Pacer(session.runtime, session.patience, at_once)
         # Calls and requests draw their numbers from one counter, since a clock may give both the same time.
         self.numbers = itertools.count()
         self.callers: set[int] = set()
@@ -40,16 +40,15 @@ class _Question(Generic[T]):
 
 
 class SharedAnswers(Generic[T]):
-    """The questions of one kind that a client is asking. ``is_shareable`` says which answers hold for others too."""
+    """The questions of one kind that a client is asking."""
 
-    def __init__(
-        self, runtime: Runtime, patience: Patience, is_shareable: Callable[[T], bool] = lambda _: True
-    ) -> None:
-        self._runtime = runtime
-        self._patience = patience
-        self._is_shareable = is_shareable
+    def __init__(self, session: Session) -> None:
+        self._session = session
         self._first_callers: dict[Hashable, object] = {}
         self.questions: dict[Hashable, _Question[T]] = {}
+
+    def is_shareable(self, answer: T) -> bool:
+        return True
 
     async def ask(self, key: Hashable, at_once: int, send: Callable[[float], Awaitable[T]], give_up_at: float) -> T:
         """Return the result of ``send(give_up_at)``, or another caller's. Only ``at_once`` callers send at a time."""
@@ -65,10 +64,8 @@ class SharedAnswers(Generic[T]):
     async def _ask_in_turn(
         self, key: Hashable, at_once: int, send: Callable[[float], Awaitable[T]], give_up_at: float
     ) -> T:
-        now = self._runtime.now
-        question = self.questions.get(key) or self.questions.setdefault(
-            key, _Question(Pacer(self._runtime, self._patience, at_once))
-        )
+        now = self._session.runtime.now
+        question = self.questions.get(key) or self.questions.setdefault(key, _Question(self._session, at_once))
         call_number = next(question.numbers)
         called_at = now()
 
@@ -80,9 +77,9 @@ class SharedAnswers(Generic[T]):
                 return answer.value
             silent_since = max(called_at, question.answered_at)
             has_failed = question.failed_at > silent_since
-            is_silent = sent >= max(silent_since, self._patience.continuity.progress_at) + SLOT_S
+            is_silent = sent >= max(silent_since, self._session.patience.continuity.progress_at) + SLOT_S
             if has_failed or is_silent:  # in an outage, the wait for the slot has used up patience
-                give_up_at = self._patience.ends_at(silent_since, give_up_at)
+                give_up_at = self._session.patience.ends_at(silent_since, give_up_at)
                 if has_failed and sent >= give_up_at:
                     raise Unavailable(question.failure)
             request_number = next(question.numbers)
@@ -93,7 +90,7 @@ class SharedAnswers(Generic[T]):
                 question.failed_at = now()
                 raise
             question.answered_at = now()
-            if self._is_shareable(value):
+            if self.is_shareable(value):
                 # An answer is passed on for as long as it took. If it served all the callers, nobody would ask for a
                 # lock that has become free meanwhile.
                 question.answer = _Answer(value, request_number, shared_until=now() + (now() - sent))
