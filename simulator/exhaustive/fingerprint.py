@@ -17,17 +17,11 @@ from typing import Any
 from holdfast._insides.strands import Strand
 from holdfast.core.renewal.pacer import Pacer
 from holdfast.core.renewal.schedule import RenewalSchedule
+from holdfast.core.session import Parts
 
 IGNORED = frozenset(
-    {
-        "__weakref__",
-        "__dict__",
-        "_effect_handlers",
-        "_receivers",
-        "engine",
-        "_engine",
-        "held_leases",
-    }  # these never change here
+    # These never change here.
+    {"__weakref__", "__dict__", "_effect_handlers", "_receivers", "engine", "_engine", "held_leases"}
     | {"why", "renewal_error"}  # texts for messages
     | {"_numbers", "_answered_number"}  # counters that break ties, or matter only among dozens of requests
     | {"_shares"}  # addresses in memory
@@ -39,6 +33,7 @@ _PLAIN = (enum.Enum, type, types.EllipsisType, types.BuiltinFunctionType)
 _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     dict: lambda value: [part for item in value.items() for part in item],
     OrderedDict: lambda value: [part for item in value.items() for part in item],
+    Parts: lambda value: [part for item in value.items() for part in item],
     set: lambda value: sorted(value, key=_order),
     list: iter,
     deque: iter,
