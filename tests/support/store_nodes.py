@@ -107,11 +107,11 @@ class Client:
         try:
             step = next(talk)
             while True:
-                step = talk.send(self._exchange(step) if isinstance(step, Round) else self.nodes.map)
+                step = talk.send(self.exchange(step) if isinstance(step, Round) else self.nodes.map)
         except StopIteration as done:
             return done.value  # type: ignore[no-any-return]
 
-    def _exchange(self, round: Round) -> Mapping[str, Any]:
+    def exchange(self, round: Round) -> Mapping[str, Any]:
         nodes, answers = self.nodes, dict[str, Any]()
         ends = nodes.now_s + round.within_s
         nodes.rounds += bool(round.requests)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from itertools import chain, product
 from random import Random
 from typing import Any
 
@@ -11,9 +13,9 @@ import pytest
 
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.store.data.record import Record, RecordKey, WriteStamp
-from holdfast.store.data.requests import EndTurn, NodeRequest, ReadRecords, TakeTurn, WriteRecords
+from holdfast.store.data.requests import EndTurn, NodeRequest, Operation, ReadRecords, TakeTurn, WriteRecords
 from holdfast.store.protocol import update_queue
-from holdfast.store.protocol.operation_run import TRIAL_EVERY_S, TRIAL_S
+from holdfast.store.protocol.operation_run import EXTRA_TRIALS_SHARE, EXTRA_TRIALS_WINDOW_S, TRIAL_EVERY_S, TRIAL_S
 from holdfast.store.protocol.register import RegisterProtocol, WriteItem
 from tests.support.store_nodes import Client, Nodes
 
@@ -96,6 +98,67 @@ def test_no_count_is_lost_in_any_order(options: dict[str, int], seed: int) -> No
     nodes.before = lambda name, order: None
     assert done >= 20
     assert value_of(clients[0]) == b"%d" % done
+
+
+def in_order(order: Sequence[int], *runs: tuple[Client, Operation[Any]]) -> list[Any]:
+    """Give each operation one round whenever ``order`` has its index. Then finish them, and return their results."""
+    steps = [next(operation) for _, operation in runs]
+    results: dict[int, Any] = {}
+    for index in chain(order, *([index] * 50 for index in range(len(runs)))):
+        client, operation = runs[index]
+        try:
+            if index not in results:
+                steps[index] = operation.send(client.exchange(steps[index]))
+        except StopIteration as end:
+            results[index] = end.value
+    return [results[index] for index in range(len(runs))]
+
+
+def append(found: Record | None) -> WriteItem:
+    return WriteItem(K, ((found and found.value) or b"") + b"+")
+
+
+@pytest.mark.parametrize("as_cache", [False, True])
+@pytest.mark.parametrize("before", ["nothing", "set", "update", "token"])
+@pytest.mark.parametrize("behind_ms", [0, 5000])
+def test_on_one_node_an_update_and_a_cas_are_atomic_in_all_orders(as_cache: bool, before: str, behind_ms: int) -> None:
+    outcomes = set()
+    for order in product(range(2), repeat=7):
+        nodes = Nodes("a", replicas=1, write=1, read=1)
+        one, other = (nodes.client(seed, replace(nodes.map, as_cache=as_cache)) for seed in (1, 2))
+        other.registers.wall_ms = lambda nodes=nodes: nodes.wall_ms() - behind_ms
+        version = None
+        if before != "nothing":
+            version = one.run(one.registers.set(WriteItem(K, b""), one.until()))
+        if before == "update":
+            version = one.run(one.registers.update(K, lambda _: WriteItem(K, b""), one.until())).stamp
+        if before == "token":
+            one.run(one.registers.get_fenced(K, 7, one.until()))
+        cas = other.registers.cas(WriteItem(K, b"swapped"), version, other.until())
+        _, (is_swapped, _) = in_order(order, (one, one.registers.update(K, append, one.until())), (other, cas))
+        outcomes.add((is_swapped, value_of(one)))
+    assert outcomes == {(True, b"swapped+"), (False, b"+")}
+
+
+@pytest.mark.parametrize("options", [CACHE, {"replicas": 1, "write": 1, "read": 1}])
+@pytest.mark.parametrize("ahead_us", range(1, 4))
+def test_a_plain_write_whose_counter_is_just_above_an_update_is_not_lost(
+    options: dict[str, int], ahead_us: int
+) -> None:
+    nodes = Nodes(**options)
+    one, other = nodes.client(1), nodes.client(2)
+    now_ms = nodes.wall_ms()
+    other.registers.wall_ms = lambda: now_ms
+
+    def set_value(key: bytes, value: bytes) -> None:
+        other.run(other.registers.set(WriteItem(key, value), other.until()))
+
+    set_value(K, b"0")
+    add(one, 1)
+    for _ in range(ahead_us - 1):
+        set_value(b"another", b"")  # within one millisecond, each write takes the next counter
+    nodes.before = once(WriteRecords, lambda: set_value(K, b"50"))
+    assert add(one, 1) == 51
 
 
 @pytest.mark.parametrize("behind_ms", [0, 5000])
@@ -238,6 +301,31 @@ def test_only_the_first_operation_waits_for_nodes_that_do_not_answer(options: di
     nodes.now_s += TRIAL_EVERY_S
     assert value_of(client) == b"1"
     assert value_of(client) == b"1"
+
+
+@pytest.mark.parametrize("call", [value_of, lambda client: add(client, 1)], ids=["get", "update"])
+def test_a_busy_cache_spends_little_time_on_stopped_nodes(call: Callable[[Client], object]) -> None:
+    nodes = Nodes("ab", **CACHE)
+    client = nodes.client()
+    client.registers = RegisterProtocol(
+        nodes.map, client.health, wall_ms=nodes.wall_ms, random=lambda: 0.5, fail_fast=True
+    )
+    nodes.down.update("ab")
+    for name in "ab":
+        client.health.failed(name, connect_error="connection refused")
+
+    def took_s() -> float:
+        nodes.now_s += 0.001
+        began = nodes.now_s
+        with pytest.raises(Unavailable):
+            call(client)
+        return nodes.now_s - began
+
+    assert took_s() + took_s() > 1
+    assert 0 < sum(took_s() for _ in range(5000)) < 5 * 2 * EXTRA_TRIALS_SHARE
+    nodes.down.clear()
+    nodes.now_s += EXTRA_TRIALS_WINDOW_S
+    call(client)
 
 
 def test_clients_take_turns_in_the_order_in_which_they_came() -> None:

@@ -629,14 +629,14 @@ def test_nobody_is_asked_any_more_when_there_is_no_time_left_to_listen(monkeypat
     client = nodes.client()
     nodes.down.update("abc")
     listened: list[float] = []
-    exchange = client._exchange
+    exchange = client.exchange
 
     def noting(round: Round) -> Mapping[str, Any]:
         if round.requests:
             listened.append(round.within_s)
         return exchange(round)
 
-    monkeypatch.setattr(client, "_exchange", noting)
+    monkeypatch.setattr(client, "exchange", noting)
     with pytest.raises(Unavailable):
         client.run(client.registers.get(K, client.until(0.5)))
     assert len(listened) > 3

@@ -6,17 +6,18 @@ function returns False. It refuses one under an earlier epoch than its own.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from ...errors import Misuse, Unavailable
 from ..data.floor import merged
 from ..data.map import StoreMap
 from ..data.marker import BEHIND, EMPTY, RETURNED, SERVING, STALE, NodeMarker, unpack
-from ..data.requests import ChangeState, JoinStore, ProbeNode, ProbeReply
+from ..data.requests import ChangeState, JoinStore, ProbeNode, ProbeReply, ScanRecords, ScanReply
 from .access import StoreAccess, next_incarnation
 from .barrier import raise_floors
 from .diagnosis import diagnose, least_age_ms
 from .probing import probe
+from .repair import PAGE
 from .sending import send, send_each
 
 
@@ -34,10 +35,19 @@ async def serve(access: StoreAccess, map: StoreMap, name: str, incarnation: str,
 async def serve_all(access: StoreAccess, map: StoreMap, markers: Mapping[str, NodeMarker]) -> None:
     """Let all nodes of a new store serve."""
     age_ms = least_age_ms(map)
+    if age_ms and not await _may_have_records(access, markers):
+        age_ms = 0  # there is nothing to compare
     changes = {
         name: ChangeState(map.origin, marker.incarnation, SERVING, age_ms=age_ms) for name, marker in markers.items()
     }
     await access.execute(send_each(changes))
+
+
+async def _may_have_records(access: StoreAccess, names: Iterable[str]) -> bool:
+    """Return False only if one page of each node's keys shows that the node has no records."""
+    scans = dict.fromkeys(names, ScanRecords(0, PAGE, keys_only=True))
+    pages: dict[str, ScanReply] = await access.execute(send_each(scans))
+    return any(page.records or page.cursor for page in pages.values())
 
 
 async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .access import StoreAccess
 from .maintainer import TROUBLE, StoreMaintainer
-from .status import unready_nodes
+from .status import is_unfounded_cache, unready_nodes
 
 
 class Readiness:
@@ -37,6 +37,8 @@ class Readiness:
 
     def _uncompared(self) -> list[str]:
         map = self._access.map
+        if any(is_unfounded_cache(map, reply) for reply in self._maintainer.replies.values()):
+            return []  # there is no other node
         compared_at = self._maintainer.compared_at
         since = self._all_since
         needed = [name for name, server in map.servers.items() if server.weight or map.moving]

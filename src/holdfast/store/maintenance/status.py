@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from ..data.map import Server, StoreMap
 from ..data.marker import BEHIND, EMPTY, SERVING, SYNCED
+from ..data.requests import ProbeReply
 from ..protocol.cache_rules import is_only_copy
 from .diagnosis import AGED, MISSED, counts, to_fill
 from .eviction import eviction_trouble
@@ -157,6 +158,8 @@ def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
             found[name] = f"takes no writes: {reply.refuses}"
         elif _is_aged(survey, name):
             found[name] = AWAY_TOO_LONG
+        elif is_unfounded_cache(map, reply):
+            continue
         elif marker is None:
             found[name] = "was restarted, and has not joined the store again yet"
         elif marker.state == EMPTY and to_fill(map, name, diagnosis.markers) is None:
@@ -169,6 +172,14 @@ def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
         elif _state(survey, map, name) != SERVING:
             found[name] = "gets the writes that it missed"
     return found
+
+
+def is_unfounded_cache(map: StoreMap, reply: ProbeReply) -> bool:
+    """Return whether this is the single server of a cache, and has no marker yet. It serves all the same.
+
+    A program that ends within a new server's first seconds leaves it so (see `founding`).
+    """
+    return map.strict and map.is_cache and reply.marker is None
 
 
 def _state(survey: NodeSurvey, map: StoreMap, name: str) -> str:
@@ -206,7 +217,7 @@ def _node_status(survey: NodeSurvey, map: StoreMap, name: str, server: Server) -
         evicts=reply.evicts,
     )
     if marker is None:
-        return status
+        return status._replace(state=SERVING) if is_unfounded_cache(map, reply) else status
     age_s = diagnosis.ages[name] / 1000
     hinted = tuple(reply.hinted)
     return status._replace(state=_state(survey, map, name), epoch=marker.epoch, age_s=age_s, hinted=hinted)

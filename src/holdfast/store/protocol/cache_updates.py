@@ -4,6 +4,9 @@ The first of a key's nodes is its primary. A client that has read counter 7 send
 the primary then refuses any other write with that counter. The other clients read again and retry. Each accepted write
 is then copied to the other replicas.
 
+That is safe only if no other write can land between the record that was read and the new counter. So an update counts
+on from a fence only once that is *closed*: with the highest writer, a fence excludes every write of its own counter.
+
 If the primary fails, refuses writes or is silent for a second, the next replica stands in. For a few seconds after a
 node fails or returns, clients may disagree about the primary, and two concurrent updates may both be accepted.
 """
@@ -68,8 +71,7 @@ def update(
             yield from _write_to(run, primary, key, newest, refusals)
         elif (may_meet_tombstone or is_too_old) and not has_set_fence:
             # Concurrent updates must all choose the same counter, so they take it from a fence on the primary.
-            # With the highest writer, the fence excludes every write that has its own counter.
-            fence = run.context.next_stamp(present.highest)._replace(writer=MOST)
+            fence = _closed(run.context.next_stamp(present.highest))
             yield from _write_to(run, primary, key, present._replace(fence=fence), refusals)
             has_set_fence = True
             continue
@@ -81,8 +83,14 @@ def update(
             if record is None:
                 return None
             # With this fence, the primary refuses every other write that has the same counter.
-            record = record._replace(fence=WriteStamp(stamp.token, stamp.counter + 1, 0))
-            if (yield from _write_to(run, primary, key, record, refusals)):
+            record = record._replace(fence=WriteStamp(stamp.token, stamp.counter + 1, MOST))
+            is_unchanged = True
+            if _has_open_promise(present):
+                # A `cas` may still write at its fence, and this update would replace that value unread. Closing the
+                # fence makes the `cas` try again. If it has written already, the primary refuses the old record.
+                closing = present._replace(fence=_closed(highest))
+                is_unchanged = yield from _write_to(run, primary, key, closing, refusals)
+            if is_unchanged and (yield from _write_to(run, primary, key, record, refusals)):
                 copies = (_CacheReplicaWrite if run.is_cache else _ReplicaWrite)(key, record, primary, run.generation)
                 yield from run.settle(copies)
                 if not copies.settled:
@@ -97,6 +105,16 @@ def update(
             raise Unavailable(
                 f"store {run.context.map.name!r}: the update timed out and nothing was written, since {why}"
             )
+
+
+def _closed(fence: WriteStamp) -> WriteStamp:
+    return fence._replace(writer=MOST)
+
+
+def _has_open_promise(record: Record) -> bool:
+    """Return whether `caspaxos` has raised the record's fence, and has not written at that fence yet."""
+    # The writer 0 marks the fence of a doubtful record, or of an earlier release's update.
+    return record.fence > record.stamp and record.fence.writer not in (0, MOST)
 
 
 def _read_copies(
