@@ -48,6 +48,7 @@ class SharedAnswers(Generic[T]):
         self.questions: dict[Hashable, _Question[T]] = {}
 
     def is_shareable(self, answer: T) -> bool:
+        """Return whether an answer holds for the other callers too."""
         return True
 
     async def ask(self, key: Hashable, at_once: int, send: Callable[[float], Awaitable[T]], give_up_at: float) -> T:
