@@ -15,7 +15,7 @@ from simulator.days.router import OTHER_ORDER, RETRY_WITHHELD, Day, Request, com
 
 KNOWN_LOSSES = {
     RETRY_WITHHELD: {
-        13: 30, 399: 1, 464: 4, 479: 3, 485: 2, 504: 1, 508: 3, 683: 13, 864: 2, 923: 1, 958: 1,
+        13: 30, 399: 1, 464: 4, 479: 3, 485: 2, 504: 1, 508: 3, 683: 13, 864: 2, 958: 1,
     },
     OTHER_ORDER: {
         173: 1, 200: 8, 473: 2, 590: 1, 656: 4, 743: 7, 806: 1, 836: 1, 896: 8, 926: 2,
