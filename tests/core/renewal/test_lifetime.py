@@ -12,7 +12,9 @@ import pytest
 
 import holdfast
 from holdfast import testing
+from holdfast._runtime.threads import ThreadMailbox
 from holdfast.lab.servers import eventually
+from holdfast.model import NEVER_S, Signal
 
 
 @pytest.mark.parametrize("has_begun", [False, True])
@@ -30,6 +32,31 @@ def test_a_lease_is_renewed_after_all_tasks_were_cancelled(has_begun: bool) -> N
             assert (earlier.state, later.state) == ("HELD", "HELD")
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("call", ["acquire", "wake"])
+def test_ctrl_c_while_an_idle_renewer_is_woken_does_not_leave_it_asleep(
+    call: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with holdfast.connect("memory://") as hf:
+        renewer = hf.session.renewer
+        hf.lock("first", ttl_s=0.1, renew=False).acquire()
+        eventually(lambda: not renewer.claim_states and not renewer.unreleased and renewer._wake_at == NEVER_S)
+        post = ThreadMailbox.post
+
+        def interrupt_once(mailbox: ThreadMailbox, signal: Signal) -> None:
+            if mailbox is renewer._mailbox and threading.current_thread() is caller:
+                monkeypatch.undo()
+                raise KeyboardInterrupt
+            post(mailbox, signal)
+
+        caller = threading.current_thread()
+        monkeypatch.setattr(ThreadMailbox, "post", interrupt_once)
+        with pytest.raises(KeyboardInterrupt):
+            hf.lock("interrupted", ttl_s=0.3).acquire() if call == "acquire" else renewer.wake()
+        lost = threading.Event()
+        hf.lock("later", ttl_s=0.5, renew=False).acquire().on_lost(lost.set)
+        eventually(lost.is_set)
 
 
 def test_a_dropped_client_ends_its_threads_but_only_once_it_holds_nothing() -> None:
