@@ -36,7 +36,7 @@ def settle(held: HeldLeases, key: str, name: str) -> Holdable | None:
         raise LeaseLost(meant.loss)
     if not meant.is_entry and isinstance(lease, HeldLease):
         held.settled.append((key, meant.strand, weakref.ref(lease)))
-        held.remember(meant, lease)  # so that a release which never runs leaves the lease to the collector
+        held.drop_lease(meant, lease)  # so that a release which never runs leaves the lease to the collector
     return lease
 
 

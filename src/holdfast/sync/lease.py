@@ -62,7 +62,7 @@ class Lease(LeaseBase, Released):
         return drive(leases.wait_lost(self._session, self._claim_state, in_seconds(timeout_s)))
 
     def _begin(self, block: Block) -> None:
-        self._session.held_leases.enter(self, block)
+        self._session.held_leases.begin_lease_block(self, block)
 
 
 class StickyLease(StickyBase, Lease):  # pyright: ignore[reportIncompatibleVariableOverride]

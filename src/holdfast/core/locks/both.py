@@ -167,7 +167,7 @@ async def acquire(
                 if has_old and lease.is_held:
                     held.push(pair_key, PairedLease(session, old, lease), block, manager)
                     if block is not None:
-                        held.enter(lease, block)
+                        held.begin_lease_block(lease, block)
                     return lease
         except BaseException:
             held.forget(pair_key, lambda pair: isinstance(pair, PairedLease) and pair.old is old)

@@ -1,4 +1,4 @@
-"""How exclusive locks are shared with the first release of holdfast. Other readers can skip this file.
+"""How exclusive locks are shared with the *first release*: holdfast's oldest version. Others can skip this file.
 
 A lock is stored in one of two layouts. The *older* one is that of `scripts`, and the only one that the first release
 reads. The *newer* one is that of `lock_scripts`, and is faster.

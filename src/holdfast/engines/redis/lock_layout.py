@@ -28,7 +28,7 @@ Invariants 3 and 4 assume that the server keeps its data, and that its clock doe
 Writing the namespace's token key (see `token_layout`) for each claim would be slow. So from its second use on, a lock
 *reserves* the next ten seconds there. Until then, a claim with the USUAL_TTL takes the time as its token, and writes
 only to the hash. The lock's own token key has a copy of RESERVED_UNTIL, in case the hash expires and the clock is then
-set back. At its first use a lock reserves nothing, so that release may delete the hash.
+set back. At its first use a lock reserves nothing, so its first leave may delete the hash.
 
 `first_release` says when a lock is stored in the layout of `scripts` instead. `LockSignal` is beside its parser, in
 ``_transport/redis/protocol.py``.
