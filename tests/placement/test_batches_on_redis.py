@@ -25,7 +25,9 @@ def test_the_guides_batches_reach_the_values_of_single_calls(
 ) -> None:
     (code,) = [block for block in re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL) if "mget" in block]
     with ExitStack() as stack:
-        servers = {name: stack.enter_context(RedisServer(tmp_path)) for name in "abc"}
+        for name in "abc":
+            (tmp_path / name).mkdir()
+        servers = {name: stack.enter_context(RedisServer(tmp_path / name)) for name in "abc"}
         for name, server in servers.items():
             code = code.replace(f"redis://cache-{name}", server.url)
         assert "redis://cache-" not in code
