@@ -177,7 +177,8 @@ EXCUSES: dict[str, Excuse] = {
     "promises: a crowd is not taken for an outage": Excuse(CALM, during=True),
     "promises: a lease without progress ends": Excuse((A.RUNNING,), own_host=True),  # timed by the host's own clock
     "promises: a holder finds itself among the holders": Excuse(RENEWED, own_host=True),
-    "promises: held and waiting time are apart": Excuse((*CALM, A.PLACES_KEPT), during=True),
+    # A waiter whose claim has expired queues anew, and the engine times only its new claim.
+    "promises: held and waiting time are apart": Excuse((*CALM, A.PLACES_KEPT, A.ROOM), during=True),
     "promises: a key whose result could not be stored does not run again": Excuse(RECORDS, during=True),
     "promises: a member that clashes with a live one is refused": Excuse(RECORDS),
 }
