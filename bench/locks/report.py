@@ -81,7 +81,9 @@ def section(found: Found) -> str:
     """Return all tables of an engine."""
     parts = [f"## {engine(found.name).title}\n", f"{found.version}.\n"]
     for tasks, rows in found.new_names.items():
-        parts += [f"### A new name for each lock, {tasks} at a time\n", _rows(rows, list(next(iter(rows.values()))))]
+        if rows:  # an engine without a peer for asyncio is not measured in many tasks
+            figures = list(next(iter(rows.values())))
+            parts += [f"### A new name for each lock, {tasks} at a time\n", _rows(rows, figures)]
     parts += _pairs(found)
     for contest, rows in found.contests.items():
         if rows:

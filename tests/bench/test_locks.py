@@ -99,6 +99,12 @@ def test_an_aim_holds_or_falls_short_or_says_that_it_was_not_measured() -> None:
         assert {one.cells()[-1] for one in targets.of_locks(nothing)} <= {"**not measured**"}
 
 
+def test_a_report_has_no_table_for_many_tasks_if_they_were_not_measured() -> None:
+    locks = {peer.name: {"pairs/s": [250.0]} for peer in engine("zookeeper").by_name}
+    report = section(made_up("zookeeper")._replace(pairs={}, new_names={1: locks, new_names.TASKS: {}}))
+    assert report.count("A new name for each lock") == 1
+
+
 def test_the_table_of_new_names_has_the_hook_and_kazoo() -> None:
     def found(name: str) -> Found:
         locks = {peer.name: {"pairs/s": [250.0 if peer.ours else 500.0]} for peer in engine(name).by_name}
