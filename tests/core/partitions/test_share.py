@@ -208,6 +208,20 @@ def test_a_lost_partition_is_stopped_and_claimed_again(stage):
     assert (member.stopped[0], member.started[0]) == ([2], [0, 3])
 
 
+def test_a_change_is_reported_even_if_ctrl_c_strikes_before_its_signal(stage, monkeypatch):
+    member = joined(stage)
+    assert stage.outcome(member.wait_change(None)) == (True, 1)
+
+    def interrupt_once(*_):
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(type(member._changes), "post", interrupt_once)
+    with pytest.raises(KeyboardInterrupt):
+        member._report_change()
+    assert stage.outcome(member.wait_change(1)) == (True, 1)
+
+
 def test_a_paused_member_owns_nothing_even_before_it_is_told(stage):
     member = joined(stage)
     stage.time += TTL_S
