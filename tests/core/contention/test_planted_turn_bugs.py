@@ -44,6 +44,7 @@ BUGS = {
     "after_an_overload": (LocalQueue, "_has_turn_for", "if has_met_overload", "if False"),
     "a_burst_enters_a_few": (survey, "_is_needed", "has_newcomers and len", "len"),
     "callers_of_a_first_burst": (turns, "_asks_singly", " or must_listen_first(session)", ""),
+    "a_newcomer_does_not_overtake": (LocalQueue, "_has_turn_for", "if not caller.was_inside and", "if False and"),
     "the_survey_looks": (survey, "_needs_look", "depends_on_others and is_due", "is_due"),
     "one_slow_holder": (Overload, "note_turn", "began >= self._turn_grew_at and ", ""),
     "a_writer_that_waits_for": (LocalQueue, "_next", "oldest_timely is self._next_heavy or ", ""),
