@@ -81,6 +81,8 @@ async def queue_in_turn(
     answers = local_queue.answers
     deadline = caller.deadline
     caller.uses_turn = True
+    if caller.was_inside:
+        local_queue.give_turns(session.runtime.now())  # a newcomer may have waited for this caller to wake
     if caller.turn_at < local_queue.overload.until:
         claim_state.replace_claim(claim_state.claim._replace(id=session.new_id(CROWDED_FROM)))
     if local_queue.counts_as_queued(caller):
