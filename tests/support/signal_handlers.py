@@ -29,6 +29,7 @@ IN_ONE_GO = (
     "agenda.under_way = None",
     "if self.phase in steps and validity.deadline == NEVER_S and self.footprint.first_sent is not None:",
     "self.token = token",
+    "validity.counts_from = sent",
     "validity.deadline = deadline",
     "validity.admitted_at = now",
     "self.agenda.renew_at = sent + ttl_s * renew_share",
