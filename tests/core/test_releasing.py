@@ -34,7 +34,7 @@ class Records:
         acquisition = Context().run(push) if "elsewhere" in facts else push()
         if "for" in facts:
             acquisition.asker = self.strands[facts[-1]]
-        acquisition.is_passed_on = "passed" in facts
+        acquisition.has_lease_block = "passed" in facts
         if "settled" in facts:
             self.settle()
         if "lost" in facts:
@@ -93,7 +93,7 @@ def test_only_the_last_losses_are_remembered_and_releases_do_not_displace_them(s
     assert [found.is_lost for found in records.held.acquisitions(KEY)] == [True, True, False]
     assert caplog.text.count("has not released its earlier lease") == 1
     for found in records.held.acquisitions(KEY):
-        assert [records.held.give_back(found) for _ in range(2)] == [True, False]
+        assert [records.held.count_release(found) for _ in range(2)] == [True, False]
         assert [records.held.remove(found) for _ in range(2)] == [True, False]
     assert not records.held.by_key
 

@@ -117,7 +117,7 @@ BUGS = {
     ),
     "a block leaves its task open to cancellation": Bug(
         "lock-uses", "promises: the loss of a lease cancels no task", aio.Lock, "_exit",
-        "if entry.is_given_back and", "if False and",
+        "if entry.is_release_counted and", "if False and",
     ),
     "a sticky lock keeps the options of its first use": Bug(
         "lock-uses", "promises: a lease ends after max_hold_s", KeptLease, "suits", "spec is self.spec", "True"

@@ -96,7 +96,7 @@ class Both(Acquired[Lease, Acquisition]):
         return releasing.entered_by_hand(self._new._client._held_leases, key, self)
 
     async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
-        if entry.is_given_back:  # asyncio only
+        if entry.is_release_counted:  # asyncio only
             lease = cast("both.PairedLease[Lease]", entry.lease).lease
             if lease._stop_cancelling(error):
                 await lease._end_cancelled(self._exit(entry, error), error)

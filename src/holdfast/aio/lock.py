@@ -298,7 +298,7 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
         return releasing.entered_by_hand(self._client._held_leases, self._spec.key, self)
 
     async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
-        if entry.is_given_back and isinstance(entry.lease, Lease):  # asyncio only
+        if entry.is_release_counted and isinstance(entry.lease, Lease):  # asyncio only
             # The block has released its lease by hand, so `lease._exit` below would get another lease, or none.
             given_back = entry.lease
             if given_back._stop_cancelling(error):

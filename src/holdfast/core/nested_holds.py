@@ -26,14 +26,14 @@ def _near(held: HeldLeases, key: str) -> list[Acquisition]:
 
 def callers_lease(held: HeldLeases, key: str) -> Holdable | None:
     """Return the held lease of the running work, which a reentrant lock may share, or None."""
-    near = [found for found in _near(held, key) if found.is_held and not found.is_passed_on]
+    near = [found for found in _near(held, key) if found.is_held and not found.has_lease_block]
     for found in reversed(near):
         # Only the innermost holder's thread or task gets in. So of the tasks of a thread, one is inside at a time.
-        is_innermost = found.shares[-1:] == [found.share]
+        is_innermost = found.unreleased_ids[-1:] == [found.lease_id]
         if not is_innermost:
             continue
         for other in reversed(near):
-            is_twin = other.shares is found.shares and other.strand is found.strand
+            is_twin = other.unreleased_ids is found.unreleased_ids and other.strand is found.strand
             if is_twin and _is_callers(held, other):
                 return found.lease
     return None
@@ -68,7 +68,7 @@ def stuck(held: HeldLeases, key: str, *, for_ever: bool) -> list[Acquisition]:
     # Without another thread, nobody can have been given a lease, so nothing is released at all.
     if near and for_ever and held.stops_thread and other_stacks.is_only_thread():
         stuck = near
-    one_per_claim = {id(acquisition.shares): acquisition for acquisition in stuck}
+    one_per_claim = {id(acquisition.unreleased_ids): acquisition for acquisition in stuck}
     return [*one_per_claim.values()]
 
 

@@ -27,15 +27,15 @@ def settle(held: HeldLeases, key: str, name: str) -> Holdable | None:
         meant = _meant(held, key, name)
         if not isinstance(meant, Acquisition):
             return meant
-        if held.give_back(meant):  # or else another release has taken it meanwhile
+        if held.count_release(meant):  # or else another release has taken it meanwhile
             break
     lease = meant.lease
-    if not meant.is_entry:  # a block's entry stays, so that the block's end sees that it was given back
+    if not meant.is_entry:  # a block's entry stays, so that the block's end sees that it was released
         held.remove(meant)
     if lease is None and meant.loss:
         raise LeaseLost(meant.loss)
     if not meant.is_entry and isinstance(lease, HeldLease):
-        held.settled.append((key, meant.strand, weakref.ref(lease)))
+        held.recent_releases.append((key, meant.strand, weakref.ref(lease)))
         held.drop_lease(meant, lease)  # so that a release which never runs leaves the lease to the collector
     return lease
 
@@ -43,7 +43,7 @@ def settle(held: HeldLeases, key: str, name: str) -> Holdable | None:
 def _meant(held: HeldLeases, key: str, name: str) -> Acquisition | HeldLease:
     """Return the acquisition that is meant, or the lease of one whose release was settled and has never run."""
     caller = held.strand()
-    own = [acquisition for acquisition in held.acquisitions_by(key, caller) if not acquisition.is_given_back]
+    own = [acquisition for acquisition in held.acquisitions_by(key, caller) if not acquisition.is_release_counted]
     own_unreleased = [acquisition for acquisition in own if acquisition.awaits_release]
     if len(own_unreleased) == 1:  # nearly always
         return own_unreleased[0]
@@ -79,7 +79,7 @@ def _meant_by_non_holder(
     if released_by_lease and not left_behind:
         return released_by_lease[-1]  # a second release, after that of the lease, does nothing
 
-    settled = [lease for lock_key, acquirer, lease in [*held.settled] if lock_key == key and acquirer is caller]
+    settled = [lease for lock_key, acquirer, lease in [*held.recent_releases] if lock_key == key and acquirer is caller]
     last_settled = settled[-1]() if settled else None
     if last_settled is not None and last_settled.is_held:  # that call was interrupted, or was never awaited
         return last_settled
@@ -173,10 +173,10 @@ def _surest_exited(caller: Strand, entries: list[Acquisition], acquisitions: lis
         return late
     # `ExitStack.push` after `acquire()` makes such an exit too.
     acquired = [
-        found for found in acquisitions if found.strand is caller and found.is_anonymous and found.awaits_release
+        found for found in acquisitions if found.strand is caller and found.ends_by_hand and found.awaits_release
     ]
     # A lost one of those counts as much as a block that was entered by hand, since its exit may be the late one.
-    anonymous = [entry for entry in entries if entry.is_anonymous]
+    anonymous = [entry for entry in entries if entry.ends_by_hand]
     anonymous += [found for found in acquired if found.is_lost and found not in anonymous]
     if surest := known or anonymous or acquired:
         return surest
@@ -193,9 +193,9 @@ def _known_to_exit(acquisitions: list[Acquisition]) -> list[Acquisition]:
 
 def end_block(entry: Acquisition, name: str) -> Holdable:
     """Return the lease that the end of a block has to release. It is safe to repeat this."""
-    if entry.is_given_back:
+    if entry.is_release_counted:
         _take_over_later_acquisition(entry, name)
-    entry.held.remove(entry)
+    entry.records.remove(entry)
     lease = entry.lease
     if lease is None:  # it was made by `acquire()`, and has ended
         raise LeaseLost(entry.loss or f"the lease on {name} was released before")
@@ -204,7 +204,7 @@ def end_block(entry: Acquisition, name: str) -> Holdable:
 
 def _take_over_later_acquisition(entry: Acquisition, name: str) -> None:
     """Give a block that has released its lock by hand the lease that it has acquired since, for its end to release."""
-    held = entry.held
+    held = entry.records
     own = held.acquisitions_by(entry.key, entry.strand)
     later = own[own.index(entry) + 1 :] if entry in own else []
     again = next((found for found in reversed(later) if found.block is None and found.awaits_release), None)
@@ -212,9 +212,9 @@ def _take_over_later_acquisition(entry: Acquisition, name: str) -> None:
     if again is None:
         raise Misuse(f"this thread or task does not hold {name}: its `with` block has released it already")
     # No call comes between these lines. So an exit that is interrupted and repeated finds the lease in `entry`.
-    again.is_given_back = True
+    again.is_release_counted = True
     entry.lease = again.lease
-    entry.is_given_back = entry.lease is None
+    entry.is_release_counted = entry.lease is None
     held.remove(again)
     if entry.lease is None:
         raise LeaseLost(again.loss)
@@ -222,10 +222,10 @@ def _take_over_later_acquisition(entry: Acquisition, name: str) -> None:
 
 def _releasable_by_anybody(unreleased: list[Acquisition]) -> list[Acquisition]:
     """Return the acquisitions that a stranger's ``release()`` may mean: not those that a block is known to end."""
-    if anonymous := [acquisition for acquisition in unreleased if acquisition.is_anonymous]:
+    if anonymous := [acquisition for acquisition in unreleased if acquisition.ends_by_hand]:
         return anonymous
     # A program may have dropped its `ExitStack`, or its wrapper.
-    stacked = [found for found in unreleased if not found.is_in_statement and not found.is_passed_on]
+    stacked = [found for found in unreleased if not found.is_in_statement and not found.has_lease_block]
     return stacked if len(stacked) == 1 else []
 
 

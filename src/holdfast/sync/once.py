@@ -51,7 +51,7 @@ class _RunLock(Lock):
             return lock._exit(entry, error)
         lease = cast(Lease, releasing.end_block(entry, self._spec.turnstile.address))
         self._run.handle = lease
-        entry.held.lend(self._spec.key, lease, self._run)
+        entry.records.lend(self._spec.key, lease, self._run)
         return None
 
 
