@@ -24,6 +24,7 @@ from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.store.data.validation import MOST_KEY_BYTES, MOST_VALUE_BYTES
 from tests.support.least_privilege import as_user, make_redis_user
+from tests.support.own_threads import watch_own_threads
 from tests.support.store_live import open_store
 
 pytestmark = pytest.mark.live
@@ -654,23 +655,23 @@ def test_a_forked_child_and_its_parent_use_the_store_side_by_side(nodes: QuorumS
         assert store.get("child") == b"was here"
 
 
-def test_a_closed_store_says_so_and_leaves_no_thread(nodes: QuorumServers) -> None:
-    before = set(threading.enumerate())
+def test_a_closed_store_says_so_and_leaves_no_thread(nodes: QuorumServers, monkeypatch) -> None:
+    own_threads = watch_own_threads(monkeypatch)
     store = holdfast.ShardedStore([server.url for server in nodes.servers], name="close")
     store.set("k", b"v")
-    assert set(threading.enumerate()) - before
+    assert own_threads()
     store.close()
     store.close()
-    eventually(lambda: set(threading.enumerate()) <= before)
+    eventually(lambda: not own_threads())
     with pytest.raises(Misuse, match="closed"):
         store.get("k")
 
 
 @pytest.mark.parametrize("options", [{}, {"keep": False}, {"local": 10}])
-def test_a_store_that_is_thrown_away_ends_its_background(nodes: QuorumServers, options: dict[str, Any]) -> None:
-    before = set(threading.enumerate())
+def test_a_store_that_is_thrown_away_ends_its_background(nodes, options, monkeypatch) -> None:
+    own_threads = watch_own_threads(monkeypatch)
     store = holdfast.ShardedStore([server.url for server in nodes.servers], name="gone", **options)
     store.set("k", b"v")
-    assert bool(set(threading.enumerate()) - before) == options.get("keep", True)
+    assert bool(own_threads()) == options.get("keep", True)
     del store
-    eventually(lambda: set(threading.enumerate()) <= before)
+    eventually(lambda: not own_threads())

@@ -24,6 +24,7 @@ from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.quorum import QuorumServers, url_of
 from holdfast.store.transport.links import StoreLink
+from tests.support.own_threads import watch_own_threads
 
 PATIENCE_S = 30.0
 
@@ -71,13 +72,13 @@ def _short_times(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shrinking_pool, "REVIEW_S", 0.1)
 
 
-def test_all_connections_but_one_are_closed_without_a_further_call_and_no_thread_stays() -> None:
-    before = set(threading.enumerate())
+def test_all_connections_but_one_are_closed_without_a_further_call_and_no_thread_stays(monkeypatch) -> None:
+    own_threads = watch_own_threads(monkeypatch)
     server = Server(room=8)
     server.pool.lend(id, PATIENCE_S)
-    assert set(threading.enumerate()) <= before
+    assert not own_threads()
     server.use_all()
-    eventually(lambda: set(threading.enumerate()) <= before)
+    eventually(lambda: not own_threads())
     assert (len(server.accepted), server.open_count()) == (8, 1)
 
 

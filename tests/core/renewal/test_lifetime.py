@@ -15,6 +15,7 @@ from holdfast import testing
 from holdfast._runtime.threads import ThreadMailbox
 from holdfast.lab.servers import eventually
 from holdfast.model import NEVER_S, Signal
+from tests.support.own_threads import watch_own_threads
 
 
 @pytest.mark.parametrize("has_begun", [False, True])
@@ -59,12 +60,12 @@ def test_ctrl_c_while_an_idle_renewer_is_woken_does_not_leave_it_asleep(
         eventually(lost.is_set)
 
 
-def test_a_dropped_client_ends_its_threads_but_only_once_it_holds_nothing() -> None:
-    before, other = set(threading.enumerate()), holdfast.connect("memory://dropped")
+def test_a_dropped_client_ends_its_threads_but_only_once_it_holds_nothing(monkeypatch) -> None:
+    own_threads, other = watch_own_threads(monkeypatch), holdfast.connect("memory://dropped")
     hf = holdfast.connect("memory://dropped")
     lease, known = weakref.ref(hf.lock("x").acquire()), weakref.ref(hf.session)
     hf.session.runtime.link.listen(*hf.session._receivers, 1.0)
-    (renewer,) = set(threading.enumerate()) - before
+    (renewer,) = own_threads()
     del hf
     gc.collect()
     assert other.lock("x").try_acquire() is None
