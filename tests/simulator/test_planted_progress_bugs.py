@@ -56,7 +56,8 @@ def wrong(seed: int) -> set[str]:
 def test_what_keeps_maintenance_from_ending_is_found(
     plant: Callable[[pytest.MonkeyPatch], None], chore: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    seeds = range(len(CHORES) + CHORES.index(chore), 5 * len(CHORES), len(CHORES))
+    # The race for a busy key shows in only a third of the seeds.
+    seeds = range(len(CHORES) + CHORES.index(chore), 21 * len(CHORES), len(CHORES))
     with monkeypatch.context() as patch:
         plant(patch)
         seed = next((seed for seed in seeds if "maintenance" in wrong(seed)), None)

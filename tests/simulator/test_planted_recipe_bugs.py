@@ -262,10 +262,6 @@ BUGS = {
     "a wish is lost with the membership": Bug(
         "balancing", "balanced: weight", preferences.PreferenceWriter, "_write", "assigner.keep_preference(", "("
     ),
-    "an assignment without live members confirms a wish": Bug(
-        "balancing", "balanced: still declined", preferences.PreferenceWriter, "_write", "elif is_stored:",
-        "elif (stored := assignment.stored_preference(member_id)) and change(stored) == stored:", range(8555, 20_000),
-    ),
     "uneven loads move nothing": Bug(
         "balancing", "balanced: overloaded", loads.LoadReporter, "_store", "if assigner.known.is_uneven()", "if False"
     ),

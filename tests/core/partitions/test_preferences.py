@@ -115,6 +115,18 @@ def test_a_preference_outlives_the_membership_even_if_that_had_expired_unnoticed
     assert view.look_at <= stage.time
 
 
+def test_a_decline_ends_although_the_group_has_no_live_member(stage, writer, view, membership):
+    stage.run(writer.change_weight(3))
+    for member_id in ("a1", "b1"):
+        stage.remove(member_id, MEMBERS)
+    stage.run(writer.decline(0, 1, ""))
+    stage.until(1)
+    stage.run(writer.accept_due())  # the outdated assignment lacks the decline, so it only seems to have this change
+    rejoin(stage, view, membership)
+    stage.run(writer.restore())
+    assert stored(stage).preferences == (Preference("a2", 3),)
+
+
 def test_a_write_is_repeated_for_a_member_that_has_rejoined_meanwhile(stage, writer, view, membership):
     stage.answers["put"] = [then(lambda: rejoin(stage, view, membership))]
     stage.run(writer.change_weight(3))
