@@ -262,6 +262,10 @@ BUGS = {
     "a wish is lost with the membership": Bug(
         "balancing", "balanced: weight", preferences.PreferenceWriter, "_write", "assigner.keep_preference(", "("
     ),
+    "a decline never ends": Bug(
+        "balancing", "balanced: still declined", preferences.PreferenceWriter, "accept_due",
+        "preference.accepting(due)", "preference",
+    ),
     "uneven loads move nothing": Bug(
         "balancing", "balanced: overloaded", loads.LoadReporter, "_store", "if assigner.known.is_uneven()", "if False"
     ),
