@@ -4,7 +4,10 @@ import threading
 
 
 def watch_own_threads(monkeypatch):
-    """Return a function that lists the live threads which this thread has started from now on, or those in turn."""
+    """Return a function that lists the test's own live threads.
+
+    A thread is the test's own if the caller starts it from now on, or if another own thread does.
+    """
     caller, started = threading.current_thread(), []
     start = threading.Thread.start
 
