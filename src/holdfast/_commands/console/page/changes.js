@@ -31,7 +31,6 @@ export function confirm(title, text, verb, act) {
     form.onsubmit = async (event) => {
       event.preventDefault();
       element("proceed").disabled = true;
-      token.set(element("token").value);
       try {
         await act();
         dialog.onclose = null;
@@ -47,10 +46,13 @@ export function confirm(title, text, verb, act) {
 }
 element("cancel").addEventListener("click", () => dialog.close());
 
-// Send an action to the console's server, and return the reply. If the server refuses, throw an error with its reason.
+// Send a request with the token in the dialog, and return the reply. If the server refuses, throw an error with its reason.
 async function request(path, body) {
-  const response = await post(path, body);
-  const reply = await response.json();
+  const typed = element("token").value;
+  const response = await post(path, body, typed);
+  // A mistyped token must not replace the one with which the page gets its updates.
+  if (response.status !== 401) token.set(typed);
+  const reply = response.status === 204 ? null : await response.json();
   if (!response.ok) throw new Error(reply.error);
   return reply;
 }
@@ -100,10 +102,7 @@ export async function drain(store, node) {
 
 // Ask for the access token until the server accepts it. This is for consoles that need the token even for viewing.
 export async function ask_for_token() {
-  const check = async () => {
-    const response = await post("view", { page: "", addresses: [] });
-    if (!response.ok) throw new Error((await response.json()).error);
-  };
+  const check = () => request("view", { page: "", addresses: [] });
   const text = "The console has it in the environment variable HOLDFAST_CONSOLE_TOKEN.";
   while (!(await confirm("This console needs a token", text, "Continue", check)));
 }

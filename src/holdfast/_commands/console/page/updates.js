@@ -11,9 +11,9 @@ export const token = {
   set: (value) => sessionStorage.setItem("token", value),
 };
 
-// Send a POST request with a JSON body and the access token.
-export const post = (path, body) =>
-  fetch(path, { method: "POST", body: JSON.stringify(body), headers: { Authorization: `Bearer ${token.get()}` } });
+// Send a POST request with a JSON body and an access token.
+export const post = (path, body, bearer = token.get()) =>
+  fetch(path, { method: "POST", body: JSON.stringify(body), headers: { Authorization: `Bearer ${bearer}` } });
 
 // Call handlers[kind](data) for each event, and reconnect whenever the connection ends. `on_status` is called with ""
 // for each event, and with an error text when the connection is lost. `ask_for_token` is called if the server demands
