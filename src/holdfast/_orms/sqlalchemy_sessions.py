@@ -56,6 +56,12 @@ class _SessionEnds:
         self.last_commit = SessionCommit(self._run)
         self.last_commit.follow(session, self._binds_in_use(session))
 
+    def outer_transactions(self, session: Any) -> set[Any]:
+        """Return the open transactions of the connections to which the session is bound."""
+        connection_class = sys.modules["sqlalchemy.engine"].Connection
+        connections = [bind for bind in self._binds_in_use(session) if isinstance(bind, connection_class)]
+        return {connection.get_transaction() for connection in connections if connection.in_transaction()}
+
     def _binds_in_use(self, session: Any) -> set[Any]:
         """Return the connections that the transaction has used, or all the session's binds if that is not known."""
         if self._connections and not self._began_before_first_call:
@@ -126,6 +132,7 @@ class _SqlAlchemy:
         self.waiters = [ends.waiters]
         self._commits = ends.commits
         self._rollbacks = ends.rollbacks
+        self._outer_at_start = None if session.in_transaction() else ends.outer_transactions(session)
 
     def add(self, waiter: Waiter) -> Literal["open", "committed", "rolled back"]:
         level = self._session.get_nested_transaction() or self._session.get_transaction()
@@ -134,6 +141,9 @@ class _SqlAlchemy:
         if level is None:
             if self._ends.rollbacks > self._rollbacks:
                 return "rolled back"
+            # A transaction that began during the call may have only read, so its rollback must not remove the record.
+            if self._ends.outer_transactions(self._session) != self._outer_at_start:
+                return "committed"
             self._ends.follow_outer_transactions(self._session)  # the work may have used the connection itself
             return self._add_to_last_commit(waiter)
         levels = self._ends.inside[waiter] = list[Any]()
