@@ -209,7 +209,7 @@ def test_a_thread_learns_that_close_has_taken_its_lock(url):
 @pytest.mark.corrected(
     "a lease seemed released by its holder, though close() had freed the lock under a running thread"
 )
-@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 def test_a_thread_releases_without_an_error_after_close_has_taken_its_lock(url):
     hf = holdfast.connect(url)
     with ThreadPoolExecutor(1) as pool:

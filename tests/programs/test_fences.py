@@ -59,7 +59,7 @@ def test_a_row_refuses_the_earlier_holder(hf):
             fence.row(database.cursor(), "stock", {"id": None}, later, mark="?")
 
 
-@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 @pytest.mark.corrected("the statement matched no row, so the newest token looked stale")
 def test_a_statement_is_built_for_a_key_with_none():
     fence.sql("stock", {"id": None}, 7)
@@ -117,7 +117,7 @@ def test_a_sessionmaker_executes_a_fenced_statement_in_the_transaction_of_its_co
 
 
 @pytest.mark.since("preview3")
-@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 @pytest.mark.corrected("the statement was reported as done, and never committed")
 def test_a_sessionmaker_executes_a_fenced_statement_that_nobody_commits(tmp_path):
     from holdfast.integrations.sqlalchemy import execute_fenced

@@ -45,7 +45,7 @@ def test_a_failed_run_is_repeated_unless_it_is_at_most_once(hf):
 
 
 @pytest.mark.corrected("work that had succeeded raised Misuse, which rolled its transaction back, so that it ran again")
-@pytest.mark.fails_on("0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 def test_a_result_that_cannot_be_stored_raises(hf):
     with pytest.raises(holdfast.Misuse):
         hf.once("export").call(object)

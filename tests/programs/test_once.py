@@ -46,7 +46,7 @@ def test_a_task_for_all_languages_is_queued_once(hf, bind):
 
 
 @pytest.mark.corrected("a payment without an idempotency key got the result of another payment")
-@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 def test_payments_without_a_key_count_as_one(hf):
     @hf.once("pay:{key}")
     def pay(key, amount):
@@ -56,7 +56,7 @@ def test_payments_without_a_key_count_as_one(hf):
 
 
 @pytest.mark.corrected("of all users without a team, only the first got a digest")
-@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 def test_users_without_a_team_count_as_one(hf, on_the_hour):
     @hf.once_per("digest:{team}", HOUR_S, tz="UTC")
     def send_digest(user, team):
@@ -105,7 +105,7 @@ def test_a_loop_that_polls_neither_waits_nor_runs_early(hf, on_the_hour):
 
 
 @pytest.mark.corrected("a loop that polls ran the job of the next period before that had begun")
-@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 def test_a_loop_that_polls_runs_twice_in_one_hour(hf, on_the_hour):
     job = hf.once_per("backup", HOUR_S, tz="UTC", slack_s=600, timeout_s=0)(lambda: "done")
     results = [job()]
@@ -152,7 +152,7 @@ def test_a_webhook_in_a_transaction_is_booked_once(script):
 
 
 @pytest.mark.corrected("a key whose rows were rolled back counted as done")
-@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 def test_a_webhook_whose_transaction_fails_is_never_booked(script):
     assert script(IN_DJANGO.replace("ROLLS_BACK", "True")) == "0\n"
 

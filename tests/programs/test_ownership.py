@@ -88,7 +88,7 @@ def test_a_release_that_may_be_the_callers_second_is_refused_and_a_new_thread_ca
     assert is_free(hf)
 
 
-@pytest.mark.fails_on("preview1", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("preview1", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 @pytest.mark.corrected("a second release freed the lease that an ended thread had handed on")
 def test_a_thread_that_has_had_the_lock_frees_what_an_ended_thread_has_left(hf):
     lock = hf.lock("x")

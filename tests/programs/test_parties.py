@@ -21,7 +21,7 @@ def test_a_worker_id_in_a_test_on_asyncio_needs_no_real_time(ahf):
 
 @pytest.mark.since("preview3")
 @pytest.mark.corrected("two holders of a number made the same id of the number and the time")
-@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 def test_a_worker_id_changes_hands_within_a_millisecond(hf):
     def first_id():
         with hf.worker_id("snowflake") as worker:
@@ -52,7 +52,7 @@ def test_a_latch_is_dropped_after_its_wait_and_used_again(hf):
 
 @pytest.mark.since("preview3")
 @pytest.mark.corrected("a waiter hung although its latch had opened, because another waiter had dropped it")
-@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 def test_the_first_waiter_that_drops_a_latch_strands_the_others(ahf):
     async def scenario():
         latch = ahf.latch("import", 1)

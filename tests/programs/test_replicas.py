@@ -37,7 +37,7 @@ def is_listening(port):
 
 @pytest.mark.slow
 @pytest.mark.since("preview3")
-@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 @pytest.mark.corrected("the former primary renewed a lock that the promoted replica had given to a second holder")
 def test_with_wait_replicas_a_lease_is_renewed_while_the_replica_is_away(tmp_path):
     with (

@@ -41,7 +41,7 @@ def test_a_handler_that_finds_no_previous_one_ends_the_process(script, redis_url
 
 @pytest.mark.since("0.1.0")
 @pytest.mark.corrected("signal.signal() returned a function of holdfast where it returns SIG_DFL without holdfast")
-@pytest.mark.fails_on("0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.fails_on("0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
 def test_a_handler_calls_the_previous_one_without_looking(script, redis_url):
     source = """
         import signal, holdfast
