@@ -12,11 +12,12 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextvars import copy_context
+from contextvars import Context, ContextVar, copy_context
 from datetime import UTC
 from typing import Any, TypeVar
 
 import pymongo
+from pymongo.client_session import ClientSession
 from pymongo.errors import (
     ConfigurationError,
     DuplicateKeyError,
@@ -34,7 +35,7 @@ from ...._transport.gate import Gate
 from ...._transport.names import unresolved
 from ...._transport.urls import BackendUrl
 from ...._util.clock import monotonic, timeout_until
-from ...._util.contexts import BackgroundThread
+from ...._util.contexts import BackgroundThread, in_empty_context
 from ...._util.messages import get_logger
 from ...._util.secret_url import SecretUrl
 from ...._util.wrappers import unwrapped
@@ -202,7 +203,7 @@ class MongoStore(ServerStore):
         self._is_closed = False
         began = monotonic()
         until = began + timeout_s
-        context = copy_context()
+        context = _context_for_requests()
         try:
             return in_own_thread(lambda: context.run(self._attempt, work, began, until, writes), timeout_s + GRACE_S)
         except Overdue:
@@ -320,7 +321,7 @@ class MongoStore(ServerStore):
 
     def close(self) -> None:
         """Close the connections, unless they belong to the user's own client object."""
-        context = copy_context()
+        context = _context_for_requests()
         with contextlib.suppress(Overdue):
             in_own_thread(lambda: context.run(self._close), CLOSE_S)
 
@@ -336,6 +337,23 @@ class MongoStore(ServerStore):
         # The user's own client stays in use in the child, which PyMongo allows with a warning.
         if self._url and self._client is not None:
             self._inherited.append(self._take_client())
+
+
+def _timeout_variables() -> set[ContextVar[Any]]:
+    """Return the variables that `pymongo.timeout` sets in an empty context. Their names are private."""
+    with pymongo.timeout(1):
+        return set(copy_context())
+
+
+def _context_for_requests() -> Context:
+    """Return the caller's context, which tracers need, without its `pymongo.timeout` and its bound session."""
+    of_timeout = in_empty_context(_timeout_variables)
+    context = Context()
+    for variable, value in copy_context().items():
+        is_session = issubclass(type(value), ClientSession)  # `isinstance` would evaluate a lazy proxy
+        if variable not in of_timeout and not is_session:
+            context.run(variable.set, value)
+    return context
 
 
 def _greet(documents: Any) -> Any:

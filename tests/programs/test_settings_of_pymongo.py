@@ -1,0 +1,59 @@
+"""The application has a timeout or a session of PyMongo in its context, and uses holdfast meanwhile."""
+
+import contextvars
+import time
+
+import pytest
+
+import holdfast
+
+pymongo = pytest.importorskip("pymongo")
+
+pytestmark = [pytest.mark.live, pytest.mark.since("0.5.0")]
+
+
+@pytest.mark.fails_on("0.5.0", "0.6.0")
+def test_work_that_outlasts_the_applications_timeout_is_recorded(mongodb_url):
+    charges = []
+    with holdfast.connect(mongodb_url) as hf:
+        with pymongo.timeout(0.01):
+            time.sleep(0.02)
+            hf.once("charge").call(lambda: charges.append(1))
+        hf.once("charge").call(lambda: charges.append(2))
+    assert charges == [1]
+
+
+@pytest.mark.skipif(not hasattr(pymongo.client_session.ClientSession, "bind"), reason="this PyMongo binds no sessions")
+@pytest.mark.fails_on("0.5.0", "0.6.0")
+def test_a_lock_is_taken_while_a_session_of_the_application_is_bound(mongodb_url):
+    with (
+        pymongo.MongoClient(mongodb_url.partition("?")[0], directConnection=True) as mongo,
+        holdfast.connect(mongodb_url) as hf,
+        mongo.start_session().bind(),
+        hf.lock("order") as lease,
+    ):
+        assert lease.token
+
+
+@pytest.mark.parametrize("name", ["trace", "SESSION", "TIMEOUT"])
+def test_a_listener_sees_the_applications_own_variables(mongodb_url, name):
+    from holdfast.engines.document.stores.mongodb import MongoStore
+
+    class Tracer(pymongo.monitoring.CommandListener):
+        def started(self, event):
+            seen.add((event.command_name, variable.get(None)))
+
+        def succeeded(self, event):
+            pass
+
+        failed = succeeded
+
+    variable = contextvars.ContextVar(name)
+    seen = set()
+    with (
+        pymongo.MongoClient(mongodb_url.partition("?")[0], directConnection=True, event_listeners=[Tracer()]) as mongo,
+        holdfast.connect(MongoStore(mongo)) as hf,
+    ):
+        variable.set("request 7")
+        hf.lock("traced").acquire().release()
+    assert ("update", "request 7") in seen
