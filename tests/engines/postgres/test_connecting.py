@@ -153,7 +153,8 @@ def test_a_poolers_sessions_are_left_as_they_were(pooler: PgBouncer) -> None:
     works(pooler.url)
     with psycopg.connect(pooler.bare_url, autocommit=True, prepare_threshold=None) as anybody:
         assert anybody.execute("SELECT count(*) FROM pg_prepared_statements").fetchone() == (0,)
-        for name, value in (("search_path", '"$user", public'), ("synchronous_commit", "on")):
+        defaults = {"search_path": '"$user", public', "synchronous_commit": "on", "client_min_messages": "notice"}
+        for name, value in defaults.items():
             assert anybody.execute(f"SELECT current_setting('{name}')".encode()).fetchone() == (value,)
 
 

@@ -82,9 +82,30 @@ def test_an_absent_standby_grants_nothing_and_leaves_no_session_waiting(
             eventually(lambda: not server.sql(f"SELECT 1 {WAITING}"))
 
 
+@pytest.fixture
+def pooler(server: LivePostgres, tmp_path: Path) -> Iterator[PgBouncer]:
+    with PgBouncer(tmp_path, server) as pooler:
+        yield pooler
+
+
+def hide_warnings(pooler: PgBouncer) -> None:
+    """Leave a setting in all three sessions of the pooler, as another program may at any time."""
+    with contextlib.ExitStack() as stack:
+        for _ in range(3):
+            stack.enter_context(psycopg.connect(pooler.bare_url)).execute("SET client_min_messages = error")
+
+
+@pytest.mark.parametrize("way", ["direct", "pooled"])
 @pytest.mark.parametrize("op", ["enter", "renew", "open", "put", "drop"])
-def test_neither_a_cancelled_wait_for_the_standby_nor_its_retry_is_acknowledged(server: LivePostgres, op: str) -> None:
-    engine, turnstile, claim = engine_for(server.url), Turnstile("lock", "x", 1), Claim("c", 1, 300.0)
+def test_neither_a_cancelled_wait_for_the_standby_nor_its_retry_is_acknowledged(
+    server: LivePostgres, op: str, way: str, request: pytest.FixtureRequest
+) -> None:
+    pooler = request.getfixturevalue("pooler") if way == "pooled" else None
+    engine, turnstile, claim = (
+        engine_for(pooler.bare_url if pooler else server.url),
+        Turnstile("lock", "x", 1),
+        Claim("c", 1, 300.0),
+    )
     fence = Fence("lock:x", 1, "c", 1)
     requests: dict[str, Any] = {
         "enter": engine.enter(turnstile, claim, False),
@@ -96,6 +117,8 @@ def test_neither_a_cancelled_wait_for_the_standby_nor_its_retry_is_acknowledged(
     with contextlib.closing(engine.blocking_link()) as link, ThreadPoolExecutor(1) as thread:
         for earlier in list(requests)[: list(requests).index(op)]:
             link.call(requests[earlier], 60.0)
+        if pooler:
+            hide_warnings(pooler)
         with absent_standby(server):
             for _ in ("first try", "retry"):
                 call = thread.submit(link.call, requests[op], 60.0)

@@ -332,7 +332,8 @@ class PostgresConnection:
         statement, values = call
         numbered = NUMBERED.get(statement.name)
         self._is_last_pipelined = bool(self.pipeline.sent)
-        number = b"%d" % next(self._numbers) if numbered or self._is_last_pipelined else None
+        # Behind a pooler, each call needs the echo, which turns on the warning for `_note_unreplicated`.
+        number = b"%d" % next(self._numbers) if numbered or self._is_last_pipelined or self.pooled else None
         self._open_steps += 1
         try:
             if begins:

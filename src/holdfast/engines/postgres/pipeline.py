@@ -22,7 +22,10 @@ _COLUMN = b"holdfast_call"
 
 
 def _echo_of(parameter: int) -> str:
-    return f"${parameter}::pg_catalog.text AS {_COLUMN.decode()}"
+    """Return the echo's column. It also turns on warnings, which alone tell that a commit has missed its standby."""
+    # This is local to the transaction, since behind a pooler other programs share the session, and may change it.
+    shows_warnings = "pg_catalog.set_config('client_min_messages', 'warning', true) IS NOT NULL"
+    return f"CASE WHEN {shows_warnings} THEN ${parameter}::pg_catalog.text END AS {_COLUMN.decode()}"
 
 
 def _numbered(statement: Statement) -> Statement:
