@@ -10,6 +10,8 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict
 
+STOCK_JUTE_MAXBUFFER = 1_048_575
+
 MAX_BYTES = 2_080_000
 """How much a session may keep. A stock server reads 2,097,102 bytes of paths: nearly twice its jute.maxbuffer."""
 
@@ -29,7 +31,8 @@ class Ephemerals:
     depends on them, so they can be deleted to make room.
     """
 
-    def __init__(self, lock: threading.RLock) -> None:
+    def __init__(self, lock: threading.RLock, jute_maxbuffer: int) -> None:
+        self.max_bytes = MAX_BYTES + 2 * (jute_maxbuffer - STOCK_JUTE_MAXBUFFER)
         self._lock = lock
         self._bytes = 0
         self._claims: dict[ClaimKey, int] = {}
@@ -53,7 +56,7 @@ class Ephemerals:
         with self._lock:
             if key in self._claims or key in self._spare:
                 return True
-            if self._bytes + size > MAX_BYTES:
+            if self._bytes + size > self.max_bytes:
                 return False
             self.count(key, size)
             return True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import platform
+import re
 from dataclasses import dataclass, field, replace
 from importlib import import_module
 from importlib.util import find_spec
@@ -15,10 +16,11 @@ from ...core.locks.options import DEFAULT_TTL_S
 from ...errors import Misuse, Unsupported
 from ..common.cluster_url import ClusterUrl, address_of
 from .connection import sasl_and_timeout_s
+from .ephemerals import STOCK_JUTE_MAXBUFFER
 
 security: Any = import_module("kazoo.security")
 
-OPTIONS = ("ttl_s", "session_timeout_s", "acl", *TLS_OPTIONS)
+OPTIONS = ("ttl_s", "session_timeout_s", "acl", "jute_maxbuffer", *TLS_OPTIONS)
 KAZOO_NAMES = {"ca": "ca", "cert": "certfile", "key": "keyfile", "key_password": "keyfile_password"}
 
 PORT = 2181
@@ -37,6 +39,7 @@ class ZooKeeperTarget:
     session_timeout_s: float
     acl: list[Any]
     options: dict[str, Any] = field(repr=False)
+    jute_maxbuffer: int = STOCK_JUTE_MAXBUFFER
 
     @property
     def ttl_s(self) -> float:
@@ -108,7 +111,8 @@ def target_at(url: str) -> ZooKeeperTarget:
     if (acl := given.options.get("acl", "creator" if given.user else "open")) not in acls:
         raise Misuse(f"acl must be open or creator, not {acl!r}")
     hosts = ",".join(map(address_of, given.hosts))
-    return ZooKeeperTarget(hosts, _chroot(given.path), _session_timeout_s(given.options), acls[acl], options)
+    target = ZooKeeperTarget(hosts, _chroot(given.path), _session_timeout_s(given.options), acls[acl], options)
+    return replace(target, jute_maxbuffer=_jute_maxbuffer(given.options))
 
 
 def target_of(client: Any) -> ZooKeeperTarget:
@@ -134,6 +138,13 @@ def _chroot(path: str) -> str:
     if any(part in (".", "..") or "\0" in part for part in parts):
         raise Misuse(f"the chroot /{path} is not a valid path in ZooKeeper: . and .. are not allowed")
     return "".join(f"/{part}" for part in parts)
+
+
+def _jute_maxbuffer(options: dict[str, str]) -> int:
+    text = options.get("jute_maxbuffer", str(STOCK_JUTE_MAXBUFFER))
+    if not re.fullmatch("[0-9]{1,10}", text) or not 2**16 <= int(text) < 2**31:
+        raise Misuse(f"jute_maxbuffer must be the servers' jute.maxbuffer in bytes, 65536 to 2147483647, not {text!r}")
+    return int(text)
 
 
 def _session_timeout_s(options: dict[str, str]) -> float:
