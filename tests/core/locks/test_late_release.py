@@ -22,14 +22,12 @@ def test_an_overtaken_release_leaves_the_next_holder_able_to_release(
         class Overtaken:
             """Lets another thread release and acquire the lock after `release` has read its claim."""
 
-            is_refused = False
-
-            @property
-            def claim_state(self) -> None:
+            def get(self) -> object:
                 monkeypatch.undo()
                 assert next_holder.submit(shared.release).result()
                 assert next_holder.submit(shared.acquire).result()
+                return shared._callers.get()
 
-        monkeypatch.setattr(shared, "_caller", Overtaken())
+        monkeypatch.setattr(shared, "_callers", Overtaken())
         assert not shared.release()
         assert next_holder.submit(shared.release).result()

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import threading
+from contextlib import ExitStack
 from importlib import import_module
 from typing import Any
 
+from ..._insides.strands import PerThread
 from ...core.work import work
 
 _apps: Any = import_module("django.apps")
 _signals: Any = import_module("django.core.signals")
 
-_request = threading.local()
+_request = PerThread(ExitStack)
 
 
 class HoldfastConfig(_apps.AppConfig):  # type: ignore[misc]
@@ -31,10 +32,8 @@ def _begin_work(environ: object = None, **_: object) -> None:
     """Mark a WSGI request as one work. Under ASGI, each request has a context of its own anyway."""
     if environ is not None:
         _end_work()
-        _request.work = work()
-        _request.work.__enter__()
+        _request.get().enter_context(work())
 
 
 def _end_work(**_: object) -> None:
-    if (ending := vars(_request).pop("work", None)) is not None:
-        ending.__exit__()
+    _request.get().close()
