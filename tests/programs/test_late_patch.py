@@ -179,3 +179,30 @@ def test_a_refusal_of_a_distributed_lock_counts_for_its_own_greenlet(run):
         assert in_greenlet(lambda: [shared.acquire(), shared.release()]) == [False, False]
         assert shared.release()
     """)
+
+
+@pytest.mark.since("0.4.0")
+@pytest.mark.fails_on(*(release for release in since("0.4.0") if release in UNTIL_0_6))
+def test_a_refused_greenlet_frees_no_shared_redis_lock(run):
+    run("""
+        from holdfast.compat import RedisLock
+
+        shared = RedisLock(server, "prize", timeout=600, blocking=False)
+        assert shared.acquire()
+        patch()
+        shared.release()
+
+        def refused():
+            assert not shared.acquire()
+            assert not shared.owned()
+            with pytest.raises(redis.exceptions.LockError):
+                shared.release()
+
+        def holder():
+            with shared:
+                in_greenlet(refused)
+                assert shared.owned()
+
+        in_greenlet(holder)
+        holder()
+    """)
