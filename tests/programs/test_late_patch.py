@@ -35,13 +35,17 @@ def in_greenlet(function):
 """
 
 
+def faulty_from(first):
+    return [release for release in since(first) if release in UNTIL_0_6]
+
+
 @pytest.fixture(params=["gevent", "eventlet"])
 def run(request, script, redis_url):
     """Run a program that has the names of `PRELUDE`."""
     return lambda source: script(PRELUDE + textwrap.dedent(source), request.param, HOLDFAST_URL=redis_url)
 
 
-@pytest.mark.fails_on(*UNTIL_0_6)
+@pytest.mark.fails_on(*faulty_from("0.1.0"))
 def test_a_refused_greenlet_frees_nothing(run):
     run("""
         lock = hf.lock("invoice")
@@ -76,6 +80,7 @@ def test_a_reentrant_lock_is_entered_again_and_released_across_the_patch(run):
     """)
 
 
+@pytest.mark.since("preview2")
 def test_a_greenlet_releases_what_an_ended_one_has_acquired(run):
     run("""
         lock = hf.lock("invoice")
@@ -86,7 +91,7 @@ def test_a_greenlet_releases_what_an_ended_one_has_acquired(run):
     """)
 
 
-@pytest.mark.fails_on(*UNTIL_0_6)
+@pytest.mark.fails_on(*faulty_from("preview2"))
 def test_an_exit_stack_frees_no_permit_of_another_greenlet(run):
     run("""
         permits = hf.semaphore("printers", permits=2)
@@ -117,7 +122,7 @@ def test_an_exit_stack_frees_no_permit_of_another_greenlet(run):
     """)
 
 
-@pytest.mark.fails_on(*UNTIL_0_6)
+@pytest.mark.fails_on(*faulty_from("preview2"))
 def test_a_hook_that_waits_does_not_delay_the_events_of_other_greenlets(run):
     run("""
         seen = []
@@ -140,7 +145,7 @@ def test_a_hook_that_waits_does_not_delay_the_events_of_other_greenlets(run):
 
 
 @pytest.mark.since("0.2.0")
-@pytest.mark.fails_on(*(release for release in since("0.2.0") if release in UNTIL_0_6))
+@pytest.mark.fails_on(*faulty_from("0.2.0"))
 def test_a_django_request_stays_out_of_a_lock_that_the_one_before_has_left_held(run):
     run("""
         import django
@@ -182,7 +187,7 @@ def test_a_refusal_of_a_distributed_lock_counts_for_its_own_greenlet(run):
 
 
 @pytest.mark.since("0.4.0")
-@pytest.mark.fails_on(*(release for release in since("0.4.0") if release in UNTIL_0_6))
+@pytest.mark.fails_on(*faulty_from("0.4.0"))
 def test_a_refused_greenlet_frees_no_shared_redis_lock(run):
     run("""
         from holdfast.compat import RedisLock
