@@ -12,7 +12,7 @@ from ...core.work import work
 _apps: Any = import_module("django.apps")
 _signals: Any = import_module("django.core.signals")
 
-_request = PerThread(ExitStack)
+_request: PerThread[ExitStack] = PerThread(ExitStack)
 
 
 class HoldfastConfig(_apps.AppConfig):  # type: ignore[misc]
