@@ -42,7 +42,7 @@ class _RunLock(Lock):
         self._spec = replace(spec, timeout_s=run.lock_timeout_s)
         self._run = run
 
-    def _borrowed(self, session: Session, block: Block | None) -> None:
+    def _share_claim(self, session: Session, block: Block | None, asker: object) -> None:
         """Share no lease, since a transaction keeps one in order to keep out a second run."""
 
     def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
