@@ -62,12 +62,13 @@ demo: $(VENV)/.ready-demo ## run a batch job on real files, killing one worker a
 test: $(VENV)/.ready-test ## the tests to run before each commit, in about three minutes on two cores (PYTEST_ARGS=tests/core)
 	@$(PYTEST) -m "not slow" --groups only $(if $(IN_CI),,--hypothesis-profile quick) $(PYTEST_ARGS)
 
-check: $(VENV)/.ready-check ## check style (ruff), types of src (mypy, pyright), and that generated files are current
+check: $(VENV)/.ready-check ## check style (ruff), types of src (mypy, pyright), unused private names (vulture), and that generated files are current
 	$(BIN)/python -m tools.unasync --check
 	$(BIN)/python -m tools.public_names --check
 	$(BIN)/python -m tools.reference --check
 	$(BIN)/ruff check $(CODE)
 	$(BIN)/ruff format --check $(CODE)
+	$(BIN)/vulture
 	$(BIN)/mypy
 	$(BIN)/pyright --pythonpath $(BIN)/python
 
