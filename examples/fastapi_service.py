@@ -25,7 +25,7 @@ STOCK = 100
 
 async def count_sales(hf: aio.Client, leadership: aio.Leadership):
     report = await hf.cell("report").open(leadership)
-    while True:  # cancelled at a loss, and at shutdown
+    while leadership.is_leader:  # also cancelled at a loss, and at shutdown
         stocks = [await hf.cell(f"stock:{item}").read([]) for item in ("tea", "coffee")]
         await report.put(b"%d" % sum(STOCK - int(stock.value or STOCK) for stock in stocks))
         await asyncio.sleep(1)

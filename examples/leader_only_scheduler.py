@@ -33,7 +33,7 @@ def scheduler(url: str | None, name: str, interval_s: float, runs: int, folder: 
     def lead(leadership: Leadership) -> None:
         marks = hf.cell(f"{name}/marks").open(leadership)  # nothing of earlier leaders lands from here on
         start, done = map(int, (marks.value or b"%d 0" % (time.time() / interval_s)).split())
-        while done < runs:
+        while done < runs and leadership.is_leader:
             due_in_s = (start + done + 1) * interval_s - time.time()  # negative if the last leader died
             if leadership.wait_lost(max(0.0, due_in_s)):
                 return  # `run` campaigns again

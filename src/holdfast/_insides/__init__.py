@@ -46,6 +46,9 @@ The interpreter:
 - `coroutine_mark` sets asyncio's ``_is_coroutine`` on Python 3.11.
   Buys: FastAPI gets the client without waiting for its thread pool.
   Fallback: later versions of Python have a public function, which is used there.
+- `wait_for` follows what a task awaits down to `asyncio.wait_for`, and reads its variables, on Python 3.11.
+  Buys: a lost lease stops its block or job, although that function can drop the cancellation.
+  Fallback: the task is cancelled once. So it is if a child task or compiled code calls that function.
 
 Other libraries:
 
