@@ -96,7 +96,8 @@ class Election:
         """Do as `run` does, in the background, for the length of an ``async with`` block. Entering sends no request.
 
         A job that fails is logged, gives up the leadership, and starts again after a pause that grows to 30 seconds.
-        A job that returns as the leader is not restarted.
+        A job that returns as the leader is not restarted, unless a cell or fence has refused the leadership's token,
+        and the engine then shows that this leadership has ended.
 
         The block's end tells the job to stop, as a loss does, and waits for it without a timeout. The lease is renewed
         until the job has ended.
