@@ -9,6 +9,7 @@ from __future__ import annotations
 import signal
 import threading
 import traceback
+from functools import partial
 from types import FrameType, TracebackType
 
 
@@ -50,7 +51,9 @@ def handlers_traceback(error: BaseException) -> TracebackType | None:
 
 
 def _handlers() -> set[object]:
-    return {getattr(signal.getsignal(number), "__code__", None) for number in range(1, signal.NSIG)}
+    handlers = (signal.getsignal(number) for number in range(1, signal.NSIG))
+    functions = (handler.func if isinstance(handler, partial) else handler for handler in handlers)
+    return {getattr(function, "__code__", None) for function in functions}
 
 
 def _frames_of(error: BaseException) -> list[FrameType]:
