@@ -16,10 +16,11 @@ redis = pytest.importorskip("redis")
 
 SERVICE = "mymaster"
 
-pytestmark = [
-    pytest.mark.live,
-    pytest.mark.fails_on("preview1", "preview2", "preview3", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"),
-]
+pytestmark = pytest.mark.live
+
+setting_was_ignored = pytest.mark.fails_on(
+    "preview1", "preview2", "preview3", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"
+)
 
 
 def wait_for(condition):
@@ -67,12 +68,14 @@ def behind_nat(tmp_path):
         yield "127.0.0.1", port
 
 
+@setting_was_ignored
 def test_a_sentinel_client_locks_at_its_force_master_ip(behind_nat):
     client = redis.Sentinel([behind_nat], force_master_ip="127.0.0.1").master_for(SERVICE)
     with holdfast.connect(client) as hf, hf.lock("report", timeout_s=5) as lease:
         assert lease.token
 
 
+@setting_was_ignored
 def test_an_asyncio_sentinel_client_locks_at_its_force_master_ip(behind_nat):
     async def main():
         client = redis.asyncio.Sentinel([behind_nat], force_master_ip="127.0.0.1").master_for(SERVICE)
@@ -80,6 +83,25 @@ def test_an_asyncio_sentinel_client_locks_at_its_force_master_ip(behind_nat):
             assert lease.token
 
     asyncio.run(main())
+
+
+@pytest.mark.fails_on("0.6.0")
+def test_force_master_ip_works_with_sentinels_that_allow_only_the_usual_commands(tmp_path):
+    rights = "+@connection +sentinel|get-master-addr-by-name +sentinel|masters +sentinel|slaves"
+    with (
+        server("redis-server", tmp_path, "bind 127.0.0.1") as (primary_port, _),
+        server(
+            "redis-sentinel",
+            tmp_path,
+            "bind 127.0.0.1",
+            f"sentinel monitor {SERVICE} 127.0.0.1 {primary_port} 1",
+            f"user shop on >secret {rights}",
+        ) as (port, _),
+    ):
+        login = {"username": "shop", "password": "secret"}
+        sentinel = redis.Sentinel([("127.0.0.1", port)], sentinel_kwargs=login, force_master_ip="localhost")
+        with holdfast.connect(sentinel.master_for(SERVICE)) as hf, hf.lock("report", timeout_s=5) as lease:
+            assert lease.token
 
 
 class ConnectionWithLogin(redis.Connection):
@@ -104,6 +126,7 @@ def cluster(tmp_path_factory):
         yield f"redis://127.0.0.1:{port}"
 
 
+@setting_was_ignored
 @pytest.mark.slow
 @pytest.mark.parametrize("setting", [{"connection_class": ConnectionWithLogin}, {"redis_connect_func": log_in}])
 def test_a_cluster_client_logs_in_by_its_own_code(cluster, setting):

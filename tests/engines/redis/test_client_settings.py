@@ -64,7 +64,11 @@ def forced(sentinels: list[Sentinel], host: str, module: Any = redis) -> Any:
     return module.Sentinel(addresses, force_master_ip=host).master_for(SERVICE)
 
 
-@pytest.mark.parametrize("hidden", [(), ("-sentinel|slaves",)], ids=["all allowed", "replicas hidden"])
+@pytest.mark.parametrize(
+    "hidden",
+    [(), ("-sentinel|slaves",), ("-sentinel|master",)],
+    ids=["all allowed", "replicas hidden", "only the list of primaries"],
+)
 def test_a_forced_host_grants_nothing_until_it_leads_to_the_new_primary(
     on_one_port: tuple[RedisServer, SecondHost, Sentinel], hidden: tuple[str, ...]
 ) -> None:
@@ -75,7 +79,7 @@ def test_a_forced_host_grants_nothing_until_it_leads_to_the_new_primary(
         # The first server never learns that it was replaced, as if it were cut off from the sentinel.
         ask(first.port, "ACL", "SETUSER", "default", "-slaveof", "-replicaof")
         ask(sentinel.port, "SENTINEL", "FAILOVER", SERVICE)
-        eventually(lambda: b"127.0.0.2" in ask(sentinel.port, "SENTINEL", "MASTER", SERVICE), 30)
+        eventually(lambda: b"127.0.0.2" in ask(sentinel.port, "SENTINEL", "MASTERS")[0], 30)
         with pytest.raises(Unavailable):
             hf.lock("x").acquire()
 
