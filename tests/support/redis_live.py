@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 from pathlib import Path
 from typing import Any
@@ -10,6 +11,7 @@ import redis
 
 from holdfast.engines.redis.engine import RedisEngine
 from holdfast.engines.redis.lock_scripts import DELETE_LOCK
+from holdfast.errors import Unavailable
 from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
@@ -58,6 +60,27 @@ class Waiter:
     def entered(self) -> Any:
         self._thread.join(self._timeout_s + 5)
         return self.lease
+
+
+def subscribed_waiter(server: Observer, holder: Any, client: Any, ttl_s: float) -> tuple[Any, Waiter]:
+    """Return a lease of ``holder`` on ``x``, and a waiter whose client has already subscribed in an earlier wait."""
+    lease = holder.lock("x", ttl_s=ttl_s).acquire()
+    earlier = Waiter(server, client, ttl_s)
+    lease.release()
+    earlier.entered().release()
+    return holder.lock("x", ttl_s=ttl_s).acquire(), Waiter(server, client, ttl_s, timeout_s=ttl_s)
+
+
+def lock_hastily(client: Any, name: str) -> None:
+    """Take and release a free lock. The short timeout makes the client give up a silent connection after a second."""
+
+    def locks() -> bool:
+        with contextlib.suppress(Unavailable):  # a busy machine may need more time
+            client.lock(name, timeout_s=2).acquire().release()
+            return True
+        return False
+
+    eventually(locks)
 
 
 def load_scripts(url: str) -> None:

@@ -145,6 +145,7 @@ class ClusterNodes(ServerLink[L, S]):
             server = self._cluster.node.at(*address)
             witness = NodeWitness(self._markers, self._slots, address, self._confirms)
             link = self._nodes.setdefault(address, self._link_type(server, self._channel_of, witness, self._peer))
+            link._signals_link = self
         if self._subscriber is not None and address not in self._more_subscribers:
             self._subscribe_at(address)
         if batch.reconnects:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import threading
 from collections.abc import Callable, Generator, Mapping, Sequence
 from functools import partial
@@ -28,6 +29,9 @@ CONNECT_S = 5.0
 FIRST_PAUSE_S = 0.02
 """The pause between attempts to connect doubles after each failure."""
 
+CHECK_S = 0.5
+"""The least time that a subscriber's `check` allows for an answer."""
+
 PING = pack("PING")
 
 
@@ -40,6 +44,8 @@ class NodeSubscription(Generic[K]):
     log = get_logger("holdfast.redis")
     ping_s = 5.0
     """After this long without data, a PING is sent. After as long again, the connection is closed."""
+    read_s = math.inf
+    """A thread reads for at most this long at a time, since nothing wakes it for `Subscriber.check`."""
     longest_pause_s = 1.0
 
     def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
@@ -101,6 +107,7 @@ class Subscriber(Generic[K]):
         self._open_connection = open_connection
         self._noticed = threading.Condition()
         self._stopping = threading.Event()
+        self._ping_s = subscription.ping_s  # `check` shortens this, until data comes
 
     def connect(self, timeout_s: float) -> RedisConnection:
         """Open a connection, and wait until the subscription is confirmed. Call this before `start` to see errors."""
@@ -149,18 +156,23 @@ class Subscriber(Generic[K]):
     def _receive_all(self, connection: RedisConnection) -> None:
         """Pass on messages until `stop` is called. Raises OSError or a `HoldfastError` if the connection is lost."""
         is_pinged = False
-        ping_s = self._subscription.ping_s
+        read_s = min(self._subscription.read_s, self._subscription.ping_s)
+        quiet_s = 0.0
         while not self._stopping.is_set():
             # This comes first, since the message that was to wake this thread may have come during `connect`.
             self._send_changes(connection)
             try:
-                self._receive(connection, ping_s)
+                self._receive(connection, read_s)
                 is_pinged = False
             except TimeoutError:
+                quiet_s += read_s
+                if quiet_s < self._ping_s:
+                    continue
                 if is_pinged:
-                    raise Unavailable(f"Redis at {connection.where} has sent nothing for {2 * ping_s} s") from None
+                    raise Unavailable(f"Redis at {connection.where} has not answered a PING in {quiet_s} s") from None
                 connection.sock.sendall(PING)
                 is_pinged = True
+            quiet_s = 0.0
 
     def _send_changes(self, connection: RedisConnection) -> None:
         if commands := self._subscription.changes():
@@ -174,6 +186,11 @@ class Subscriber(Generic[K]):
                 with self._noticed:
                     self._subscription.notice(reply)
                     self._noticed.notify_all()
+        self._ping_s = self._subscription.ping_s
+
+    def check(self, within_s: float) -> None:
+        """Have the thread send a PING soon, and reconnect unless the answer comes ``within_s``."""
+        self._ping_s = min(within_s, self._ping_s)
 
     def wait_for(self, condition: Callable[[], bool], timeout_s: float) -> bool:
         """Wait until a reply to `NodeSubscription.changes` has made ``condition`` true. Return whether it is."""
