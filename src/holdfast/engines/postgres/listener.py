@@ -94,6 +94,7 @@ class PostgresListener:
         self._channels: dict[str, str] = {self.channel: ""}
         self._confirmed: set[str] = set()
         self._confirm_s = CONNECT_S  # the timeout for a change of the channels
+        self._must_ping = False
         self._changed = system.condition()
         self._notified = system.event()
         self._closing = system.event()
@@ -134,6 +135,11 @@ class PostgresListener:
         self._wake.wake()
 
     def wake(self) -> None:
+        self._wake.wake()
+
+    def check(self) -> None:
+        """Test the connection. A new one for calls may replace one that a NAT has dropped, together with this."""
+        self._must_ping = self._borrow is None  # a borrowed connection is closed with the others of its pool
         self._wake.wake()
 
     def close(self) -> None:
@@ -289,7 +295,10 @@ class PostgresListener:
         if self._wake.fileno in readable:
             self._wake.clear()
             self._follow_channels(connection)
-        if connection.fileno in readable:
+        if self._must_ping:
+            self._must_ping = False
+            self._execute(connection, ["SELECT 1"], self._system.monotonic() + CONNECT_S / 2)
+        elif connection.fileno in readable:
             connection.pg.consume_input()
         elif not readable:
             self._execute(connection, ["SELECT 1"], self._system.monotonic() + PING_S)
