@@ -84,6 +84,8 @@ class Plan:
     """The constants of the product that have other values in this run."""
     uses_defaults: bool = True
     """Whether some hosts leave options to their defaults. A saved plan in which all were named has False."""
+    may_have_slow_store: bool = True
+    """Whether the seed may draw a document store with slow writes."""
 
     def but(self, **changes: Any) -> Plan:
         """Return a copy of this object in which the fields given as keyword arguments are replaced."""

@@ -178,7 +178,7 @@ def plan_of(protocol: str, seed: int) -> Plan:
         server_faults_at_steps=backend.leases,  # a store's workloads place the losses of data by the time
         constants={**CORE, **backend.constants} if backend.leases else backend.constants,
     )
-    plan = make(protocol, seed, ranges)
+    plan = make(protocol, seed, ranges).but(may_have_slow_store=workload.fits_slow_store)
     if not backend.leases:  # no check of agreement needs a quiet network, and slow replies make replicas differ
         plan = plan.but(has_slow_messages=True)
     return workload.fitted(backend.fitted(plan))

@@ -95,7 +95,8 @@ def machines_of(plan: Plan) -> str:
 def slowness_of(plan: Plan) -> Slowness:
     """Return a slow store for half of the runs whose leases are long and few enough to be renewed in one."""
     random = Random(f"{plan.seed}:slow store")
-    if plan.least_ttl_s < 10 or plan.hosts * plan.tasks > 4 or random.random() < 0.5:
+    has_room = plan.may_have_slow_store and plan.least_ttl_s >= 10 and plan.hosts * plan.tasks <= 4
+    if not has_room or random.random() < 0.5:
         return Slowness()
     return Slowness(SLOW_WRITE_S, cancels=random.random() < 0.5)
 

@@ -78,6 +78,8 @@ same reason; on a quorum, a wipe that leaves no majority of intact founding node
 broken connection in a tame run. In a run of ``store-days`` with wrong clocks, no value has a lifetime, since clocks
 decide when that ends. The cells of a server that loses its locks are kept: they stand for data in another database.
 
+Nor is a load drawn that the engine cannot carry: ``rush`` on a slow document store.
+
 The checks also allow for the following:
 
 - A paused holder cannot end its lease at ``max_hold_s`` or the end of ``extend()``. An evicted waiter's time counts
