@@ -78,7 +78,8 @@ same reason; on a quorum, a wipe that leaves no majority of intact founding node
 broken connection in a tame run. In a run of ``store-days`` with wrong clocks, no value has a lifetime, since clocks
 decide when that ends. The cells of a server that loses its locks are kept: they stand for data in another database.
 
-Nor is a load drawn that the engine cannot carry: ``rush`` on a slow document store.
+Nor is a load drawn that the engine cannot carry: ``rush`` on a slow document store; and on any document store, so few
+parallel requests that renewing one member's partitions takes over a third of their TTL.
 
 The checks also allow for the following:
 

@@ -36,6 +36,12 @@ A client that left sooner would rarely be assigned any partition.
 
 MOST_COUNT = 12
 
+REQUESTS_AT_ONCE = "engines.document.links.AT_ONCE"
+"""The constant that limits how many renewals of one batch a document store gets in parallel."""
+
+ROUND_TRIP = 4
+"""About how long a request and its reply take on average, as a multiple of the least delay."""
+
 
 def group(plan: Plan) -> Turnstile:
     """Return the identifier of the group whose members share the partitions in this simulated run.
@@ -168,6 +174,17 @@ class Partitions(Workload):
     @classmethod
     def runs_on(cls, engine: Capabilities) -> bool:
         return engine.groups
+
+    @classmethod
+    def fitted(cls, plan: Plan) -> Plan:
+        """Keep the default of `REQUESTS_AT_ONCE` if the drawn value could not renew a member's claims in time."""
+        constants = dict(plan.constants)
+        if REQUESTS_AT_ONCE in constants:
+            claims = 1 + group(plan).capacity  # a member that is alone has all partitions, and its own claim
+            batch_s = claims / constants[REQUESTS_AT_ONCE] * ROUND_TRIP * plan.base_s
+            if batch_s > plan.ttl_s / 3:
+                del constants[REQUESTS_AT_ONCE]
+        return plan.but(constants=tuple(constants.items()))
 
     async def round(self, host: Host) -> bool:
         plan, random = host.plan, host.random.random
