@@ -151,7 +151,8 @@ EXCUSES: dict[str, Excuse] = {
     "owners: two owners": Excuse(EXCLUSION),
     "token order": Excuse(EXCLUSION, during=True),  # either token may be the one from an old primary
     "fairness": Excuse(EXCLUSION, during=True),
-    "order within": Excuse(CALM, during=True),  # a caller whose claim has expired queues anew
+    "order within: overtaken": Excuse(CALM, during=True),
+    "order within: expired": Excuse((*CALM, A.ROOM), during=True),  # a caller whose claim has expired queues anew
     "register": Excuse((*EXCLUSION, A.NO_EVICTION)),
     "fault_free": Excuse(RENEWED, own_host=True),
     "deadlines": Excuse((A.HOST_CLOCK, A.ENGINE_CLOCK, A.ONE_PRIMARY, A.DISKS_KEPT)),

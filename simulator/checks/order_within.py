@@ -3,12 +3,15 @@
 One exception is allowed. Under overload, a caller may be passed if its ``timeout_s`` is too near its end: it has used a
 tenth of its time, and has less left than three times the longest wait of its process in the engine's queue.
 
-The check reads four events besides the usual ones:
+The check reads five events besides the usual ones:
 
 - ``calls`` follows the ``ask`` of each caller that is willing to wait, and excludes its like. It has the ``timeout_s``.
 - ``waits`` says that hooks were told of the caller's wait.
 - ``sends`` says that a caller first sends its claim, and whether the lock ``is_overloaded`` then.
 - ``races`` lists the claims that were sent while the caller's own was on its way to the engine. They may arrive first.
+- ``expired`` says that the caller sends its claim again, since the lease of its place has run out. It has the ``token``
+  of that place. A later caller that passes it only for this reason is a violation of the kind "expired", which has an
+  excuse of its own.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ def check(events: Sequence[Event]) -> Verdict:
     overtaken_by: dict[str, list[Event]] = {}
     races: set[tuple[str, str]] = set()
     sent_at: dict[str, float] = {}
+    first_expired_token: dict[str, int] = {}
     longest_turn_s: dict[str, float] = defaultdict(float)  # by host
     for event in events:
         what = event["what"]
@@ -50,6 +54,8 @@ def check(events: Sequence[Event]) -> Verdict:
                 ahead_of[id] = [other for other in ahead_of[id] if not _is_late(calls[other], event["at"], turn_s)]
         elif what == "races":
             races.update((id, claim) for claim in event["claims"])
+        elif what == "expired":
+            first_expired_token.setdefault(id, event["token"])
         elif what == "gave_up":
             waiting.discard(id)
         elif what == "own" and id in calls:
@@ -59,7 +65,8 @@ def check(events: Sequence[Event]) -> Verdict:
                 overtaken_by.setdefault(other, []).append(event)
             for rival in (own for own in overtaken_by.get(id, ()) if (id, own["claim"]) not in races):
                 text = f"{id} waited before {rival['id']} asked, and was not late, but was served later"
-                verdict.add("overtaken", text, calls[id], rival, event)
+                was_ahead = id in first_expired_token and first_expired_token[id] < rival["token"]
+                verdict.add("expired" if was_ahead else "overtaken", text, calls[id], rival, event)
     return verdict
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from holdfast.lab.checkers import Verdict
-from simulator.checks import excuses
+from simulator.checks import excuses, order_within
 from simulator.checks.breaches import LONG_AGO, Assumption, Breach, Breaches
 from simulator.environment import Environment
 from simulator.faults import Fault
@@ -94,3 +94,35 @@ def test_a_run_reports_the_assumption_behind_each_excuse() -> None:
     )  # fmt: skip
     assert outcome.ok
     assert [(one.check, one.assumption) for one in outcome.excused] == [("fault_free", Assumption.RUNNING)]
+
+
+def test_a_waiter_whose_short_lease_expires_amid_lost_races_is_served_later() -> None:
+    outcome = run(saved_plan("rush@documents", 600055))
+    assert outcome.violations == []
+    assert ("order within: expired", Assumption.ROOM) in [(one.check, one.assumption) for one in outcome.excused]
+
+
+@pytest.mark.parametrize(
+    ("expired_tokens", "assumption", "is_excused"),
+    [
+        pytest.param([1], Assumption.ROOM, True, id="its place ahead has expired amid lost races"),
+        pytest.param([], Assumption.ROOM, False, id="it has kept its place"),
+        pytest.param([3], Assumption.ROOM, False, id="it was behind even before"),
+        pytest.param([1], Assumption.DISKS_KEPT, False, id="no race was lost"),
+    ],
+)
+def test_lost_races_excuse_only_the_overtaking_of_a_waiter_whose_place_has_expired(
+    expired_tokens: list[int], assumption: Assumption, is_excused: bool
+) -> None:
+    steps = [
+        {"what": "calls", "id": "first", "timeout_s": None},
+        {"what": "waits", "id": "first"},
+        {"what": "calls", "id": "second", "timeout_s": None},
+        *({"what": "expired", "id": "first", "token": token} for token in expired_tokens),
+        {"what": "own", "id": "second", "token": 2, "claim": "b"},
+        {"what": "own", "id": "first", "token": 4, "claim": "a"},
+    ]
+    events = [{"at": 10.0 + number / 10, "who": "h0", "key": "lock:x", **step} for number, step in enumerate(steps)]
+    verdict = order_within.check(events)
+    excuses.apply([verdict], events, broken(assumption))
+    assert verdict.ok == is_excused
