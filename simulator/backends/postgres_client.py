@@ -231,6 +231,7 @@ class SimulatedSystem(System):
     def __init__(self, server: SessionServer, host: int, threads: Threads, random: Random, inbox: str) -> None:
         self.monotonic, self.random = threads.clock.now, random.random
         self.threads = threads
+        self.host_name = f"h{host}"
         self._server, self._host, self._inbox = server, host, inbox
         self._sockets: list[Libpq | _WakeSocket] = []
         threads.at_exit(self._close_sockets)

@@ -50,8 +50,16 @@ class ThreadedClient:
         outcome = self._link.call(request, timeout_s)
         self._verdict.checked += 1
         if self._system.connections > self._most:
-            self._verdict.add("too many", f"{self.inbox} has {self._system.connections} connections")
+            self._report_excess()
         return outcome
+
+    def _report_excess(self) -> None:
+        """Record a violation. One connection too many is a kind of its own if a handshake has outlasted its caller."""
+        connections = self._system.connections
+        has_late_handshake = any(not opening.has_caller for opening in self._link._opener._running)
+        kind = "late handshake" if has_late_handshake and connections == self._most + 1 else "too many"
+        event = {"at": self._threads.scheduler.now, "what": "connections", "who": self._system.host_name}
+        self._verdict.add(kind, f"{self.inbox} has {connections} connections", event)
 
     async def read_signals(self, mailbox: Mailbox, deadline: float) -> None:
         """Wait for a turn lock until the mailbox has a signal, if the running thread has one to wait for."""

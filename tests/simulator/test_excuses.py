@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 
 from holdfast.lab.checkers import Verdict
+from holdfast.lab.servers.server import NotInstalled
 from simulator.checks import excuses, order_within
 from simulator.checks.breaches import LONG_AGO, Assumption, Breach, Breaches
 from simulator.environment import Environment
 from simulator.faults import Fault
-from simulator.protocols import plan_of
+from simulator.protocols import KINDS, plan_of
 from simulator.simulation import run
 from tests.support.saved_plans import saved_plan
 
@@ -126,3 +127,24 @@ def test_lost_races_excuse_only_the_overtaking_of_a_waiter_whose_place_has_expir
     verdict = order_within.check(events)
     excuses.apply([verdict], events, broken(assumption))
     assert verdict.ok == is_excused
+
+
+def test_after_a_pause_a_handshake_that_has_outlasted_its_caller_is_one_connection_more() -> None:
+    plan = saved_plan("rush@postgres", 564884)
+    try:
+        KINDS[plan.protocol].backend.require()
+    except NotInstalled as missing:
+        pytest.skip(str(missing))
+    outcome = run(plan)
+    assert outcome.violations == []
+    assert "connections: late handshake" in [excused.check for excused in outcome.excused]
+
+
+def test_only_a_pause_of_its_own_host_excuses_a_late_handshake() -> None:
+    def is_excused(assumption: Assumption, who: str = "h0", kind: str = "late handshake") -> bool:
+        event = {"at": 11.5, "what": "connections", "who": who}
+        return excuses.excuse(f"connections: {kind}", [event], "x", broken(assumption, host="h0")) is not None
+
+    assert list(filter(is_excused, Assumption)) == [Assumption.RUNNING]
+    assert not is_excused(Assumption.RUNNING, who="h1")
+    assert not is_excused(Assumption.RUNNING, kind="too many")
