@@ -169,7 +169,11 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
                     return self._record(session, lease, block, asker)
         except BaseException:
             if lease is not None:
-                lease._give_up()
+                try:
+                    lease._give_up()
+                finally:
+                    # A second interrupt may cut the first call short, and no finalizer removes a twin's share.
+                    lease._give_up()
             raise
         return None
 

@@ -1,0 +1,68 @@
+"""A program whose nested acquisition of a reentrant lock is interrupted, as by Ctrl-C or a task queue's time limit."""
+
+import contextlib
+import inspect
+import itertools
+import sys
+from pathlib import Path
+
+import pytest
+
+import holdfast
+
+PACKAGE = str(Path(holdfast.__file__).parent)
+
+
+class Interrupts:
+    """Raises `KeyboardInterrupt` at two of the places in holdfast where Python runs signal handlers."""
+
+    def __init__(self, first, second):
+        self._due = (first, second)
+        self._places = itertools.count()
+        self.raised = 0
+
+    def run(self, function):
+        tracer = sys.gettrace()
+        sys.settrace(self._watch)
+        try:
+            with contextlib.suppress(KeyboardInterrupt):
+                function()
+        finally:
+            sys.settrace(tracer)
+            sys.setprofile(None)
+
+    def _watch(self, frame, event, argument):
+        # Python removes a profile function that has raised, and the second interrupt needs it again.
+        sys.setprofile(self._on_event)
+
+    def _on_event(self, frame, event, argument):
+        code = frame.f_code
+        is_generator = code.co_flags & inspect.CO_GENERATOR  # closing one looks like a call, but runs no handler
+        is_place = event in ("call", "c_return") and code.co_filename.startswith(PACKAGE) and not is_generator
+        if is_place and next(self._places) in self._due:
+            self.raised += 1
+            raise KeyboardInterrupt
+
+
+@pytest.mark.since("preview3")
+@pytest.mark.fails_on("preview3", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
+def test_a_reentrant_lock_is_free_after_two_interrupts_of_a_nested_acquisition(hf):
+    def count_interrupts(first, second):
+        lock = hf.lock(f"report:{first}:{second}", reentrant=True)
+        interrupts = Interrupts(first, second)
+        with lock:
+            interrupts.run(lock.acquire)
+            if not interrupts.raised:
+                lock.release()
+        assert not lock.holders()
+        return interrupts.raised
+
+    most_raised = 0
+    for first in itertools.count():
+        second = first + 1
+        while (raised := count_interrupts(first, second)) == 2:
+            most_raised = raised
+            second += 1
+        if not raised:
+            break
+    assert most_raised == 2
