@@ -26,13 +26,12 @@ def proxy(postgres_session: PostgresServer) -> Iterator[TcpProxy]:
         yield proxy
 
 
-@pytest.mark.parametrize("option", ["listen_url={url}", "ends_with_connection=true"])
 def test_a_waiter_hears_its_admission_after_all_connections_were_dropped(
-    postgres_url: str, proxy: TcpProxy, connect: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, option: str
+    postgres_url: str, proxy: TcpProxy, connect: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listener, "PING_S", 3600.0)
     url = postgres_url.replace(f":{proxy.target[1]}", f":{proxy.port}")
-    client = connect(f"{url}?{option.format(url=url)}")
+    client = connect(f"{url}?listen_url={url}")
     with closing(Observer(postgres_url)) as observer:
         lease, waiter = subscribed_waiter(observer, connect(postgres_url), client, TTL_S)
     client.lock("before").acquire().release()
@@ -41,3 +40,16 @@ def test_a_waiter_hears_its_admission_after_all_connections_were_dropped(
     lease.release()
     eventually(lambda: waiter.lease is not None, 30)
     waiter.lease.release()
+
+
+def test_a_slow_connection_keeps_its_leases_when_the_calls_reconnect(
+    postgres_url: str, proxy: TcpProxy, connect: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(listener, "PING_S", 3600.0)
+    url = postgres_url.replace(f":{proxy.target[1]}", f":{proxy.port}")
+    client = connect(f"{url}?ends_with_connection=true")
+    lease = client.election("held", ttl_s=TTL_S).campaign()
+    proxy.silence(existing)
+    lock_hastily(client, "after")
+    assert not lease.wait_lost(listener.CONNECT_S)
+    assert lease.state == "HELD"

@@ -138,8 +138,9 @@ class PostgresListener:
         self._wake.wake()
 
     def check(self) -> None:
-        """Test the connection. A new one for calls may replace one that a NAT has dropped, together with this."""
-        self._must_ping = self._borrow is None  # a borrowed connection is closed with the others of its pool
+        """Test the connection. A NAT that has dropped the connection for calls may have dropped this one too."""
+        # A borrowed connection is closed with the others of its pool. One that keeps leases must not be given up early.
+        self._must_ping = self._borrow is None and not self.target.ends_with_connection
         self._wake.wake()
 
     def close(self) -> None:
