@@ -52,7 +52,20 @@ ENDS_AT_SIGTERM = """
     def leave(code, *_):
         sys.exit(code)
 
-    handlers = {"function": lambda *_: sys.exit(7), "partial": functools.partial(leave, 7)}
+    def leave_once(signum, frame):
+        signal.signal(signum, signal.SIG_DFL)
+        leave(7)
+
+    class Leave:
+        def __call__(self, signum, frame):
+            leave(7)
+
+    handlers = {
+        "function": lambda *_: sys.exit(7),
+        "partial": functools.partial(leave, 7),
+        "one-shot": leave_once,
+        "object": Leave(),
+    }
     signal.signal(signal.SIGTERM, handlers[sys.argv[1]])
     has_restarted = asyncio.Event()
     runs = []
@@ -61,6 +74,8 @@ ENDS_AT_SIGTERM = """
         runs.append(leadership)
         if len(runs) > 1:
             return has_restarted.set()
+        if sys.argv[2:] == ["by hand"]:
+            handlers["function"](signal.SIGTERM, None)
         signal.raise_signal(signal.SIGTERM)
 
     async def main():
@@ -72,10 +87,14 @@ ENDS_AT_SIGTERM = """
 
 
 @pytest.mark.fails_on("0.6.0")
-@pytest.mark.parametrize("handler", ["function", "partial"])
+@pytest.mark.parametrize("handler", ["function", "partial", "one-shot", "object"])
 def test_a_signal_handlers_exit_ends_the_program_while_the_job_has_the_processor(script, other, handler):
     script(ENDS_AT_SIGTERM, handler, exit_code=7)
     assert other.election("scheduler").leader() is None
+
+
+def test_a_job_that_calls_the_handler_by_itself_starts_again(script):
+    script(ENDS_AT_SIGTERM, "function", "by hand", exit_code=0)
 
 
 def test_a_job_that_waits_for_its_thread_keeps_the_lease():

@@ -22,8 +22,8 @@ The interpreter:
 - `strands` asks asyncio for its running loop, and reads the frame of a trio task.
   Buys: holdfast knows which task runs, and whether a task has ended.
   Fallback: the thread counts as the caller, and a task as running.
-- `interruptions` looks for the code of signal handlers in a traceback.
-  Buys: a time limit of Celery or RQ is not swallowed as an error of a connection.
+- `interruptions` looks for the code of signal handlers in a traceback, or for the frame that Python passes to them.
+  Buys: a time limit of Celery or RQ is not taken for an error of a connection, nor a handler's exit for a job's.
   Fallback: the exception of a handler without Python code counts as an ordinary error.
 - `default_action` wraps ``signal`` and ``getsignal`` of the module ``_signal``.
   Buys: other handlers of SIGTERM see ``SIG_DFL`` in place of holdfast's handler.

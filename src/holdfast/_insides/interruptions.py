@@ -6,11 +6,13 @@ connection or a callback catches them as well, and the task would then run on pa
 
 from __future__ import annotations
 
+import inspect
 import signal
 import threading
 import traceback
-from functools import partial
+from itertools import pairwise
 from types import FrameType, TracebackType
+from typing import Any, cast
 
 
 def interruption_in(error: BaseException) -> BaseException | None:
@@ -41,6 +43,22 @@ def raise_interruption(error: BaseException) -> None:
         raise interruption from None
 
 
+def raise_handlers_exit(error: BaseException | None) -> None:
+    """Raise the `SystemExit` of a signal handler, if ``error`` is one, contains one, or was raised in its place."""
+    if isinstance(error, SystemExit):
+        # Ordinary code may call a handler's function too. But only a signal gives it the frame of its caller.
+        for caller, called in pairwise(_frames_of(error)):
+            names, rest, _, values = inspect.getargvalues(called)
+            further: Any = values.get(rest or "")
+            arguments: list[object] = [*map(values.get, names), *(further if type(further) is tuple else ())]
+            if any(argument is caller for argument in arguments):
+                raise error
+    elif error is not None:
+        parts = cast("BaseExceptionGroup[Any]", error).exceptions if isinstance(error, BaseExceptionGroup) else ()
+        for inner in parts or [error.__context__]:
+            raise_handlers_exit(inner)
+
+
 def handlers_traceback(error: BaseException) -> TracebackType | None:
     """Return the part of a traceback that begins in a signal handler, if there is one."""
     rest = error.__traceback__
@@ -51,9 +69,7 @@ def handlers_traceback(error: BaseException) -> TracebackType | None:
 
 
 def _handlers() -> set[object]:
-    handlers = (signal.getsignal(number) for number in range(1, signal.NSIG))
-    functions = (handler.func if isinstance(handler, partial) else handler for handler in handlers)
-    return {getattr(function, "__code__", None) for function in functions}
+    return {getattr(signal.getsignal(number), "__code__", None) for number in range(1, signal.NSIG)}
 
 
 def _frames_of(error: BaseException) -> list[FrameType]:
