@@ -107,7 +107,7 @@ class Subscriber(Generic[K]):
         self._open_connection = open_connection
         self._noticed = threading.Condition()
         self._stopping = threading.Event()
-        self._ping_s = subscription.ping_s  # `check` shortens this, until data comes
+        self._allowed_silence_s = subscription.ping_s  # `check` shortens this, until data comes
 
     def connect(self, timeout_s: float) -> RedisConnection:
         """Open a connection, and wait until the subscription is confirmed. Call this before `start` to see errors."""
@@ -166,7 +166,7 @@ class Subscriber(Generic[K]):
                 is_pinged = False
             except TimeoutError:
                 quiet_s += read_s
-                if quiet_s < self._ping_s:
+                if quiet_s < self._allowed_silence_s:
                     continue
                 if is_pinged:
                     raise Unavailable(f"Redis at {connection.where} has not answered a PING in {quiet_s} s") from None
@@ -186,11 +186,11 @@ class Subscriber(Generic[K]):
                 with self._noticed:
                     self._subscription.notice(reply)
                     self._noticed.notify_all()
-        self._ping_s = self._subscription.ping_s
+        self._allowed_silence_s = self._subscription.ping_s
 
     def check(self, within_s: float) -> None:
         """Have the thread send a PING soon, and reconnect unless the answer comes ``within_s``."""
-        self._ping_s = min(within_s, self._ping_s)
+        self._allowed_silence_s = min(within_s, self._allowed_silence_s)
 
     def wait_for(self, condition: Callable[[], bool], timeout_s: float) -> bool:
         """Wait until a reply to `NodeSubscription.changes` has made ``condition`` true. Return whether it is."""
