@@ -6,18 +6,20 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
+import sys
 import threading
 import uuid
 from datetime import UTC, datetime
 from importlib import import_module
-from typing import Any
+from typing import Any, cast
 
 from .._util.clock import monotonic
 from .._util.messages import get_logger
-from .._util.secret_url import SecretUrl
+from .._util.secret_url import SecretUrl, hide_variables
 from ..core.hand_over import HandOverRequest
-from ..errors import AcquireTimeout, HoldfastError, LeaseLost, OutcomeUnknown, StaleToken, Unavailable
-from ..sync import Leadership, OpenCell, connect
+from ..errors import AcquireTimeout, HoldfastError, LeaseLost, OutcomeUnknown, StaleToken, Unavailable, Unsupported
+from ..sync import Client, Leadership, OpenCell, connect
 
 # Celery has no type annotations
 _beat: Any = import_module("celery.beat")
@@ -32,6 +34,28 @@ LastRuns = dict[str, tuple[int, str]]
 """For each entry of the schedule: how often it was sent, and when it was sent last (in UTC)."""
 
 
+@hide_variables
+def _client_for(app: Any, *, warns: bool) -> Client:
+    """Return the client for the election. Django's setting comes last: to move an election starts a second beat."""
+    if url := app.conf.get("holdfast_url"):
+        return connect(SecretUrl(url))
+    django: Any = sys.modules.get("django.conf")
+    has_settings = django is not None and (django.settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE"))
+    setting: Any = getattr(django.settings, "HOLDFAST", None) if has_settings else None
+    options: dict[str, Any] = setting if isinstance(setting, dict) else {}
+    if "HOLDFAST_URL" not in os.environ:
+        if not options.get("URL"):
+            raise Unsupported("Celery beat has no engine: set holdfast_url, HOLDFAST_URL, or Django's HOLDFAST['URL']")
+        return cast(Client, import_module(".django", __package__)._connect(connect, {**options, "SCOPE": "fleet"}))
+    names_another_engine = options.get("URL") not in (None, "env:HOLDFAST_URL", os.environ["HOLDFAST_URL"])
+    if warns and (names_another_engine or options.get("NAMESPACE")):
+        log.warning(
+            "Celery beat uses HOLDFAST_URL, not the URL and namespace in Django's setting HOLDFAST, so other "
+            "deployments may share its leader election: stop all beats, and then set holdfast_beat to a unique name"
+        )
+    return connect(scope="fleet")
+
+
 class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
     """A scheduler for Celery beat: of several beat processes, only the elected leader sends tasks.
 
@@ -41,21 +65,20 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
 
     The scheduler reads these Celery settings:
 
-    - ``holdfast_url``: the engine for the election. The default is the environment variable HOLDFAST_URL.
+    - ``holdfast_url``: the engine for the election. The default is HOLDFAST_URL, or else Django's setting HOLDFAST.
     - ``holdfast_beat``: the name of the election. The default is ``celery-beat:`` plus the application's name.
     - ``holdfast_beat_ttl_s``: the seconds until a dead leader is replaced. The default is 15. On an engine with
       sessions, such as ZooKeeper, it is derived from the session timeout instead.
     """
 
     def __init__(self, app: Any, **options: Any) -> None:
-        url = SecretUrl(app.conf.get("holdfast_url") or "") or None
         name = app.conf.get("holdfast_beat") or f"celery-beat:{app.main}"
         if name == "celery-beat:None" and not options.get("lazy"):
             log.warning(
                 "this Celery application has no name, so 'celery beat' would share its leader election with "
                 "other unnamed applications: set app.conf.holdfast_beat to a unique name"
             )
-        self._client = connect(url, scope=None if url else "fleet")
+        self._client = _client_for(app, warns=not options.get("lazy") and not app.conf.get("holdfast_beat"))
         self._election = self._client.election(name, app.conf.get("holdfast_beat_ttl_s"))
         self._leadership: Leadership | None = None
         self._cell: OpenCell
