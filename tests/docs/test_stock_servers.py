@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 
@@ -99,20 +100,29 @@ def test_the_handler_for_flask_answers(python):
     assert python("-c", program) == "charged\n"
 
 
+DJANGO_SETTINGS = """
+from shop.settings import *
+
+del HOLDFAST["URL"]
+DATABASES["default"].update(ENGINE="django.db.backends.sqlite3", NAME="db.sqlite3")
+"""
+
 DJANGO_REQUESTS = """
 from django.test import Client
+from shop.models import Invoice
+from shop.tasks import add_late_fee
 
-for path in ("/charge/42", "/report"):
-    print(Client(HTTP_HOST="localhost").get(path).content.decode(), end="")
+add_late_fee(Invoice.objects.create(pk=42).pk)
+print(Client(HTTP_HOST="localhost").post("/invoices/42/pay").content.decode())
 """
 
 
 def test_the_project_for_django_migrates_and_answers(python, tmp_path):
-    (tmp_path / "views.py").write_text(examples("django.md", "^# views.py"))
-    (tmp_path / "settings.py").write_text(examples("django.md", "^# settings.py") + "ALLOWED_HOSTS = ['localhost']")
+    shutil.copytree(ROOT / "examples/django_shop/shop", tmp_path / "shop")
+    (tmp_path / "settings.py").write_text(DJANGO_SETTINGS + examples("django-cache.md", "^# settings.py"))
     python("-m", "django", "migrate", "--settings", "settings")
-    answers = python("-m", "django", "shell", "--settings", "settings", "-v", "0", "-c", DJANGO_REQUESTS)
-    assert answers == "charged 42\nreported\n"
+    answer = python("-m", "django", "shell", "--settings", "settings", "-v", "0", "-c", DJANGO_REQUESTS)
+    assert answer == '{"fee_cents": 500}\n'
 
 
 MIGRATION = """

@@ -20,7 +20,6 @@ from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
 from tests.support.django_live import clients
 from tests.support.observer import Observer
-from tests.support.pages import ROOT, blocks
 
 pytestmark = pytest.mark.live
 
@@ -124,6 +123,36 @@ WITHOUT = """
 assert "migrate --no-lock" in refused("migrate")
 call_command("migrate", "--plan")  # looks only, and needs no lock
 call_command("migrate", "--no-lock")
+"""
+
+SETTINGS_OF_VIEWS = """
+SECRET_KEY = "x"
+ROOT_URLCONF = "views"
+INSTALLED_APPS = ["holdfast.integrations.django"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3", "ATOMIC_REQUESTS": True}}
+HOLDFAST = {"NAMESPACE": "shop", "FAIL_FAST_S": 2}
+"""
+
+VIEWS = """
+from django.db import transaction
+from django.http import HttpResponse
+from django.urls import path
+
+from holdfast.integrations.django import ahf, lock_until_commit
+
+
+@lock_until_commit("invoice:{number}", timeout_s=5)
+def charge(request, number):
+    return HttpResponse(f"charged {number}\\n")
+
+
+@transaction.non_atomic_requests
+@ahf.lock("report")
+async def report(request):
+    return HttpResponse("reported\\n")
+
+
+urlpatterns = [path("charge/<int:number>", charge), path("report", report)]
 """
 
 FORKING = """
@@ -233,11 +262,10 @@ def test_migrate_says_how_to_skip_the_lock_if_the_engine_is_down(tmp_path: Path)
     assert project.began == 1
 
 
-def test_the_guide_s_project_serves_in_a_forked_worker_and_on_event_loops(tmp_path: Path, sqlite_url: str) -> None:
+def test_views_serve_in_a_forked_worker_and_on_event_loops(tmp_path: Path, sqlite_url: str) -> None:
     project = Project(tmp_path, HOLDFAST_URL=sqlite_url)
-    for block in blocks(ROOT / "docs/integrations/django.md"):
-        if block.file:
-            (tmp_path / block.file).write_text(block.text)
+    (tmp_path / "views.py").write_text(VIEWS)
+    (tmp_path / "settings.py").write_text(SETTINGS_OF_VIEWS)
     assert project.does(FORKING).split("\n\n") == ["charged 42", "reported", "reported", ""]
 
 

@@ -1,0 +1,10 @@
+"""A Django project with Celery. docs/integrations/django.md explains it, and ../README.md says how to run it."""
+
+import os
+import sys
+
+from django.core.management import execute_from_command_line
+
+if __name__ == "__main__":
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "shop.settings")
+    execute_from_command_line(sys.argv)
