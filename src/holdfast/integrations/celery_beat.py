@@ -205,7 +205,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         )
 
     def _continue_from(self, stored: bytes | None) -> None:
-        """Set the schedule's last runs to those that the last leader has stored."""
+        """Set the schedule's last runs to those that the last leader has stored, each in its schedule's time zone."""
         # The unsent tasks are due again, unless the stored runs show that another leader has sent them.
         self.schedule.update(self._sent_schedule())
         self._unsent.clear()
@@ -214,7 +214,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
             entry = self.schedule.get(name)
             # A higher local count means that this process sent the task, but failed to save that.
             if entry is not None and count >= entry.total_run_count:
-                entry.last_run_at = datetime.fromisoformat(at).astimezone(self.app.timezone)
+                entry.last_run_at = datetime.fromisoformat(at).astimezone(entry.default_now().tzinfo)
                 entry.total_run_count = count
         self._heap = None  # Celery builds the heap again from the schedule
 
