@@ -53,10 +53,11 @@ def raise_handlers_exit(error: BaseException | None) -> None:
             arguments: list[object] = [*map(values.get, names), *(further if type(further) is tuple else ())]
             if any(argument is caller for argument in arguments):
                 raise error
+    elif isinstance(error, BaseExceptionGroup):
+        for part in cast("BaseExceptionGroup[BaseException]", error).exceptions:
+            raise_handlers_exit(part)
     elif error is not None:
-        parts = cast("BaseExceptionGroup[Any]", error).exceptions if isinstance(error, BaseExceptionGroup) else ()
-        for inner in parts or [error.__context__]:
-            raise_handlers_exit(inner)
+        raise_handlers_exit(error.__context__)
 
 
 def handlers_traceback(error: BaseException) -> TracebackType | None:
