@@ -6,12 +6,12 @@ A statement that cannot be read, as with an unknown version of SQLAlchemy, is re
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any, cast
 
 import sqlalchemy
-from sqlalchemy import Delete, Insert, Update, event
-from sqlalchemy.orm import InstanceState, Mapper, ORMExecuteState, Session
+from sqlalchemy import ClauseElement, Delete, Insert, Update, event
+from sqlalchemy.orm import Mapper, ORMExecuteState, Session, attributes
 from sqlalchemy.sql import visitors
 
 from ..._insides.sqlalchemy_statements import changed_by, replaces_rows
@@ -20,6 +20,9 @@ from .rows import Fenced
 
 CHECKED = "holdfast_checked"
 """The execution option with which `execute_fenced` marks a statement that checks the token itself."""
+
+_bulk_save_objects = Session.bulk_save_objects
+_bulk_update_mappings = Session.bulk_update_mappings
 
 
 def _is_fenced(mapper: Mapper[Any]) -> bool:
@@ -40,7 +43,7 @@ def _refuse(what: str, mapper: Mapper[Any]) -> None:
 @event.listens_for(Session, "do_orm_execute")
 def _refuse_statements(state: ORMExecuteState) -> None:
     """Check an ORM statement, and those nested in it, such as a CTE or one passed to ``from_statement``."""
-    if state.execution_options.get(CHECKED):
+    if state.execution_options.get(CHECKED) or not isinstance(state.statement, ClauseElement):  # such as a Sequence
         return
     for part in visitors.iterate(cast(Any, state.statement)):
         if not isinstance(part, (Insert, Update, Delete)):
@@ -58,25 +61,20 @@ def _refuse_statements(state: ORMExecuteState) -> None:
             ) from error
 
 
-def _guard(name: str, changed: Callable[[Any], Iterable[Mapper[Any]]]) -> None:
-    """Patch a bulk method of `Session`, which has no event. ``changed`` finds the mappers in its first argument."""
-    method: Callable[..., Any] = getattr(Session, name)
-
-    @functools.wraps(method)
-    def guarded(self: Session, first: Any, *args: Any, **options: Any) -> Any:
-        if name == "bulk_save_objects":
-            first = list(first)  # an iterator would be used up by the check
-        for mapper in changed(first):
-            _refuse(f"{name}()", mapper)
-        return method(self, first, *args, **options)
-
-    setattr(Session, name, guarded)
+@functools.wraps(_bulk_save_objects)
+def _save_unless_fenced(self: Session, objects: Iterable[object], *args: Any, **options: Any) -> None:
+    objects = list(objects)  # an iterator would be used up by the check
+    for mapper in {state.mapper for state in map(attributes.instance_state, objects) if state.has_identity}:
+        _refuse("bulk_save_objects()", mapper)
+    _bulk_save_objects(self, objects, *args, **options)
 
 
-def _mappers_of_stored(objects: Iterable[object]) -> Iterable[Mapper[Any]]:
-    states = (cast("InstanceState[Any]", sqlalchemy.inspect(instance)) for instance in objects)
-    return {state.mapper for state in states if state.has_identity}
+@functools.wraps(_bulk_update_mappings)
+def _update_unless_fenced(self: Session, mapper: Any, *args: Any, **options: Any) -> None:
+    _refuse("bulk_update_mappings()", sqlalchemy.inspect(mapper).mapper)
+    _bulk_update_mappings(self, mapper, *args, **options)
 
 
-_guard("bulk_save_objects", _mappers_of_stored)
-_guard("bulk_update_mappings", lambda entity: [sqlalchemy.inspect(entity).mapper])
+# The bulk methods have no event.
+Session.bulk_save_objects = _save_unless_fenced  # type: ignore[method-assign]
+Session.bulk_update_mappings = _update_unless_fenced  # type: ignore[method-assign]
