@@ -28,6 +28,14 @@ def replaces_rows(statement: Any) -> bool:
     return "REPLACE" in prefixes.upper() or updates_on_conflict
 
 
+def executions(result: Any, statement: Any) -> Iterator[tuple[Any, Any, Any]]:
+    """Yield, for each shard, the context in which ``statement`` ran, its options, and what listeners added to WHERE."""
+    for part in getattr(result, "_results", [result]):
+        context = getattr(part, "raw", part).context  # the ORM wraps the result of a RETURNING
+        sent = context.invoked_statement
+        yield context, sent._with_options, sent._where_criteria[len(statement._where_criteria) :]
+
+
 def joined_by_options(statement: Any) -> Iterator[Any]:
     """Yield the mappers that ``joinedload`` and ``contains_eager`` add to a query, and None for a wildcard."""
     for option in statement._with_options:

@@ -1,0 +1,259 @@
+"""Programs whose `execute_fenced` addresses only some rows, or runs in one of several databases or schemas."""
+
+import asyncio
+import uuid
+
+import pytest
+from sqlalchemy import (
+    ForeignKey,
+    FunctionElement,
+    Update,
+    create_engine,
+    delete,
+    event,
+    insert,
+    make_url,
+    orm,
+    select,
+    text,
+    update,
+)
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.ext.compiler import compiles
+from sqlalchemy.ext.horizontal_shard import ShardedSession
+from sqlalchemy.orm import Mapped, Session, mapped_column, with_loader_criteria
+
+from holdfast import StaleToken
+
+pytestmark = pytest.mark.since("0.6.0")
+mended = pytest.mark.fails_on("0.6.0")
+
+OLD, OWN, NEW = 5, 6, 7
+Base = orm.declarative_base()
+
+
+class Invoice(Base):
+    __tablename__ = "invoice"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    kind: Mapped[str] = mapped_column(default="invoice")
+    paid: Mapped[int] = mapped_column(default=0)
+    edits: Mapped[int] = mapped_column(default=0, onupdate=text("edits + 1"))
+    fence: Mapped[int]
+    __mapper_args__ = {"polymorphic_on": "kind", "polymorphic_identity": "invoice"}  # noqa: RUF012
+
+
+class Reminder(Invoice):
+    __mapper_args__ = {"polymorphic_identity": "reminder"}  # noqa: RUF012
+
+
+class Payment(Base):
+    __tablename__ = "payment"
+    invoice_id: Mapped[int] = mapped_column(primary_key=True)
+    uses: Mapped[int] = mapped_column(default=0)
+
+
+class Party(Base):
+    __tablename__ = "party"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+class Customer(Party):
+    __tablename__ = "customer"
+    id: Mapped[int] = mapped_column(ForeignKey("party.id"), primary_key=True)
+    fence: Mapped[int]
+
+
+PAY = update(Invoice).values(paid=1)
+on_postgres = pytest.mark.parametrize("make_engine", ["postgres"], indirect=True)
+
+
+def execute_fenced(connection, statement):
+    from holdfast.integrations.sqlalchemy import execute_fenced
+
+    return execute_fenced(connection, statement, OWN)
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def make_engine(request, tmp_path):
+    """Make a database with reminder 1, which is old, and invoice 2, which has the given token."""
+    engines = []
+
+    def make(token):
+        name = f"shop_{uuid.uuid4().hex}"
+        if request.param == "sqlite":
+            engine = create_engine(f"sqlite:///{tmp_path}/{name}")
+        else:
+            address = make_url(request.getfixturevalue("postgres_url"))
+            options = {"options": f"-c search_path={name}"}
+            engine = create_engine(address.set(drivername="postgresql+psycopg", query=options))
+        engines.append(engine)
+        with Session(engine) as session, session.begin():
+            if request.param == "postgres":
+                session.execute(text(f"CREATE SCHEMA {name}"))
+            Base.metadata.create_all(session.connection())
+            session.add_all([Reminder(id=1, fence=OLD), Invoice(id=2, fence=token), Payment(invoice_id=1)])
+        return engine
+
+    yield make
+    for engine in engines:
+        engine.dispose()
+
+
+@pytest.fixture
+def session(make_engine):
+    with Session(make_engine(NEW)) as session:
+        yield session
+
+
+def routing_class(primary, follower):
+    class Routing(Session):
+        def get_bind(self, mapper=None, clause=None):
+            return primary if isinstance(clause, Update) else follower
+
+    return Routing
+
+
+@mended
+@pytest.mark.parametrize("statement", [PAY, PAY.returning(Invoice), update(Invoice.__table__).values(paid=1)])
+def test_a_stale_token_is_refused_although_reads_go_to_a_lagging_follower(make_engine, statement):
+    with routing_class(make_engine(NEW), make_engine(OLD))() as session, pytest.raises(StaleToken):
+        execute_fenced(session, statement)
+
+
+@mended
+def test_an_async_session_is_judged_on_its_primary(make_engine):
+    async def pay(*addresses):
+        engines = [create_async_engine(address) for address in addresses]
+        routing = routing_class(*(engine.sync_engine for engine in engines))
+        try:
+            async with AsyncSession(sync_session_class=routing) as session:
+                await execute_fenced(session, PAY)
+        finally:
+            for engine in engines:
+                await engine.dispose()
+
+    addresses = [make_engine(token).url for token in (NEW, OLD)]
+    addresses = [url.set(drivername="sqlite+aiosqlite") if url.drivername == "sqlite" else url for url in addresses]
+    with pytest.raises(StaleToken):
+        asyncio.run(pay(*addresses))
+
+
+@mended
+@on_postgres
+@pytest.mark.parametrize("by_listener", [False, True])
+def test_a_stale_token_is_refused_in_the_schema_of_the_statement(make_engine, by_listener):
+    with make_engine(NEW).connect() as tenant:
+        options = {"schema_translate_map": {None: tenant.scalar(text("SELECT current_schema()"))}}
+
+    def translate(state):
+        if by_listener and state.is_update:
+            state.update_execution_options(**options)
+
+    with Session(make_engine(OLD)) as session:
+        event.listen(session, "do_orm_execute", translate)
+        with pytest.raises(StaleToken):
+            execute_fenced(session, PAY if by_listener else PAY.execution_options(**options))
+
+
+def sharded(make_engine):
+    return ShardedSession(
+        shards={"old": make_engine(OLD), "new": make_engine(NEW)},
+        shard_chooser=lambda *_, **__: "old",
+        identity_chooser=lambda *_, **__: ["old", "new"],
+        execute_chooser=lambda _: ["old", "new"],
+    )
+
+
+@pytest.mark.parametrize("synchronize", ["auto", "fetch", False])
+def test_each_shard_is_judged(make_engine, synchronize):
+    pay = PAY.execution_options(synchronize_session=synchronize)
+    with sharded(make_engine) as session:
+        assert execute_fenced(session, pay.where(Invoice.id == 1)).rowcount == 2
+        assert len(execute_fenced(session, pay.where(Invoice.id == 1).returning(Invoice)).all()) == 2
+        with pytest.raises(StaleToken):
+            execute_fenced(session, pay)
+
+
+@mended
+def test_a_shard_that_the_statement_leaves_out_is_not_judged(make_engine):
+    with sharded(make_engine) as session:
+        assert execute_fenced(session, PAY.execution_options(identity_token="old")).rowcount == 2
+
+
+ONLY_FIRST = with_loader_criteria(Invoice, Invoice.id == 1)
+
+
+@mended
+@pytest.mark.parametrize("on_connection", [False, True])
+@pytest.mark.parametrize("statement", [PAY.options(ONLY_FIRST), update(Reminder).values(paid=1), delete(Reminder)])
+def test_a_row_outside_the_class_or_its_criteria_is_not_judged(session, statement, on_connection):
+    assert execute_fenced(session.connection() if on_connection else session, statement).rowcount == 1
+
+
+@mended
+@pytest.mark.parametrize("narrow", [lambda sent: sent.options(ONLY_FIRST), lambda sent: sent.where(Invoice.id == 1)])
+def test_a_row_that_a_listener_leaves_out_is_not_judged(session, narrow):
+    @event.listens_for(session, "do_orm_execute")
+    def narrow_updates(state):
+        if state.is_update:
+            state.statement = narrow(state.statement)
+
+    assert execute_fenced(session, PAY).rowcount == 1
+
+
+@mended
+def test_a_row_that_is_hidden_only_from_queries_is_judged_and_left_unchanged(session):
+    @event.listens_for(session, "do_orm_execute")
+    def narrow_queries(state):
+        if state.is_select:
+            state.statement = state.statement.options(ONLY_FIRST)
+
+    with pytest.raises(StaleToken):
+        execute_fenced(session, PAY.where(Invoice.id == 2))
+    assert session.execute(text("SELECT paid, edits, fence FROM invoice WHERE id = 2")).one() == (0, 0, NEW)
+
+
+@pytest.mark.parametrize(
+    "condition",
+    [
+        Invoice.id == Payment.invoice_id,
+        Invoice.id == select(Payment).cte().c.invoice_id,
+        Invoice.id.in_(select(Payment.invoice_id)),
+    ],
+)
+def test_the_rows_that_another_table_chooses_are_judged(session, condition):
+    pay = PAY.where(condition).execution_options(synchronize_session=False)
+    execute_fenced(session, pay)
+    session.execute(insert(Payment).values(invoice_id=2))
+    with pytest.raises(StaleToken):
+        execute_fenced(session, pay)
+
+
+def test_a_subclass_with_its_own_table_is_judged_by_that_table_alone(session):
+    session.add(Customer(id=1, fence=NEW))
+    with pytest.raises(StaleToken):
+        execute_fenced(session, delete(Customer).where(text("id = 1")))
+
+
+def test_criteria_go_with_a_function_that_only_the_dialect_compiles(session):
+    class Two(FunctionElement):
+        inherit_cache = True
+
+    compiles(Two, session.bind.dialect.name)(lambda *_, **__: "2")
+    assert execute_fenced(session, PAY.where(Invoice.id < Two()).options(ONLY_FIRST)).rowcount == 1
+
+
+def test_criteria_for_a_second_table_hide_no_row_that_the_statement_addresses(session):
+    session.execute(insert(Payment).values(invoice_id=2))
+    pay = PAY.where(Invoice.id == Payment.invoice_id).options(with_loader_criteria(Payment, Payment.invoice_id == 1))
+    assert session.connection().execute(pay).rowcount == 2  # an UPDATE ignores them
+    with pytest.raises(StaleToken):
+        execute_fenced(session, pay)
+
+
+@mended
+@on_postgres
+def test_a_cte_that_writes_runs_once(session):
+    used = update(Payment).values(uses=Payment.uses + 1).returning(Payment.invoice_id).cte()
+    assert execute_fenced(session, PAY.where(Invoice.id == used.c.invoice_id)).rowcount == 1
+    assert session.scalar(select(Payment.uses)) == 1
