@@ -6,7 +6,7 @@ import contextlib
 import re
 import sys
 from collections import defaultdict
-from collections.abc import Generator, Iterable
+from collections.abc import Generator, Hashable, Iterable
 from typing import Any
 
 from .._insides.modules import imported
@@ -164,8 +164,8 @@ class _LoadedRows:
     """
 
     def __init__(self, session: Any) -> None:
-        self._families: defaultdict[Any, dict[Any, set[str]]] = defaultdict(dict)
-        """The names of each row's loaded columns, by the row's base mapper and its state."""
+        self._families: defaultdict[Any, dict[Any, dict[str, str | None]]] = defaultdict(dict)
+        """Each row's loaded columns, with the repr of a mutable value, by the row's base mapper and its state."""
         self.is_loading = False
         """Whether the query is that of `_loading_columns`, whose values are no fresher than the earlier ones."""
         listen = imported("sqlalchemy").event.listen
@@ -175,7 +175,8 @@ class _LoadedRows:
         listen(session, "after_commit", self._forget)
 
     def follow(self, state: Any, names: set[str]) -> None:
-        self._families[state.mapper.base_mapper][state] = names
+        reprs = {name: None if isinstance(state.dict[name], Hashable) else repr(state.dict[name]) for name in names}
+        self._families[state.mapper.base_mapper][state] = reprs
 
     def _rows(self, families: Iterable[Any] | None = None) -> list[Any]:
         """Return the states of the rows of these base mappers, or of all."""
@@ -224,9 +225,13 @@ class _LoadedRows:
 
     def _take_unchanged(self, session: Any, state: Any) -> set[str]:
         """Stop following a row. Return the names of its loaded columns, except those that the caller has changed."""
-        names = self._families[state.mapper.base_mapper].pop(state)
+        reprs = self._families[state.mapper.base_mapper].pop(state)
         if state.object is None or state.session is not session or not state.persistent:
             return set()
+        # SQLAlchemy does not notice an edit in place, as of a JSON column.
+        edited = {name for name, value in state.dict.items() if reprs.get(name) and reprs[name] != repr(value)}
+        state.expired_attributes -= edited  # or the next load of any column would replace them
+        names = reprs.keys() - edited
         if state.modified:
             names &= state.unmodified
         version_column = state.mapper.version_id_col
@@ -243,14 +248,13 @@ class _LoadedRows:
         """Make a row look expired, and return its values. `session.expire` would void a list that the caller holds."""
         names = self._take_unchanged(session, state)
         state.expired_attributes.update(names)
-        values = state.dict
-        return {name: values.pop(name) for name in names}
+        return {name: state.dict.pop(name) for name in names}
 
     def _restore(self, state: Any, old_values: dict[str, object]) -> None:
         """Put back the hidden values that the query has not replaced, and follow those columns again."""
         values = state.dict
         if missing := old_values.keys() - values.keys():
-            self.follow(state, missing)
             values.update({name: old_values[name] for name in missing})
+            self.follow(state, missing)
             if not state.expired:
                 state.expired_attributes.difference_update(missing)
