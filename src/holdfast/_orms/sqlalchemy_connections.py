@@ -9,10 +9,10 @@ from __future__ import annotations
 import sys
 import weakref
 from collections.abc import Callable, Coroutine
-from typing import Any
+from typing import Any, Literal
 
 from .._util.autocommit import has_committed
-from .failed_transactions import has_connection_failed, warn_of_failed_commit
+from .failed_transactions import has_connection_failed, log, warn_of_failed_commit
 from .interface import Records
 
 
@@ -23,6 +23,8 @@ class SessionCommit:
         self.run = run
         """Runs a coroutine of the session's clients from a listener of SQLAlchemy."""
         self.records: list[Records] = []
+        self.state: Literal["awaited", "omitted", "done"] = "awaited"
+        """An awaited commit only marks the savepoints of its runs. It is omitted if the session is closed instead."""
         self.is_rolled_back = False
         self._binds_left = 0
 
@@ -119,10 +121,15 @@ class _Follower:
 
     def _on_commit(self, *_: object) -> None:
         self._is_committing = True
-        has_commits = bool(self._innermost or self._around)
-        if has_commits and has_connection_failed(self._connection):
+        self._innermost = [commit for commit in self._take_all() if commit.state != "awaited"]
+        if self._innermost and has_connection_failed(self._connection):
             warn_of_failed_commit()
             self._undo(self._take_all())
+        elif any(commit.state == "omitted" for commit in self._innermost):
+            log.warning(
+                "a connection commits after its session was closed without a commit, so the session's keys of once() "
+                "are not recorded, and will run again: call session.commit() before the session is closed"
+            )
 
     def _on_rollback(self, *_: object) -> None:
         # SQLAlchemy also reports a rollback after an error between two transactions.

@@ -41,6 +41,7 @@ class _SessionEnds:
         # An `AsyncSession` calls its listeners in a greenlet, from which `await_only` reaches the event loop.
         self._run = drive if blocks else sys.modules["sqlalchemy.util"].await_only
         self.last_commit = SessionCommit(self._run)
+        self.next_commit = SessionCommit(self._run)
         self._connections: set[Any] = set()  # those that the transaction has begun to use since the first call
         self._began_before_first_call: bool = session.in_transaction()
         self._has_failed = False
@@ -49,11 +50,13 @@ class _SessionEnds:
         listen(session, "after_begin", self._note_connection)
         listen(session, "before_commit", self._note_failure)
         listen(session, "after_commit", self._note_commit, insert=True)  # another listener may raise
+        listen(session, "after_rollback", self._forget_next_commit)
         listen(session, "after_transaction_end", self._on_end)
 
     def follow_outer_transactions(self, session: Any) -> None:
         """Begin a new `last_commit`, which outer transactions may undo. The session must have no uncommitted work."""
         self.last_commit = SessionCommit(self._run)
+        self.last_commit.state = "done"
         self.last_commit.follow(session, self._binds_in_use(session))
 
     def outer_transactions(self, session: Any) -> set[Any]:
@@ -73,8 +76,14 @@ class _SessionEnds:
             raise_interruption(error)
         return binds
 
-    def _note_connection(self, session: object, transaction: object, connection: Any) -> None:
+    def _note_connection(self, session: Any, transaction: object, connection: Any) -> None:
         self._connections.add(connection)
+        if connection.in_nested_transaction():  # closing will roll back what the session flushes from now on
+            self._forget_next_commit(session)
+
+    def _forget_next_commit(self, session: Any) -> None:
+        if not session.in_nested_transaction():
+            self.next_commit = SessionCommit(self._run)
 
     def _note_failure(self, session: Any) -> None:
         # The commit of a failed savepoint raises an error by itself.
@@ -90,10 +99,12 @@ class _SessionEnds:
         if self.calls and not session.in_nested_transaction():
             self.follow_outer_transactions(session)
 
-    def _on_end(self, _: object, ended: Any) -> None:
+    def _on_end(self, session: Any, ended: Any) -> None:
         is_committed = self._has_committed
         self._has_committed = False
         if not is_committed:
+            if ended.parent is None and self.inside and (self._connections or self._began_before_first_call):
+                self.next_commit.state = "omitted"
             self._abort(ended)
         if ended.parent is not None:  # only a savepoint has ended
             return
@@ -101,6 +112,7 @@ class _SessionEnds:
             self.commits += 1
         else:
             self.rollbacks += 1
+        self._forget_next_commit(session)
         self.waiters.clear()
         self._connections.clear()
         self._began_before_first_call = False
@@ -146,6 +158,8 @@ class _SqlAlchemy:
                 return "committed"
             self._ends.follow_outer_transactions(self._session)  # the work may have used the connection itself
             return self._add_to_last_commit(waiter)
+        given_binds = {self._session.bind, *getattr(self._session, "binds", {}).values()}
+        self._ends.next_commit.follow(self._session, given_binds)
         levels = self._ends.inside[waiter] = list[Any]()
         while level is not None:
             levels.append(level)
