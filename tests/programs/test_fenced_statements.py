@@ -257,3 +257,11 @@ def test_a_cte_that_writes_runs_once(session):
     used = update(Payment).values(uses=Payment.uses + 1).returning(Payment.invoice_id).cte()
     assert execute_fenced(session, PAY.where(Invoice.id == used.c.invoice_id)).rowcount == 1
     assert session.scalar(select(Payment.uses)) == 1
+
+
+@mended
+def test_a_textual_condition_with_or_lets_no_stale_write_pass(session):
+    assert execute_fenced(session, PAY.where(text("id = 3 OR id = 1"))).rowcount == 1
+    with pytest.raises(StaleToken):
+        execute_fenced(session, PAY.where(text("id = 2 OR id = 3")))
+    assert session.execute(text("SELECT paid, fence FROM invoice WHERE id = 2")).one() == (0, NEW)

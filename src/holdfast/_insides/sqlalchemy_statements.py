@@ -28,6 +28,13 @@ def replaces_rows(statement: Any) -> bool:
     return "REPLACE" in prefixes.upper() or updates_on_conflict
 
 
+def with_condition(statement: Any, condition: Any) -> Any:
+    """Return a copy of ``statement`` with ``condition`` in place of its WHERE."""
+    copy = statement.where()
+    copy._where_criteria = (condition,)
+    return copy
+
+
 def executions(result: Any, statement: Any) -> Iterator[tuple[Any, Any, Any]]:
     """Yield, for each shard, the context in which ``statement`` ran, its options, and what listeners added to WHERE."""
     for part in getattr(result, "_results", [result]):
