@@ -1,0 +1,43 @@
+"""Celery's options for tasks work together with `locked` and `queued_once`."""
+
+import pytest
+
+
+@pytest.fixture
+def app():
+    from celery import Celery
+
+    with Celery("shop", broker="memory://", backend="cache+memory://", set_as_current=False) as app:
+        app.conf.task_default_queue = "options"
+        yield app
+
+
+@pytest.mark.fails_on("0.6.0")
+def test_a_bound_and_locked_task_with_automatic_retries_has_a_key_for_each_account(app, hf):
+    from holdfast.integrations.celery import locked, queued_once
+
+    @app.task(base=queued_once(hf, "sync:{account}"), bind=True, autoretry_for=(OSError,), shared=False)
+    @locked(hf, "sync:{account}")
+    def sync(self, account, page=1): ...
+
+    assert sync.delay("ann", 1).id != sync.delay("bob", 1).id
+    assert sync.delay("ann", 2).id == sync.delay(account="ann").id
+
+
+@pytest.mark.fails_on("0.6.0")
+def test_a_bound_and_locked_task_with_automatic_retries_is_retried_with_another_argument(app, hf):
+    import celery
+
+    from holdfast.integrations.celery import locked
+
+    if celery.VERSION < (5, 7):
+        pytest.skip("this Celery cannot replace a positional argument by its name")
+
+    @app.task(bind=True, autoretry_for=(OSError,), shared=False)
+    @locked(hf, "sync")
+    def sync(self, account, page):
+        if account == "ann":
+            raise self.retry(kwargs={"account": "bob"})
+        return account, page
+
+    assert sync.apply(("ann", 1)).get() == ("bob", 1)
