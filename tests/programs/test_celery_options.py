@@ -1,5 +1,7 @@
 """Celery's options for tasks work together with `locked` and `queued_once`."""
 
+import enum
+
 import pytest
 
 
@@ -41,3 +43,26 @@ def test_a_bound_and_locked_task_with_automatic_retries_is_retried_with_another_
         return account, page
 
     assert sync.apply(("ann", 1)).get() == ("bob", 1)
+
+
+def run_as_a_worker(task, *args, **request):
+    from celery.app.trace import build_tracer
+
+    trace = build_tracer(task.name, task, app=task.app)
+    trace(request["id"], args, {}, {"reply_to": "sender", **request})
+    return task.AsyncResult(request["id"])
+
+
+@pytest.mark.fails_on("0.6.0")
+def test_a_retry_is_sent_though_its_enum_has_become_text(app, hf):
+    from holdfast.integrations.celery import queued_once
+
+    class Kind(enum.StrEnum):
+        DAILY = "daily"
+
+    @app.task(base=queued_once(hf, "report:{kind.value}"), bind=True, shared=False)
+    def report(self, kind):
+        raise self.retry()
+
+    sent = report.delay(Kind.DAILY)
+    assert run_as_a_worker(report, "daily", id=sent.id).state == "RETRY"
