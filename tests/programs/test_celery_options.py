@@ -1,6 +1,9 @@
 """Celery's options for tasks work together with `locked` and `queued_once`."""
 
 import enum
+import threading
+import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -66,3 +69,29 @@ def test_a_retry_is_sent_though_its_enum_has_become_text(app, hf):
 
     sent = report.delay(Kind.DAILY)
     assert run_as_a_worker(report, "daily", id=sent.id).state == "RETRY"
+
+
+@pytest.mark.fails_on("0.6.0")
+def test_a_skipped_redelivery_leaves_the_result_to_the_first_run(app, client):
+    from holdfast.integrations.celery import locked
+
+    has_begun = threading.Event()
+    may_end = threading.Event()
+
+    @app.task(acks_late=True, shared=False)
+    @locked(client, "export", on_busy="skip", ttl_s=2)
+    def export():
+        has_begun.set()
+        may_end.wait(50)
+        return "export.csv"
+
+    task_id = str(uuid.uuid4())
+    with ThreadPoolExecutor() as threads:
+        first_run = threads.submit(run_as_a_worker, export, id=task_id)
+        try:
+            assert has_begun.wait(50)
+            assert run_as_a_worker(export, id=task_id).state == "PENDING"
+            assert run_as_a_worker(export, id=str(uuid.uuid4())).get(50) is None
+        finally:
+            may_end.set()
+    assert first_run.result().get(50) == "export.csv"
