@@ -82,7 +82,8 @@ def test_a_task_can_be_queued_again_once_it_has_started(worker: None) -> None:
     assert unread(again) == queued
 
 
-def test_an_expired_task_stops_counting(worker: None) -> None:
+def test_an_expired_task_stops_counting(worker: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(integration, "_expires_in_s", lambda *_: 3600)  # the sender's clock is behind
     sent = index.apply_async(((5, 5),), expires=-1)
     with pytest.raises(TaskRevokedError):
         sent.get(60, interval=0.01)

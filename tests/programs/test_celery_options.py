@@ -4,6 +4,7 @@ import enum
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -95,3 +96,27 @@ def test_a_skipped_redelivery_leaves_the_result_to_the_first_run(app, client):
         finally:
             may_end.set()
     assert first_run.result().get(50) == "export.csv"
+
+
+@pytest.mark.fails_on("0.6.0")
+@pytest.mark.parametrize("form", ["seconds", "datetime", "text", "attribute"])
+def test_a_task_that_has_expired_in_the_queue_keeps_no_other_out(app, form):
+    from holdfast import testing
+    from holdfast.integrations.celery import queued_once
+
+    deadline = datetime.now(UTC) + timedelta(seconds=600)
+    options = {
+        "seconds": {"expires": 600},
+        "datetime": {"expires": deadline},
+        "text": {"expires": deadline.isoformat()},
+    }
+    with testing.client() as client:
+
+        @app.task(base=queued_once(client, "refresh"), expires=600 if form == "attribute" else None, shared=False)
+        def refresh(): ...
+
+        first = refresh.apply_async(**options.get(form, {}))
+        client.clock.advance(300)
+        assert refresh.delay().id == first.id
+        client.clock.advance(301)
+        assert refresh.delay().id != first.id
