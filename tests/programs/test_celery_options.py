@@ -8,6 +8,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+pytestmark = pytest.mark.since("preview3")
+
+fails_up_to_0_6 = pytest.mark.fails_on("preview3", "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
+
 
 @pytest.fixture
 def app():
@@ -18,7 +22,7 @@ def app():
         yield app
 
 
-@pytest.mark.fails_on("0.6.0")
+@fails_up_to_0_6
 def test_a_bound_and_locked_task_with_automatic_retries_has_a_key_for_each_account(app, hf):
     from holdfast.integrations.celery import locked, queued_once
 
@@ -30,7 +34,7 @@ def test_a_bound_and_locked_task_with_automatic_retries_has_a_key_for_each_accou
     assert sync.delay("ann", 2).id == sync.delay(account="ann").id
 
 
-@pytest.mark.fails_on("0.6.0")
+@fails_up_to_0_6
 def test_a_bound_and_locked_task_with_automatic_retries_is_retried_with_another_argument(app, hf):
     import celery
 
@@ -57,7 +61,7 @@ def run_as_a_worker(task, *args, **request):
     return task.AsyncResult(request["id"])
 
 
-@pytest.mark.fails_on("0.6.0")
+@fails_up_to_0_6
 def test_a_retry_is_sent_though_its_enum_has_become_text(app, hf):
     from holdfast.integrations.celery import queued_once
 
@@ -72,7 +76,7 @@ def test_a_retry_is_sent_though_its_enum_has_become_text(app, hf):
     assert run_as_a_worker(report, "daily", id=sent.id).state == "RETRY"
 
 
-@pytest.mark.fails_on("0.6.0")
+@fails_up_to_0_6
 def test_a_skipped_redelivery_leaves_the_result_to_the_first_run(app, client):
     from holdfast.integrations.celery import locked
 
@@ -98,7 +102,7 @@ def test_a_skipped_redelivery_leaves_the_result_to_the_first_run(app, client):
     assert first_run.result().get(50) == "export.csv"
 
 
-@pytest.mark.fails_on("0.6.0")
+@fails_up_to_0_6
 @pytest.mark.parametrize("form", ["seconds", "datetime", "text", "attribute"])
 def test_a_task_that_has_expired_in_the_queue_keeps_no_other_out(app, form):
     from holdfast import testing
