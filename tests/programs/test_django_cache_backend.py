@@ -35,3 +35,18 @@ assert cache.get("tags") == {"new", "sale"}
 assert not hasattr(cache, "client")
 """
     script(SETTINGS + program)
+
+
+@pytest.mark.fails_on("0.4.0", "0.5.0", "0.6.0")
+@pytest.mark.parametrize(
+    "program",
+    [
+        "cache.set('page', 'text', os.environ['PAGE_TIMEOUT']); assert 0 < cache.ttl('page') <= 3601",
+        "cache.set('page', 'text', 9_999_999_999); assert cache.get('page') == 'text'",
+        "cache.set('stock', 5); assert cache.incr('stock', '2') == 7",
+        "cache.delete_many(cache.get('keys of a tag'))",
+    ],
+    ids=["timeout as text", "timeout of centuries", "delta as text", "no keys"],
+)
+def test_arguments_that_djangos_redis_cache_takes_work(script, program):
+    script(f"{SETTINGS}import os\ncache = ShardedCache('memory://', {{}})\n{program}", PAGE_TIMEOUT="3600")
