@@ -206,7 +206,7 @@ bench-availability: $(VENV)/.ready-bench ## count the seconds without service un
 rehearsal: $(VENV)/.ready-test ## put the guide's settings for production through 6 faults in 6 hosts, 7 minutes; writes its table in docs/measured/availability.md (BENCH_ARGS='--fault silent')
 	@$(BIN)/python -m bench.availability.rehearsal $(BENCH_ARGS)
 
-bench-store: $(VENV)/.ready-bench ## compare the store with RedisCluster and HashClient as nodes fail and join, 7 minutes; writes docs/measured/store.md (BENCH_ARGS='--part deaths')
+bench-store: $(VENV)/.ready-bench ## compare the store with RedisCluster and HashClient as nodes fail and join, and Django's cache backends, 8 minutes; writes docs/measured/store.md (BENCH_ARGS='--part deaths')
 	@$(BIN)/python -m bench.store $(BENCH_ARGS)
 
 ## Releases

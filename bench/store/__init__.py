@@ -9,5 +9,6 @@ The benchmark includes node failures. Run it with ``python -m bench.store``. The
 - `growth` adds a node.
 - `fills` measures the fill of a node.
 - `bulk` imports and scans many keys.
+- `django_cache` compares `ShardedCache` with other backends for Django's cache.
 - `page` formats the results.
 """

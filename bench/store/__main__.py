@@ -9,8 +9,8 @@ import argparse
 import functools
 import sys
 
-from ..common import pages, parts
-from . import clients, deaths, growth, page, speed
+from ..common import parts
+from . import clients, deaths, django_cache, growth, page, speed
 
 QUICK = {"rounds": 3, "seconds": 12.0, "keys": 2000, "bulk": 20_000}
 DEATHS = {
@@ -33,6 +33,16 @@ def _found(results: parts.Results) -> page.Found:
     return page.Found(results.get("speed"), died, results.get("growth"), results.get("bulk"))
 
 
+def _report(results: parts.Results) -> str:
+    django = [django_cache.report(results["django"])] if "django" in results else []
+    return "\n".join([*django, page.report(_found(results))])
+
+
+def _publish(results: parts.Results, origin: parts.Origin) -> None:
+    page.publish(_found(results), origin)
+    django_cache.publish(results["django"], origin)
+
+
 BENCH = parts.Bench(
     "store",
     "make bench-store",
@@ -41,10 +51,11 @@ BENCH = parts.Bench(
         **{part: functools.partial(_death, *key) for part, key in DEATHS.items()},
         "growth": _growth,
         "bulk": lambda options: growth.measure(options.bulk, loaded=False, effort=1.0),
+        "django": lambda options: django_cache.measure(django_cache.QUICK if options.quick else django_cache.FULL),
     },
-    lambda results: page.report(_found(results)),
-    lambda results, origin: pages.write("store", page.blocks(_found(results), origin)),
-    lambda: parts.versions("redis", "hiredis", "pymemcache"),
+    _report,
+    _publish,
+    lambda: parts.versions(*django_cache.LIBRARIES, "pymemcache"),
 )
 
 

@@ -7,11 +7,12 @@ from typing import NamedTuple
 
 from holdfast._util.numbers import duration, percent
 
-from ..common import aims
+from ..common import aims, pages
 from ..common.aims import Aim
 from ..common.pages import either
 from ..common.parts import Origin
 from ..common.tables import brief, table
+from . import django_cache
 from .bulk import Bulk
 from .clients import KINDS, OURS
 from .deaths import KILLED, STOPPED, Outage
@@ -46,6 +47,11 @@ def report(found: Found) -> str:
     """Return all tables, and then the aims."""
     judged = [*_speeds(found), *_deaths(found), *_growth(found), *_bulk(found)]
     return "\n".join([*_details(found), aims.section(judged)])
+
+
+def publish(found: Found, origin: Origin) -> None:
+    """Write docs/measured/store.md, except for the section on Django's cache."""
+    pages.write("store", blocks(found, origin), owns=lambda place: place not in django_cache.PLACES)
 
 
 def blocks(found: Found, origin: Origin) -> dict[str, str]:

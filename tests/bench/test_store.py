@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from bench.common import pages
 from bench.common.parts import Origin
-from bench.store import deaths, growth, page, speed
+from bench.common.timing import Times
+from bench.store import deaths, django_cache, growth, page, speed
 from bench.store.clients import KINDS
+from bench.store.django_cache import BACKENDS, BASE, CACHE, CALLS, Costs, HotCounter, Plan, Tally
 from bench.store.load import Done, Lane
 
 pytestmark = [pytest.mark.live]
@@ -89,7 +90,7 @@ def test_what_is_measured_makes_a_page(measured: Path) -> None:
     many = growth.measure(2000, loaded=False, effort=1.0)
     found = page.Found(speed.measure(rounds=1, round_s=0.001), {("strict", deaths.KILLED): strict}, grown, many)
     targets = page.report(found)
-    pages.write("store", page.blocks(found, Origin("make it", "this machine")))
+    page.publish(found, Origin("make it", "this machine"))
     details = (measured / "store.md").read_text()
     assert "| strict: one of five nodes SIGKILLed: wrong reads | 0 | 0 | holds |" in targets
     assert "| a node added under load: copied / planned | ≤ 1.05 |" in targets
@@ -100,3 +101,36 @@ def test_what_is_measured_makes_a_page(measured: Path) -> None:
     assert "2,000 keys" in details
     for name, kind in KINDS.items():
         assert f"| {kind.title} |" in details or (name == "memcached" and not shutil.which("memcached"))
+
+
+def test_djangos_section_shows_ratios_starvation_and_losses_and_changes_no_other(measured: Path) -> None:
+    def times(factor: float) -> Times:
+        each = {BASE: 50.0, CACHE: 50.0 * factor}
+        return Times({f"{call}: {title}": [each[title]] for call in CALLS for title in each})
+
+    fair = HotCounter([Tally(500, 0, 0.001, 2.0)] * 2, value=1000)
+    starved = HotCounter([Tally(95, 0, 0.001, 1.0), Tally(5, 1, 2.0, 2.0)], value=97)
+    plan = Plan(rounds=1, values=((10, 100),), processes=2)
+    costs = Costs(plan, times(2), times(3), {BASE: [200.0], CACHE: [500.0]}, {BASE: fair, CACHE: starved})
+    before = (measured / "store.md").read_text().split("\n## ")
+    django_cache.publish(costs, Origin("make it", "this machine"))
+    after = (measured / "store.md").read_text().split("\n## ")
+    (section,) = set(after) - set(before)
+    assert section.startswith("Django's cache")
+    assert f"| {CACHE} | 2.00 | 2.00 | 2.00 | 3.00 | 3.00 | 3.00 |" in section
+    assert f"| {CACHE} | 2.50 (500 B) |" in section
+    assert f"| {CACHE} | 0.100 (50/s) | 0.10 | 2 s | 1 | 3 |" in section
+
+
+@pytest.mark.slow
+def test_djangos_backends_get_the_same_work_and_all_copies_are_weighed() -> None:
+    pytest.importorskip("django_redis")
+    size = 10_000
+    costs = django_cache.measure(Plan(rounds=1, values=((300, size),), processes=2, counting_s=0.1))
+    copies = {title: round(sizes[0] / size) for title, sizes in costs.memory.items()}
+    assert copies == {**dict.fromkeys(BACKENDS, 1), CACHE: 2, django_cache.STRICT: 3}
+    for title, counter in costs.counters.items():
+        failed = sum(tally.failed for tally in counter.tallies)
+        assert len(counter.tallies) == 2
+        assert 0 < counter.counted <= counter.value <= counter.counted + failed, title
+        assert django_cache.report(costs).count(f"| {title} |") == 3
