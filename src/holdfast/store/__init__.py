@@ -18,7 +18,7 @@ These files describe a part of the protocol at their top:
 
 - stamps and fences: ``data/record.py``.
 - ``cas``, tokens, and writes that a fence has refused: ``protocol/caspaxos.py``.
-- ``update`` and ``incr``: taking turns; in a cache: ``protocol/update_queue.py``; ``protocol/cache_updates.py``.
+- updates, which take turns: ``protocol/update_queue.py``; in a cache, where they race: ``protocol/cache_updates.py``.
 - how a cache differs from a strict store; its fast reads: ``protocol/cache_rules.py``; ``protocol/fast_reads.py``.
 - hints; the size of requests and replies: ``data/hint.py``; ``data/batches.py``.
 - slow and silent nodes: ``transport/node_health.py``.

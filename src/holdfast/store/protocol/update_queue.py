@@ -1,4 +1,4 @@
-"""Lets clients update the same key one at a time, in order of arrival. No I/O.
+"""Lets the clients of a strict store update the same key one at a time, in order of arrival. No I/O.
 
 CASPaxos is safe without this, but concurrent updates make one another's writes fail, and leave some outcomes unknown.
 The queue is kept on the key's first working node. It is no lock: if that node does not answer, the client goes ahead.
