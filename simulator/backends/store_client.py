@@ -98,6 +98,8 @@ class StoreClient:
         self.health = NodeHealth(map.servers, now=self.now, random=self.random)
         self._time = NodeTime(self._clock.wall, self._clock.now)
         self.registers = RegisterProtocol(map, self.health, wall_ms=self._time.now_ms, random=self.random)
+        if map.is_cache:
+            self.registers.wall_us = self._time.now_us
         self.maintainer = StoreMaintainer(self)
 
     def restarted(self, map: StoreMap) -> StoreClient:

@@ -31,6 +31,9 @@ class NodeTime:
         """Return the nodes' Unix time. Stamps are made of it, so a step of the wall clock does not move it."""
         return int((self._steady() + self._set_at + self._ahead_s) * 1000)
 
+    def now_us(self) -> int:
+        return int((self._steady() + self._set_at + self._ahead_s) * 1_000_000)
+
     def own_s(self, node_ms: int) -> float:
         """Convert a Unix time from the nodes' clock to this machine's."""
         return node_ms / 1000 - self._ahead_s

@@ -1,0 +1,122 @@
+"""While all nodes of a cache are well, a plain write that races with an update takes effect exactly once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from holdfast.store.client.node_time import NodeTime
+from holdfast.store.data.requests import Round
+from holdfast.store.protocol.register import WriteItem
+from tests.support.store_nodes import WALL_S, Client, Nodes
+
+KEY = b"key"
+
+
+@pytest.fixture
+def nodes() -> Nodes:
+    return Nodes("ab", replicas=2, write=1, read=1)
+
+
+def replicas(nodes: Nodes) -> tuple[str, ...]:
+    return tuple(nodes.map.sets(nodes.map.partition(KEY))[0])
+
+
+def get(client: Client) -> bytes | None:
+    return client.run(client.registers.get(KEY, client.until())).value
+
+
+def write(client: Client, value: bytes | None) -> None:
+    client.run(client.registers.set(WriteItem(KEY, value), client.until()))
+
+
+def add(client: Client) -> bool:
+    update = client.registers.update(KEY, lambda found: None if found else WriteItem(KEY, b"added"), client.until())
+    return client.run(update) is not None
+
+
+def split_next_round(client: Client, first: str, between: Callable[[], object], heard_first: str) -> None:
+    """Let the client's next round reach the node ``first``, and the other node only after ``between``."""
+
+    def exchange(round: Round) -> dict[str, Any]:
+        del client.exchange
+        (second,) = round.requests.keys() - {first}
+        replies = {first: client.nodes.do(first, round.requests[first])}
+        between()
+        replies[second] = client.nodes.do(second, round.requests[second])
+        answers = {heard_first: replies[heard_first]}
+        return answers if round.enough(answers) else answers | replies
+
+    client.exchange = exchange
+
+
+@pytest.mark.parametrize("reached_first", [0, 1])
+@pytest.mark.parametrize("heard_first", [0, 1])
+def test_a_deletion_that_an_add_has_built_on_is_not_repeated(nodes, reached_first, heard_first):
+    holder, successor = nodes.client(1), nodes.client(2)
+    assert add(holder)
+    added = []
+    names = replicas(nodes)
+    split_next_round(holder, names[reached_first], lambda: added.append(add(successor)), names[heard_first])
+    write(holder, None)
+    assert added == [True]
+    assert not add(nodes.client(3))
+
+
+@pytest.mark.parametrize("heard_first", [0, 1])
+def test_a_deletion_that_the_primary_has_stored_is_not_repeated_though_its_clock_is_behind(nodes, heard_first):
+    holder, successor = nodes.client(1), nodes.client(2)
+    holder.registers.wall_ms = lambda: nodes.wall_ms() - 400
+
+    def hold_twice() -> None:
+        assert add(successor)
+        write(successor, None)
+        assert add(successor)
+
+    assert add(holder)
+    names = replicas(nodes)
+    split_next_round(holder, names[0], hold_twice, names[heard_first])
+    write(holder, None)
+    assert not add(nodes.client(3))
+
+
+def test_a_write_from_a_slow_clock_is_read_back_though_only_the_primary_refused_it(nodes):
+    slow, other = nodes.client(1), nodes.client(2)
+    slow.registers.wall_ms = lambda: nodes.wall_ms() - 400
+    nodes.deaf = {replicas(nodes)[1]}
+    write(other, b"earlier")
+    nodes.deaf = set()
+    write(slow, b"later")
+    assert get(slow) == b"later"
+
+
+def test_a_refused_write_is_repeated_while_the_other_node_hangs(nodes):
+    slow, other = nodes.client(1), nodes.client(2)
+    slow.registers.wall_ms = lambda: nodes.wall_ms() - 400
+    write(other, b"earlier")
+    nodes.deaf = {replicas(nodes)[1]}
+    began = nodes.now_s
+    write(slow, b"later")
+    assert get(slow) == b"later"
+    assert nodes.now_s - began < 0.11
+
+
+def test_an_update_does_not_overtake_a_write_in_the_millisecond_of_its_value(nodes):
+    writer, other = nodes.client(1), nodes.client(2)
+    writer.registers.wall_us = NodeTime(lambda: WALL_S + nodes.now_s, lambda: nodes.now_s).now_us
+    nodes.now_s = 1000.0001
+    write(writer, b"first")
+    nodes.now_s = 1000.0005
+
+    def touch() -> None:
+        # The update has read both nodes before the write reached the second one.
+        nodes.deaf = {second}
+        other.run(other.registers.update(KEY, lambda found: WriteItem(KEY, found.value), other.until()))
+        nodes.deaf = set()
+
+    _, second = replicas(nodes)
+    split_next_round(writer, second, touch, heard_first=second)
+    write(writer, b"second")
+    assert get(writer) == b"second"
