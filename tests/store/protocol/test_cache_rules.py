@@ -7,11 +7,12 @@ import pytest
 from holdfast.errors import Misuse, Unavailable, Unsupported
 from holdfast.store.data.marker import SERVING, STALE
 from holdfast.store.data.record import GRACE_MS
-from holdfast.store.data.requests import KeepBookmark, ReadBookmark
+from holdfast.store.data.requests import KeepBookmark, ReadBookmark, Round, StoreHints, WriteRecords
 from holdfast.store.maintenance.list_watch import HISTORY
 from holdfast.store.maintenance.node_states import accept_loss, begin_again
 from holdfast.store.maintenance.probing import SETTINGS_S
 from holdfast.store.protocol.register import WriteItem
+from holdfast.store.transport.round_progress import RoundProgress
 from tests.support.cache_programs import KEYS, Program, run
 from tests.support.store_access import Nodes, drive
 
@@ -337,3 +338,40 @@ def test_a_write_that_a_node_refuses_the_connection_for_leaves_a_hint(nodes):
     later = Program(nodes, "ab")
     run(later)
     assert later.replicas() == {None}
+
+
+@pytest.mark.parametrize("listed", ["ab", "abc"])
+@pytest.mark.parametrize("count", [1, len(KEYS)])
+def test_a_deletion_leaves_a_hint_for_a_node_that_has_timed_out_once(nodes, listed, count):
+    running = Program(nodes, listed)
+    running.write(b"old")
+    keys = [key for key in KEYS if running.map.sets(running.map.partition(key))[0][0] == "a"][:count]
+    nodes.down.add("a")
+    short_lived = Program(nodes, listed)
+    short_lived.health.timed_out("a")
+    nodes.run(short_lived.registers.set_many([WriteItem(key.encode(), None) for key in keys], nodes.now_s + 2))
+    nodes.down.clear()
+    run(running, for_s=10)
+    assert {running.get(key) for key in keys} == {None}
+
+
+def test_a_node_that_has_answered_since_its_timeout_gets_no_hint(nodes):
+    program = Program(nodes, "abc")
+    program.health.timed_out("a")
+    program.health.answered("a", 0.001)
+    program.write(b"new")
+    assert not [request for _, request in nodes.done if isinstance(request, StoreHints)]
+
+
+@pytest.mark.parametrize(("is_cache", "is_holder_well"), [(True, True), (True, False), (False, True)])
+def test_only_a_cache_waits_for_the_connection_to_a_healthy_holder_of_hints(nodes, is_cache, is_holder_well):
+    program = Program(nodes, "abc")
+    if not is_holder_well:
+        program.health.timed_out("c")
+    origin = program.map.origin
+    requests = {"b": [WriteRecords(origin, [], is_cache)], "c": [StoreHints(origin, "a", [])]}
+    progress = RoundProgress(Round(requests, bool, 1.0), program.health, nodes.now_s + 2)
+    progress.sent("b")
+    progress.connecting("c", requests["c"])
+    progress.received("b", [None])
+    assert progress.is_over() != (is_cache and is_holder_well)

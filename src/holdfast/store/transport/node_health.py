@@ -106,6 +106,8 @@ class NodeHealth:
         self._most_try_s = most_try_s
         self._suspect_from = math.inf
         self._aside_until = -math.inf
+        self.failing: set[str] = set()
+        """The servers that are not `is_well`. Unlike `all_well`, this shows a single timeout."""
         self.refusing: frozenset[str] = frozenset()
         """The servers that refuse writes. Their answers to reads may be stale."""
         self.evicting: frozenset[str] = frozenset()
@@ -128,6 +130,7 @@ class NodeHealth:
         """Set the nodes, and keep what is known of those that stay."""
         self._all = {name: self._all.get(name) or NodeVitals() for name in names}
         self._down = {name: vitals for name, vitals in self._all.items() if vitals.openings}
+        self.failing.intersection_update(self._all)
         self.refusing = self.refusing.intersection(self._all)
         self._compared_ms = {}
 
@@ -174,6 +177,7 @@ class NodeHealth:
                 # It got no writes while it rested, so let it catch up.
                 self.set_aside(name, 3 * PROBE_S)
             vitals.failures = 0
+            self.failing.discard(name)
             vitals.openings = 0
             vitals.is_hinted = False
             vitals.connect_error = ""
@@ -243,6 +247,7 @@ class NodeHealth:
         if vitals is None:
             return
         vitals.failures += 1
+        self.failing.add(name)
         now = self.now()
         if vitals.failures < tolerated or (not vitals.is_on_trial and now < vitals.try_again_at):
             return
