@@ -164,8 +164,8 @@ class _LoadedRows:
     """
 
     def __init__(self, session: Any) -> None:
-        self._families: defaultdict[Any, dict[Any, dict[str, str | None]]] = defaultdict(dict)
-        """Each row's loaded columns, with the repr of a mutable value, by the row's base mapper and its state."""
+        self._families: defaultdict[Any, dict[Any, dict[str, tuple[object, str] | None]]] = defaultdict(dict)
+        """Each row's loaded columns, each mutable value with its first repr, by the row's base mapper and its state."""
         self.is_loading = False
         """Whether the query is that of `_loading_columns`, whose values are no fresher than the earlier ones."""
         listen = imported("sqlalchemy").event.listen
@@ -173,10 +173,18 @@ class _LoadedRows:
         listen(session, "do_orm_execute", self._expire_at_update)
         listen(session, "do_orm_execute", self._let_query_replace)
         listen(session, "after_commit", self._forget)
+        listen(session, "after_flush", self._forget_saved_reprs)
 
     def follow(self, state: Any, names: set[str]) -> None:
-        reprs = {name: None if isinstance(state.dict[name], Hashable) else repr(state.dict[name]) for name in names}
+        values = {name: state.dict[name] for name in names}
+        reprs = {name: None if isinstance(value, Hashable) else (value, repr(value)) for name, value in values.items()}
         self._families[state.mapper.base_mapper][state] = reprs
+
+    def _forget_saved_reprs(self, session: Any, _: object) -> None:
+        """An edit that is saved must not hide later updates."""
+        for state in map(imported("sqlalchemy").inspect, session.dirty):
+            if reprs := self._families.get(state.mapper.base_mapper, {}).get(state):
+                reprs.update(dict.fromkeys(reprs.keys() - state.unmodified))
 
     def _rows(self, families: Iterable[Any] | None = None) -> list[Any]:
         """Return the states of the rows of these base mappers, or of all."""
@@ -228,8 +236,9 @@ class _LoadedRows:
         reprs = self._families[state.mapper.base_mapper].pop(state)
         if state.object is None or state.session is not session or not state.persistent:
             return set()
-        # SQLAlchemy does not notice an edit in place, as of a JSON column.
-        edited = {name for name, value in state.dict.items() if reprs.get(name) and reprs[name] != repr(value)}
+        # SQLAlchemy does not notice an edit in place, as of a JSON column. A refresh replaces the object.
+        same = {name: first for name, first in reprs.items() if first and first[0] is state.dict.get(name)}
+        edited = {name for name, (value, first_repr) in same.items() if repr(value) != first_repr}
         state.expired_attributes -= edited  # or the next load of any column would replace them
         names = reprs.keys() - edited
         if state.modified:
