@@ -2,12 +2,15 @@
 
 import asyncio
 import uuid
+from unittest import mock
 
 import pytest
 from sqlalchemy import (
+    Connection,
     ForeignKey,
     FunctionElement,
     Update,
+    bindparam,
     create_engine,
     delete,
     event,
@@ -253,10 +256,11 @@ def test_criteria_for_a_second_table_hide_no_row_that_the_statement_addresses(se
 
 @mended
 @on_postgres
-def test_a_cte_that_writes_runs_once(session):
+def test_a_cte_that_writes_runs_once(session, caplog):
     used = update(Payment).values(uses=Payment.uses + 1).returning(Payment.invoice_id).cte()
     assert execute_fenced(session, PAY.where(Invoice.id == used.c.invoice_id)).rowcount == 1
     assert session.scalar(select(Payment.uses)) == 1
+    assert "cannot raise StaleToken" in caplog.text
 
 
 @mended
@@ -265,3 +269,39 @@ def test_a_textual_condition_with_or_lets_no_stale_write_pass(session):
     with pytest.raises(StaleToken):
         execute_fenced(session, PAY.where(text("id = 2 OR id = 3")))
     assert session.execute(text("SELECT paid, fence FROM invoice WHERE id = 2")).one() == (0, NEW)
+
+
+def test_another_tenants_row_is_not_judged_beside_a_second_table(session):
+    session.execute(insert(Payment).values(invoice_id=2))
+
+    @event.listens_for(session, "do_orm_execute")
+    def narrow(state):
+        state.statement = state.statement.options(ONLY_FIRST)
+
+    assert execute_fenced(session, PAY.where(Invoice.id == Payment.invoice_id)).rowcount == 1
+
+
+def test_a_listener_gives_the_value_of_a_parameter(session):
+    table = Invoice.__table__
+    pay = update(table).where(table.c.id == bindparam("chosen")).values(paid=1)
+    chosen = [1]
+    event.listen(session, "do_orm_execute", lambda state: setattr(state, "parameters", {"chosen": chosen[0]}))
+    assert execute_fenced(session, pay).rowcount == 1
+    chosen[0] = 2
+    with pytest.raises(StaleToken):
+        execute_fenced(session, pay)
+
+
+def test_a_listener_replaces_the_result_by_a_copy(session):
+    event.listen(session, "do_orm_execute", lambda state: state.invoke_statement().freeze()())
+    pay = PAY.returning(Invoice.id)
+    assert execute_fenced(session, pay.where(Invoice.id == 1)).all() == [(1,)]
+    with pytest.raises(StaleToken):
+        execute_fenced(session, pay)
+
+
+def test_a_mock_of_a_connection_plays_a_newer_token():
+    connection = mock.create_autospec(Connection, instance=True)
+    connection.execute.return_value.scalar.return_value = NEW
+    with pytest.raises(StaleToken):
+        execute_fenced(connection, PAY)

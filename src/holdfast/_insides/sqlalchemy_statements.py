@@ -38,9 +38,10 @@ def with_condition(statement: Any, condition: Any) -> Any:
 def executions(result: Any, statement: Any) -> Iterator[tuple[Any, Any, Any]]:
     """Yield, for each shard, the context in which ``statement`` ran, its options, and what listeners added to WHERE."""
     for part in getattr(result, "_results", [result]):
-        context = getattr(part, "raw", part).context  # the ORM wraps the result of a RETURNING
-        sent = context.invoked_statement
-        yield context, sent._with_options, sent._where_criteria[len(statement._where_criteria) :]
+        cursor = getattr(part, "raw", None) or part  # the ORM wraps the result of a RETURNING
+        if (context := cursor.context) is not None:
+            sent = context.invoked_statement
+            yield context, sent._with_options, sent._where_criteria[len(statement._where_criteria) :]
 
 
 def joined_by_options(statement: Any) -> Iterator[Any]:
