@@ -23,8 +23,8 @@ class SessionCommit:
         self.run = run
         """Runs a coroutine of the session's clients from a listener of SQLAlchemy."""
         self.records: list[Records] = []
-        self.state: Literal["awaited", "omitted", "done"] = "awaited"
-        """An awaited commit only marks the savepoints of its runs. It is omitted if the session is closed instead."""
+        self.state: Literal["pending", "omitted", "done"] = "pending"
+        """A commit is pending until the session commits. It is omitted if the session is closed instead."""
         self.is_rolled_back = False
         self._binds_left = 0
 
@@ -91,7 +91,8 @@ class _Follower:
 
     def add(self, commit: SessionCommit) -> None:
         self._transaction = self._connection.get_transaction()
-        self._innermost.append(commit)
+        if commit not in self._innermost[-1:]:  # each call of `once` adds the same pending commit
+            self._innermost.append(commit)
 
     def _take_innermost(self) -> list[SessionCommit]:
         commits = self._around.pop(self._connection.get_nested_transaction(), []) + self._innermost
@@ -121,7 +122,7 @@ class _Follower:
 
     def _on_commit(self, *_: object) -> None:
         self._is_committing = True
-        self._innermost = [commit for commit in self._take_all() if commit.state != "awaited"]
+        self._innermost = [commit for commit in self._take_all() if commit.state != "pending"]
         if self._innermost and has_connection_failed(self._connection):
             warn_of_failed_commit()
             self._undo(self._take_all())
