@@ -39,9 +39,9 @@ def _client_for(app: Any, *, warns: bool) -> Client:
     """Return the client for the election. Django's setting comes last: to move an election starts a second beat."""
     if url := app.conf.get("holdfast_url"):
         return connect(SecretUrl(url))
-    django: Any = sys.modules.get("django.conf")
-    has_settings = django is not None and (django.settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE"))
-    setting: Any = getattr(django.settings, "HOLDFAST", None) if has_settings else None
+    django: Any = getattr(sys.modules.get("django.conf"), "settings", None)
+    has_settings = django is not None and (django.configured or os.environ.get("DJANGO_SETTINGS_MODULE"))
+    setting: Any = getattr(django, "HOLDFAST", None) if has_settings else None
     options: dict[str, Any] = setting if isinstance(setting, dict) else {}
     if "HOLDFAST_URL" not in os.environ:
         if not options.get("URL"):
