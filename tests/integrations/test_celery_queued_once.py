@@ -177,6 +177,16 @@ def task_with(client: Any, on_send: Callable[[str], object]) -> Any:
     return shop.register_task(type("Sent", (queued_once(client, "key", base=Sending),), {"name": "sent"}))
 
 
+def test_a_slow_send_does_not_keep_the_key_beyond_the_tasks_expiry() -> None:
+    with testing.client() as client:
+        first = task_with(client, lambda _: client.clock.advance(5)).apply_async(expires=60)
+        later = task_with(client, lambda _: None)
+        client.clock.advance(50)
+        assert later.apply_async().id == first.id
+        client.clock.advance(6)
+        assert later.apply_async().id != first.id
+
+
 def test_a_duplicate_during_a_send_neither_waits_nor_is_sent() -> None:
     ids: list[str] = []
     with holdfast.connect("memory://duplicate_during_a_send") as client:
