@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from holdfast import Misuse
+from holdfast import HashRing, Misuse
 from holdfast.placement.nodes_file import describe
 from tests.support.advice import part
 
@@ -110,3 +110,11 @@ def test_a_name_with_dots_is_read_once_it_is_quoted(tmp_path: Path, text: str, m
         name = part(r'quote a name with dots: "(.*?)"', refusal(file, text))
         text = text.replace(name, f'"{name}"')
     assert weights(file, text) == meant
+
+
+@pytest.mark.parametrize("text", ["a:1;b:2", "a:1 b:2", "a:1; b:2", "a:1\tb:2", "a:1\nb:2", "a:1|b:2"])
+def test_no_hint_turns_a_list_with_another_separator_into_one_node(text: str) -> None:
+    with pytest.raises(Misuse, match=r"separated by commas, as in a,b,c$"):
+        describe(text)
+    with pytest.raises(Misuse, match="to read a list from text"):
+        HashRing(text)

@@ -208,7 +208,7 @@ class Placement(PlacementView):
 
     def _checked_nodes(self, nodes: Iterable[str] | Mapping[str, float | Node]) -> dict[str, Node]:
         if isinstance(nodes, str | bytes):
-            if "," in str(nodes) or '["' in str(nodes):
+            if any(sign in str(nodes) for sign in (*",;| \t\n", '["')):
                 hint = "to read a list from text, use holdfast.placement.nodes_file.load"
             else:
                 hint = f"for a single node, write [{shown(nodes)}]"

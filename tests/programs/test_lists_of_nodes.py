@@ -1,0 +1,23 @@
+"""Commands that are given their nodes as a list or in a file."""
+
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.since("0.4.0")
+
+
+def place(nodes, folder):
+    command = [sys.executable, "-m", "holdfast", "place", "--nodes", nodes]
+    keys = "\n".join(map(str, range(40)))
+    return subprocess.run(command, input=keys, capture_output=True, encoding="utf-8", cwd=folder, check=False)
+
+
+@pytest.mark.fails_on("0.4.0", "0.5.0", "0.6.0")
+@pytest.mark.parametrize("nodes", ["a:1;b:2", "a:1 b:2"])
+def test_the_error_for_another_separator_asks_for_commas_between_the_nodes(tmp_path, nodes):
+    ended = place(nodes, tmp_path)
+    assert ended.returncode != 0
+    assert "commas" in ended.stderr
+    assert f"{nodes}," not in ended.stderr
