@@ -21,3 +21,11 @@ def test_the_error_for_another_separator_asks_for_commas_between_the_nodes(tmp_p
     assert ended.returncode != 0
     assert "commas" in ended.stderr
     assert f"{nodes}," not in ended.stderr
+
+
+@pytest.mark.fails_on("0.4.0", "0.5.0", "0.6.0")
+def test_a_name_in_yaml_may_look_like_a_title(tmp_path):
+    (tmp_path / "nodes.yaml").write_text("nodes:\n  - name: Primary\n  - name: cache-2\n")
+    ended = place("nodes.yaml", tmp_path)
+    assert ended.returncode == 0, ended.stderr
+    assert {line.split()[1] for line in ended.stdout.splitlines()} == {"Primary", "cache-2"}

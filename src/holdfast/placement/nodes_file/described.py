@@ -72,6 +72,7 @@ class NodeList:
         self.exact = exact
         self.nodes: dict[str, Node] = {}
         self.urls: dict[str, str] = {}
+        self.explicit: set[str] = set()  # the names that a field gives, which cannot be headings
         self._blank: list[tuple[str, Position]] = []
         self._weighted = False
 
@@ -144,7 +145,7 @@ class NodeList:
 
     def refuse_heading(self, start: int | None = 0) -> None:
         """Raise `Misuse` if a heading or a title would become a node. The list begins at the offset ``start``."""
-        if not self.exact and (heading := _heading(self.nodes, self.text.text)):
+        if not self.exact and (heading := _heading(self.nodes, self.text.text)) and heading not in self.explicit:
             what = f"the first entry, {heading!r}," if heading == next(iter(self.nodes)) else repr(heading)
             hint = (
                 f"remove that entry; if {heading} really is a node, use a format that makes this clear: TOML, "

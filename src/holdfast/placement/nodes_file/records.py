@@ -53,6 +53,7 @@ def add_record(
             nodes.text.wrong(at, f"node {name!r} has a port, but no host: {hint}")
     url = None if named_by == "url" else fields.get("url")
     nodes.add(name, at, fields.get("weight", 1.0), fields.get("zone"), url=url)
+    nodes.explicit.add(next(reversed(nodes.nodes)))  # as added, with its accents joined
 
 
 def _with_port(text: NamedText, host: str, port: object, at: Position) -> str:
