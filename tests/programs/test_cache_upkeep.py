@@ -82,3 +82,28 @@ def test_what_a_short_job_deletes_while_a_server_stalls_is_soon_gone_for_a_runni
         servers[0].process.send_signal(signal.SIGCONT)
         time.sleep(5)  # for a moment, the running program avoids the server that has stalled
         eventually(lambda: not any(cache.get(page) for page in PAGES))
+
+
+def stored_bytes(server):
+    with server.client() as client:
+        return sum(client.memory_usage(key) or 0 for key in client.scan_iter("*page:*"))
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("count", [pytest.param(1, marks=pytest.mark.fails_on("0.6.0")), 3])
+def test_expired_values_free_their_memory_after_a_repair(servers, count, restarts):
+    from holdfast.store.admin import StoreAdmin
+
+    servers = servers[:count]
+    page = bytes(20_000)
+    with holdfast.ShardedStore.cache([server.url for server in servers], within_s=10) as cache:
+        cache.get("page")
+        time.sleep(3.5)  # a cache is not founded on a server that has just started
+        cache.set_many(dict.fromkeys(PAGES, page), ttl_s=10)
+        if restarts:
+            with servers[0].client() as client:
+                client.save()
+            servers[0].stop()
+            servers[0].start()
+        StoreAdmin(None, "cache", map=cache.map()).repair(accept_lost=restarts)
+        eventually(lambda: sum(map(stored_bytes, servers)) < len(page))

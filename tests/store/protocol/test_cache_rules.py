@@ -7,7 +7,7 @@ import pytest
 from holdfast.errors import Misuse, Unavailable, Unsupported
 from holdfast.store.data.marker import SERVING, STALE
 from holdfast.store.data.record import GRACE_MS
-from holdfast.store.data.requests import KeepBookmark, ReadBookmark, Round, StoreHints, WriteRecords
+from holdfast.store.data.requests import KeepBookmark, ReadBookmark, Round, StoreHints, SumRecords, WriteRecords
 from holdfast.store.maintenance.list_watch import HISTORY
 from holdfast.store.maintenance.node_states import accept_loss, begin_again
 from holdfast.store.maintenance.probing import SETTINGS_S
@@ -375,3 +375,39 @@ def test_only_a_cache_waits_for_the_connection_to_a_healthy_holder_of_hints(node
     progress.connecting("c", requests["c"])
     progress.received("b", [None])
     assert progress.is_over() != (is_cache and is_holder_well)
+
+
+def write_for(program: Program, ttl_s: float) -> None:
+    nodes = program.nodes
+    items = [WriteItem(key.encode(), bytes(500), nodes.now_ms() + int(ttl_s * 1000)) for key in KEYS]
+    nodes.run(program.registers.set_many(items, program.now() + 2))
+
+
+@pytest.mark.parametrize("how", ["", "restart", "snapshot"])
+@pytest.mark.parametrize("listed", ["a", "abc"])
+def test_values_keep_their_lifetimes_through_fills_and_repairs(nodes, listed, how):
+    program = Program(nodes, listed)
+    write_for(program, 600)
+    lose(nodes, how, "a" if how else "")
+    if how == "restart" and listed == "a":
+        write_for(program, 600)  # no twin has the values
+    run(program)
+    drive(program.maintainer.probe())
+    drive(accept_loss(program))
+    drive(program.maintainer.probe())
+    drive(program.maintainer.repair())
+    boxes = [nodes.boxes[name] for name in listed]
+    ends_ms = [box.until_ms("records", key) for box in boxes for key, _ in box.scan("records", 0, 1000)[1]]
+    assert len(ends_ms) == len(KEYS) * program.map.replicas
+    assert all(ends_ms)
+
+
+@pytest.mark.parametrize("listed", ["a", "abc"])
+def test_the_routine_repair_drops_expired_keys_that_have_no_lifetime(nodes, listed):
+    program = Program(nodes, listed)
+    write_for(program, 60)
+    for name in listed:
+        nodes.do(name, SumRecords(0, 1000, is_cache=False))  # takes the lifetimes, as a repair of 0.6.0 did
+    nodes.now_s += 2 * GRACE_MS / 1000
+    run(program, for_s=60)
+    assert not any(nodes.boxes[name].count("records") for name in listed)

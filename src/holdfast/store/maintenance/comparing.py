@@ -54,8 +54,10 @@ class Comparison:
         map = self._map
         earlier_ms = await self._begin(resumes=resumes)
         eviction = self._eviction_rules()
+        # A cache with one copy of each key has nothing to compare, and strict sums would remove its keys' lifetimes.
+        has_single_copies = map.is_cache and map.strict and not map.moving
         # Each node evicts other keys, so their checksums would differ anyway.
-        sums = {name: {} if eviction else await self._sums(name) for name in self._markers}
+        sums = {name: {} if eviction or has_single_copies else await self._sums(name) for name in self._markers}
         differing, complete = to_compare(map, sums, all_differ=eviction is not None)
         # While a partition moves, only its old nodes are sure to have every write.
         sources = {
