@@ -117,3 +117,7 @@ def test_no_lost_race_costs_a_member_its_lease_at_the_very_end() -> None:
 @pytest.mark.parametrize("seed", [159, 189], ids=["leaves with its renewal", "loses a race"])
 def test_partitions_on_a_document_store_share_the_fate_of_their_member(seed: int) -> None:
     assert run(saved_plan("partitions@documents", seed)).violations == []
+
+
+def test_a_client_that_was_paused_does_not_pass_over_a_healthy_primary() -> None:
+    assert run(saved_plan("store-counter", 9150003)).violations == []

@@ -140,13 +140,16 @@ def _read_copies(
             able = turns
         else:
             able = [name for name in names if name not in context.passed_over.union(health.barred)] or names
-        tally = (_CachePrimaryRead if run.is_cache else _PrimaryRead)(key, list(dict.fromkeys(able)))
         wait_s = run.left_s if len(able) == 1 else min(FIRST_WAIT_S, run.left_s / 2)
-        reading = run.part(wait_s, most_tries=PRIMARY_TRIES if run.is_cache and len(able) > 1 else math.inf)
-        yield from reading.settle(tally)
-        if tally.settled:
-            run.rest_on(reading)
-            return able[0], tally.found[0]
+        # A pause of this process can use up a wait. So the last tenth is a read of its own, with a new deadline.
+        parts = [(0.9, PRIMARY_TRIES), (0.1, 1)] if run.is_cache and len(able) > 1 else [(1.0, math.inf)]
+        for share, most_tries in parts:
+            tally = (_CachePrimaryRead if run.is_cache else _PrimaryRead)(key, list(dict.fromkeys(able)))
+            reading = run.part(min(share * wait_s, run.left_s), most_tries=most_tries)
+            yield from reading.settle(tally)
+            if tally.settled:
+                run.rest_on(reading)
+                return able[0], tally.found[0]
         if len(able) == 1 or run.left_s <= 0:
             raise run.failed(Unavailable, "no node could take the update", tally)
         context.passed_over |= {able[0]}
