@@ -120,3 +120,15 @@ def test_an_update_does_not_overtake_a_write_in_the_millisecond_of_its_value(nod
     split_next_round(writer, second, touch, heard_first=second)
     write(writer, b"second")
     assert get(writer) == b"second"
+
+
+def test_a_write_from_a_slow_clock_is_repeated_if_only_a_lagging_primary_stored_it(nodes):
+    slow, other = nodes.client(1), nodes.client(2)
+    slow.registers.wall_ms = lambda: nodes.wall_ms() - 400
+    primary, _ = replicas(nodes)
+    nodes.deaf = {primary}
+    write(other, b"earlier")
+    nodes.deaf = set()
+    slow.health.set_aside(primary)
+    write(slow, b"later")
+    assert get(slow) == b"later"

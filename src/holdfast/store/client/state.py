@@ -101,7 +101,7 @@ class StoreClientState:
             map, self.health, wall_ms=self.time.now_ms, random=chance.random, fail_fast=options.fail_fast
         )
         if map.is_cache:
-            self.registers.wall_us = self.time.now_us
+            self.registers.wall_us = self.time.now_us  # an update can overtake a write whose stamp only ties
         self.cache = ValueCache(options.local, options.local_s, monotonic) if options.local else None
         self.operations = StoreOperations(
             self.registers, self.health, self.cache, spread=options.spread, own_s=self.time.own_s
