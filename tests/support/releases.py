@@ -38,7 +38,7 @@ CURRENT = runpy.run_path(str(ROOT / "src" / "holdfast" / "_version.py"))["__vers
 
 UNPACKED = ROOT / "build" / "releases"
 
-PATHS = ("holdfast", ":!holdfast/lab", ":!*/console/*", ":!*/choose/*", ":!*.[ch]")
+PATHS = ("holdfast", ":!holdfast/lab", ":!*/console/*", ":!*.[ch]")
 """What the tests need of a release's folder ``src``."""
 
 
