@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from ..__main__ import _seeds
 from . import cache
+from .one_redis import Outcome
 from .simulated_servers import simulated_servers
 
 SHOWN = 3
@@ -20,13 +21,15 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run the days, and describe the red ones. Return 1 if there is any."""
     parser = argparse.ArgumentParser("python -m simulator.days", description=__doc__)
     parser.add_argument("--seeds", type=_seeds, default="1-1000", help="a range, or one seed")
-    parser.add_argument("--only", choices=("cache", "router"), help="leave out the other one's days")
+    parser.add_argument("--only", choices=("cache", "races", "router"), help="leave out the other kinds of days")
     parser.add_argument("--real", action="store_true", help="run only the cache's days, on real Redis servers")
     options = parser.parse_args(argv)
     red = 0
-    if options.only != "router":
+    if options.only in (None, "cache"):
         red += _run_cache(options.seeds, is_real=options.real)
-    if options.only != "cache" and not options.real:
+    if options.only in (None, "races") and not options.real:
+        red += _run_races(options.seeds)
+    if options.only in (None, "router") and not options.real:
         red += _run_router(options.seeds)
     print(f"{time.process_time():.1f} s of CPU time")
     return int(red > 0)
@@ -46,6 +49,25 @@ def _run_cache(seeds: range, *, is_real: bool) -> int:
     print(f"  the plain way served {sum(outcome.calls for outcome in outcomes)} calls")
     print(f"  the cache failed {sum(third_tries)} on {len(third_tries)} days, since both nodes of a key were away")
     print(f"  {sum(outcome.promised_reads for outcome in outcomes)} reads had a promised value")
+    return red
+
+
+def _run_races(seeds: range) -> int:
+    from . import races
+
+    outcomes: list[Outcome] = []
+    for day in map(races.draw, seeds):
+        outcomes.append(races.run(day))
+        _describe(day, outcomes[-1].failures, seeds)
+    red = sum(bool(outcome.failures) for outcome in outcomes)
+    calls = sum(outcome.calls for outcome in outcomes)
+    errors = sum(outcome.errors for outcome in outcomes)
+    inexact_deletes = sum(outcome.inexact_deletes for outcome in outcomes)
+    early_reads = sum(outcome.early_reads for outcome in outcomes)
+    print(f"races: {red} of {len(seeds)} days are red")
+    print(f"  {errors} of {calls} calls raised an error")
+    print(f"  on {inexact_deletes} keys, a delete that raced with a write returned the wrong result")
+    print(f"  on {early_reads} keys, a read missed another process's write that had reached only one node")
     return red
 
 

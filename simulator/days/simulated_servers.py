@@ -1,7 +1,7 @@
 """The servers of a day in virtual time, with the public `ShardedStore` on top of them.
 
 Only its connections, threads and clocks are replaced. A call runs the scheduler until it has ended, so the maintenance
-of all processes goes on meanwhile.
+of all processes goes on meanwhile. In `SimulatedServers.race`, several calls are under way at once.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ from ..backends.store_server import StoreServer
 from ..clocks import EPOCH_S, Clock
 from ..scheduler import Process, Scheduler, Task, Wake, suspended
 from .cache_drawing import EVICT, FLUSH, HANG, NAMES, RESTART, RESTORE, RESUME, SAVE, STOP, Day
+from .callers import Callers
+from .race_drawing import RaceDay
 
 T = TypeVar("T")
 
@@ -119,6 +121,7 @@ class _Connection:
         self.unsent: list[tuple[_Exchange, Sequence[NodeRequest]]] = []
         self.unanswered: list[tuple[_Exchange, Sequence[NodeRequest]]] = []
         self.heard_at = 0.0
+        self.last_arrival_at = 0.0
 
     @property
     def has_lost_server(self) -> bool:
@@ -136,9 +139,14 @@ class _Link:
         self._connections: dict[str, _Connection] = {}
         self._rounds = 0  # that are under way
         self._used_at = 0.0
+        self._caller: Task | None = None
 
     def run(self, operation: Operation[T], until: float) -> T:
-        return self._world.finish(self.process, self.perform(operation, until))
+        return self._world.finish(self.process, self._call(operation, until))
+
+    async def _call(self, operation: Operation[T], until: float) -> T:
+        self._caller = self._scheduler.task
+        return await self.perform(operation, until)
 
     async def perform(self, operation: Operation[T], until: float) -> T:
         try:
@@ -149,6 +157,11 @@ class _Link:
         except StopIteration as done:
             return cast(T, done.value)
 
+    @property
+    def last_arrival_at(self) -> float:
+        """The time by which all requests so far reach their servers."""
+        return max(connection.last_arrival_at for connection in self._connections.values())
+
     def close(self) -> None:
         self._scheduler.kill(self.process)
 
@@ -158,7 +171,7 @@ class _Link:
         progress = RoundProgress(round, self._servers.health, until)
         exchange = _Exchange(progress, self._scheduler)
         self._rounds += 1
-        self._send(exchange, round.requests)
+        await self._begin(exchange, round.requests)
         self._notice_failures()
         while not progress.is_over() or (progress.pending and progress.is_late() and self._prolong(exchange)):
             if requests := progress.hedge():
@@ -171,6 +184,28 @@ class _Link:
         self._rounds -= 1
         self._used_at = self._scheduler.now
         return progress.answers
+
+    async def _begin(self, exchange: _Exchange, requests: NodeRequests) -> None:
+        """Send the first requests of a round. In a call, the process may stand still before and after each."""
+        is_call = self._scheduler.task is self._caller
+        pauses_s = iter(self._world.draw_pauses_s(len(requests) + 1) if is_call else ())
+        for name, some in requests.items():
+            await self._stand_still(next(pauses_s, 0.0))
+            self._send(exchange, {name: some})
+        await self._stand_still(next(pauses_s, 0.0))
+
+    async def _stand_still(self, pause_s: float) -> None:
+        if pause_s:
+            self._scheduler.pause(self.process)
+            self._scheduler.at(self._scheduler.now + pause_s, None, self._resume, Wake(self._scheduler.task))
+            await suspended()
+
+    def _resume(self, wake: Wake) -> None:
+        # `Scheduler.resume` would shuffle the replies of a connection.
+        backlog = self.process.backlog or []
+        self.process.backlog = None
+        for act, argument in (*backlog, (wake, None)):
+            act(argument)
 
     def _prolong(self, exchange: _Exchange) -> bool:
         progress = exchange.progress
@@ -260,7 +295,7 @@ class _Link:
     def _carry(self, name: str, execute: Callable[[], T], receive: Callable[[T], None]) -> None:
         """Have a server ``execute`` a message, and pass the result to ``receive``."""
         server = self._world.servers[name]
-        server_process = self._connections[name].server_process
+        connection = self._connections[name]
 
         def arrive(_: object = None) -> None:
             if server.backlog is None:
@@ -268,7 +303,9 @@ class _Link:
             else:
                 server.backlog.append(arrive)
 
-        self._scheduler.at(self._scheduler.now + ROUND_TRIP_S / 2, server_process, arrive)
+        arrival_at = self._scheduler.now + ROUND_TRIP_S / 2 + self._world.draw_delay_s()
+        connection.last_arrival_at = max(connection.last_arrival_at, arrival_at)  # no message overtakes another
+        self._scheduler.at(connection.last_arrival_at, connection.server_process, arrive)
 
     def _after(self, delay_s: float, act: Callable[[], object]) -> None:
         self._scheduler.at(self._scheduler.now + delay_s, self.process, lambda _: act())
@@ -298,11 +335,16 @@ class _RunningStore(running.RunningStore):
 class SimulatedServers:
     """The `Servers` of a day in virtual time."""
 
-    def __init__(self, day: Day) -> None:
+    def __init__(self, day: Day | RaceDay) -> None:
         self.scheduler = Scheduler()
         self.random = Random(f"{day.seed}:servers")
         self.clock = Clock(self.scheduler, 1.0, 0.0, EPOCH_S)
         self.servers = {name: _Server(self.scheduler, self.clock, name, evicts=day.evicts) for name in NAMES}
+        self.draw_pauses_s: Callable[[int], Sequence[float]] = lambda _: ()
+        """Returns this many pauses for a round of a call: one before each send, and one after the last."""
+        self.draw_delay_s: Callable[[], float] = lambda: 0.0
+        """Returns how much longer than usual a request takes to reach its server."""
+        self._callers = Callers(self.scheduler)
 
     def now(self) -> float:
         return self.scheduler.now
@@ -323,8 +365,19 @@ class SimulatedServers:
         server = self.servers[name]
         return (server.process is not None, ROUND_TRIP_S) if server.backlog is None else (False, timeout_s)
 
+    def last_arrival_at(self, cache: ShardedStore) -> float:
+        """Return the time by which all requests that ``cache`` has sent so far reach their servers."""
+        assert cache._running is not None
+        return cast(_Link, cache._running.link).last_arrival_at
+
+    def race(self, programs: Sequence[Callable[[], None]]) -> None:
+        """Run blocking programs side by side, until all have ended."""
+        self._callers.run(programs)
+
     def finish(self, process: Process, work: Coroutine[Any, Any, T]) -> T:
         """Run all processes until ``work`` has ended, and return its result."""
+        if self._callers.current is not None:
+            return self._callers.current.wait_for(process, work)
         results: list[T] = []
         errors: list[HoldfastError] = []
 
@@ -349,7 +402,7 @@ def _raise_again(*_: object) -> None:
 
 
 @contextmanager
-def simulated_servers(day: Day) -> Generator[SimulatedServers]:
+def simulated_servers(day: Day | RaceDay) -> Generator[SimulatedServers]:
     """Let each `ShardedStore` that is opened in this block use simulated servers."""
     world = SimulatedServers(day)
     replacements = (
