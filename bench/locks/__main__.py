@@ -20,7 +20,7 @@ from ..peers import ENGINES, NOT_HERE, engine, java
 from ..server_cost import costs
 from ..server_cost import page as server_page
 from ..server_cost.servers import KINDS
-from . import distant, kubernetes, leases, new_names, report, targets, waiting
+from . import distant, kubernetes, leases, new_names, report, slow_commits, targets, waiting
 from . import page as lock_page
 from .workloads import QUICK, Effort, available, contests, pairs, round_trips
 
@@ -105,6 +105,8 @@ def full_report(results: Results) -> str:
         judged += targets.of_server(title, found)
     if far := _distant(results):
         sections.append(f"## Across a network\n\n{far}")
+    if slow_commits.PLACE in results:
+        sections.append(f"## PostgreSQL with slow commits\n\n{results[slow_commits.PLACE]}")
     if "elections" in results:
         sections.append(f"## Elections on Kubernetes\n\n{kubernetes.takeovers(results['elections'])}")
         judged += targets.of_elections(results["elections"])
@@ -125,6 +127,7 @@ def publish(results: Results, origin: Origin) -> None:
         "elections": elections,
         "leases": results["leases"],
         "rate-limit": results["rate-limit"],
+        slow_commits.PLACE: results[slow_commits.PLACE],
     }
     pages.write("locks", {**lock_page.blocks(engines, origin), **others})
     pages.write("servers", {"costs": server_page.ratios(_servers(results)), "run": bare})
@@ -141,6 +144,7 @@ PARTS: dict[str, Callable[[Effort], object]] = {
     **{name: functools.partial(measure, name) for name in ENGINES},
     **{f"servers-{name}": functools.partial(_costs, name) for name in KINDS},
     **{f"distant-{name}": functools.partial(distant.measure, name) for name in distant.ENGINES},
+    slow_commits.PLACE: slow_commits.measure,
     "elections": lambda effort: kubernetes.measure(effort.kills),
     "waiting": waiting.measure,
     "leases": lambda _: leases.measure(),

@@ -1,7 +1,7 @@
 """The lock implementations that `make bench` compares on a PostgreSQL server with fsync on.
 
-holdfast's locks survive a server crash, so each acquire waits for the disk. Only uncontended locks are measured. With
-many competing processes, the result would only show the speed of the disk.
+holdfast's locks survive a server crash, so each acquire waits for the disk. Only uncontended locks are measured here.
+A contest would follow the speed of this machine's disk, so `bench.locks.slow_commits` runs it with a fixed delay.
 """
 
 from __future__ import annotations
