@@ -182,6 +182,25 @@ PAGES: dict[Page, list[Names]] = {
 }
 """The pages of the reference, and the names on each."""
 
+MOST_USED = {
+    "connect": "get a client, here called `hf`, from a URL",
+    "aio.connect": "get a client for asyncio or trio",
+    "Client.lock": "let one process at a time run a block",
+    "Client.semaphore": "let N processes at a time run a block",
+    "Client.rate_limit": "allow N calls in a period",
+    "Lease": "read a held lock's `token`, and check that it is still held",
+    "fence.row": "refuse a former holder's write to an SQL row",
+    "Client.once": "run a job once for each key",
+    "Client.once_per": "run a job once in each period",
+    "Client.election": "keep one leader, with failover",
+    "Client.partitions": "divide work among the live workers",
+    "HashRing": "assign keys to nodes",
+    "Router": "call a key's node, and another if that one fails",
+    "AcquireTimeout": "catch a wait that has run out of time",
+    "TransientError": "catch that timeout, a lost lease or an outage",
+}
+"""What each name on the reference's first page is for, by its path below `holdfast`. They must fit on one screen."""
+
 
 def entries_of(page: Page) -> list[Names]:
     """Return the entries of a page, followed by the asyncio twins of those that are in both APIs."""

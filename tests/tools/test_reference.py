@@ -139,3 +139,17 @@ def test_a_twin_shows_only_its_differences(text: str) -> None:
 def test_a_docstring_keeps_its_code_and_loses_no_text_to_markup() -> None:
     written = docstrings.markdown("Give `Lock` a <name> or ``<x>``::\n\n    a  b\n\n    c\n\nDone.", "[{}]".format)
     assert written == [r"Give [Lock] a \<name> or `<x>`:", "```text\na  b\n\nc\n```", "Done."]
+
+
+def test_the_reference_begins_with_one_screen_of_names() -> None:
+    name, page = next(iter(pages.written().items()))
+    section = (Path(__file__).parents[2] / "docs/index.md").read_text("utf-8").partition("## Reference\n")[2]
+    assert re.findall(r"\]\(reference/(.*?)\)", section)[0] == name
+    assert "| [`hf.lock`](clients.md#clientlock) |" in page
+    assert len(page.splitlines()) <= 25
+
+
+def test_a_most_used_name_without_a_section_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(public_names.MOST_USED, "Client.mutex", "take a lock")
+    with pytest.raises(LookupError, match=r"holdfast\.Client\.mutex has no section"):
+        list(pages.most_used_paragraphs(catalog.Catalog()))

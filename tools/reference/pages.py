@@ -176,9 +176,23 @@ def page_paragraphs(catalog: Catalog, page: public_names.Page) -> Iterator[str]:
         yield from Section(catalog, entry).paragraphs()
 
 
+def most_used_paragraphs(catalog: Catalog) -> Iterator[str]:
+    """Yield the first page of the reference. Raises `LookupError` for a name that has no section."""
+    rows = ["| name | use it to |", "| --- | --- |"]
+    for name, purpose in public_names.MOST_USED.items():
+        path = f"holdfast.{name}"
+        address = catalog.address(path, catalog.entries["holdfast.connect"])
+        if address is None:
+            raise LookupError(f"{path} has no section: correct it in tools/public_names.py")
+        rows.append(f"| [`{path.replace('holdfast.Client.', 'hf.')}`]({address}) | {purpose} |")
+    yield from ("# Reference: The most used names", GENERATED, "\n".join(rows))
+    yield "Most programs need no more. [The other pages](../index.md#reference) have all names."
+
+
 def written() -> dict[str, str]:
     """Return the Markdown of all pages, by the names of their files."""
     catalog = Catalog()
-    pages = {f"{page.name}.md": list(page_paragraphs(catalog, page)) for page in public_names.PAGES}
+    pages = {"most-used.md": list(most_used_paragraphs(catalog))}
+    pages |= {f"{page.name}.md": list(page_paragraphs(catalog, page)) for page in public_names.PAGES}
     pages["command.md"] = ["# Reference: The command", GENERATED, *command.sections()]
     return {name: "\n\n".join(parts) + "\n" for name, parts in pages.items()}
