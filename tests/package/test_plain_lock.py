@@ -1,6 +1,8 @@
-"""The files of one acquire, as docs/project/architecture.md lists them, can be read by themselves."""
+"""The files of one acquire, as docs/project/architecture.md lists them, are all that it runs, and stand alone."""
 
 import re
+import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -8,14 +10,49 @@ import pytest
 import holdfast
 
 PAGE = Path(__file__).parents[2] / "docs/project/architecture.md"
-LISTED = dict(re.findall(r"`([\w/]+\.(?:py|lua))` \((\d+)\)", PAGE.read_text(encoding="utf-8")))
+PACKAGE = Path(holdfast.__file__).parent
+TABLE = PAGE.read_text(encoding="utf-8").partition("| part | files |")[2].partition("\n\n")[0]
+LISTED = dict(re.findall(r"`([\w/]+\.(?:py|lua))` \((\d+)\)", TABLE))
+NOT_CALLED = {
+    "core/claim_rules.py": "a free lock takes the shortcuts through this table",
+    "core/renewal/renewer.py": "it runs in its own thread",
+    "core/renewal/releases.py": "it repeats a leave that has failed",
+    "engines/redis/lock_layout.py": "it has the invariants of the scripts",
+}
+"""The files that the page lists although the caller of a free lock runs none of their functions, and why."""
 OTHER_RECIPES = re.compile(
     r"\b(rate_limit|groups|partitions|once|election|cell|sticky|kept_lease|batches|claim_layers)\b"
 )
 
 
 def lines_of(path):
-    return (Path(holdfast.__file__).parent / path).read_text(encoding="utf-8").splitlines()
+    return (PACKAGE / path).read_text(encoding="utf-8").splitlines()
+
+
+def files_of_a_free_lock(client, name):
+    """Return the files of holdfast whose functions this thread calls to take and release a lock."""
+    called = set()
+
+    def note(frame, event, argument):
+        if event == "call":
+            called.add(frame.f_code.co_filename)
+
+    former = sys.getprofile()
+    sys.setprofile(note)
+    try:
+        with client.lock(name):
+            pass
+    finally:
+        sys.setprofile(former)
+    return frozenset(file.relative_to(PACKAGE).as_posix() for file in map(Path, called) if file.is_relative_to(PACKAGE))
+
+
+def test_the_page_lists_the_files_that_a_free_lock_runs_through(redis_url):
+    with holdfast.connect(redis_url) as client:
+        traces = Counter(files_of_a_free_lock(client, f"invoice:{number}") for number in range(30))
+    # The first lock also connects, and a later one may check a rested connection or collect garbage.
+    [(usual, _)] = traces.most_common(1)
+    assert set(re.findall(r"`([\w/]+\.py)`", TABLE)) == usual | NOT_CALLED.keys()
 
 
 def test_the_page_gives_the_lines_of_each_file():
