@@ -181,9 +181,12 @@ class Database:
                 if sha not in self._scripts:
                     for instrument in instruments if self.is_measured else ():
                         source = instrument(source)
-                    self._scripts[sha] = self._real.load(edited(source, self._constants))
+                    self._scripts[sha] = self._real.load(self._edited(source))
             parts.append(b"$7\r\nEVALSHA\r\n$40\r\n%b\r\n" % self._scripts.get(sha, _NO_SCRIPT))
         return b"".join(parts) + payload[at:]
+
+    def _edited(self, source: bytes) -> bytes:
+        return edited(source, self._constants)
 
     def restart(self) -> None:
         """Empty the script cache."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from holdfast._transport.redis.protocol import ScriptCall, bulk, pack
@@ -19,6 +21,17 @@ from .real_redis import Database
 from .store_nodes import NAME, StoreNodes
 from .store_server import StoreServer
 
+_UNORDERED_CALL = re.compile(rb"(?:redis\.)?call\('(SCAN|HSCAN|SMEMBERS)', ")
+_ORDERED_SCANS = Path(__file__).with_name("ordered_scans.lua").read_bytes()
+
+
+class OrderedDatabase(Database):
+    """A database whose scripts scan in the same order on every real server, so that a seed repeats its run."""
+
+    def _edited(self, source: bytes) -> bytes:
+        source, calls = _UNORDERED_CALL.subn(rb"ordered_\1(", super()._edited(source))
+        return _ORDERED_SCANS + source if calls else source
+
 
 class RedisStoreServer(StoreServer):
     """A node whose data is one database of the real server. Another database is its snapshot."""
@@ -27,7 +40,7 @@ class RedisStoreServer(StoreServer):
         self, scheduler: Scheduler, clock: Clock, name: str, constants: Mapping[str, float], *, synced: bool
     ) -> None:
         number = 2 * (ord(name) - ord("a"))
-        self._data, self._snapshot = (Database(number + more, clock.wall, constants) for more in (0, 1))
+        self._data, self._snapshot = (OrderedDatabase(number + more, clock.wall, constants) for more in (0, 1))
         self._has_changed = False
         super().__init__(scheduler, clock, name, synced=synced)
 
