@@ -45,6 +45,9 @@ The following belong to the promises themselves, so the checks accept them witho
   difference of the hosts' clocks (PostgreSQL does not note a shorter wait; dates then come from the hosts).
 - ``lost-leaders``: that the step of work during which a leadership is lost ends; that an expired claim is not removed
   (a paused host may resume its work before its renewer; the engine drops such a claim).
+- ``store-edits``: the value from before a client's restart, if a later write got a lower stamp because the new client's
+  clock had not reached the value's stamp, while one of the key's nodes lacked the value (a cache may lose a write that
+  follows another within the difference of the clients' clocks).
 - ``mistakes``: a second member once the first is lost; a second run after ``keep_s`` (what they clash with is gone).
 - worker ids: a skipped number, while a disturbed call was under way (that may have had it, and lost it in its rest).
 - even shares: uneven ones while a partition is declined (that overrides the balance).

@@ -101,17 +101,37 @@ async def _restart(host: Host, map: StoreMap) -> None:
 
 async def _use(host: Host, allowed: dict[str, list[int | None]], deployed: StoreMap, *, until: float) -> None:
     """Read and write, and keep track of the values that each key is ``allowed`` to have."""
+    own_values: set[int | None] = set()
     while host.environment.scheduler.now < until:
         key = host.random.choice(list(allowed))
         value = new_value(host) if host.random.random() < 0.6 else None
         await read(host, key)
         before = [_stored(host, name, key) for name in deployed.nodes]
+        ahead = [record for record in _ahead_and_lacking(host, key) if _number(record) not in own_values]
+        own_values.add(value)
         is_done = await write(host, key, value)
         await host.runtime.sleep(0.5 + host.random.random())
         # A write that has reached only servers which are being removed may be lost.
         after = [_stored(host, name, key) for name in deployed.nodes]
-        has_arrived = any(record and record not in before and _number(record) == value for record in after)
-        allowed[key] = [value] if is_done and has_arrived else [*allowed[key], value]
+        arrived = [record.stamp for record in after if record and record not in before and _number(record) == value]
+        if is_done and arrived:
+            outranking = {_number(record) for record in ahead if record.stamp > max(arrived)}
+            allowed[key] = [*(earlier for earlier in allowed[key] if earlier in outranking), value]
+        else:
+            allowed[key] = [*allowed[key], value]
+
+
+def _ahead_and_lacking(host: Host, key: str) -> list[Record]:
+    """Return the key's records whose stamps are ahead of the client's clock, and which one of the key's nodes lacks.
+
+    If another client wrote such a record, the next write may be lost: the node that lacks the record acknowledges
+    the lower stamp, and a cache waits for no second node. That is the manual's exception for clocks that differ.
+    """
+    client = client_of(host)
+    stored = {name: _stored(host, name, key) for name in client.map.nodes}
+    replicas = [stored[name] for name in client.map.sets(client.map.partition(key))[0]]
+    ahead = [record for record in stored.values() if record and record.stamp.counter > client.registers.wall_us()]
+    return [record for record in ahead if any(not replica or replica.stamp < record.stamp for replica in replicas)]
 
 
 def _inspect(host: Host, key: str, allowed: list[int | None]) -> None:

@@ -1,0 +1,34 @@
+"""After an edit of a cache's list, the simulator accepts a lost write only where the manual does."""
+
+from __future__ import annotations
+
+import pytest
+
+from holdfast.store.protocol.register import RegisterProtocol
+from simulator.simulation import Outcome, run
+from simulator.workloads import store_edits
+from tests.support.planting import rewrite
+from tests.support.saved_plans import saved_plan
+
+# A client writes 153, and restarts with a list whose median clock is 0.7 s behind. It deletes the key 0.6 s after the
+# write. The key's new node lacks the value, and is the first to acknowledge the deletion.
+PLAN = saved_plan("store-edits", 9150003)
+
+
+def keys_with_two_allowed_values(outcome: Outcome) -> set[str]:
+    return {event["key"] for event in outcome.events if event["what"] == "replica" and len(event["allowed"]) > 1}
+
+
+def test_a_write_may_be_lost_to_one_from_a_clock_ahead_that_a_node_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
+    excused = run(PLAN)
+    assert excused.violations == []
+
+    monkeypatch.setattr(store_edits, "_ahead_and_lacking", lambda host, key: [])
+    unexcused = run(PLAN)
+    assert set(unexcused.violations) == {f"repaired: node {name} has an outdated value of 1-0" for name in "ac"}
+    assert keys_with_two_allowed_values(excused) - keys_with_two_allowed_values(unexcused) == {"1-0"}
+
+
+def test_the_loss_is_not_accepted_if_the_clock_had_passed_the_earlier_stamp(monkeypatch: pytest.MonkeyPatch) -> None:
+    rewrite(monkeypatch, RegisterProtocol, "_clock_stamp", "self.wall_us()", "self.wall_us() - 300_000")
+    assert "repaired: node c has an outdated value of 1-0" in run(PLAN).violations
