@@ -9,7 +9,7 @@ Any worker may be paused or killed. No item is then sold twice, and a retried or
 import asyncio
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Annotated, Literal
+from typing import Annotated, Literal, get_args
 
 from fastapi import Depends, FastAPI, Header, HTTPException
 from fastapi.responses import JSONResponse
@@ -21,6 +21,8 @@ HF = Annotated[aio.Client, Depends(client)]
 Item = Literal["tea", "coffee"]
 Key = Annotated[str, Header(max_length=200, pattern="^[^{}]+$")]  # other keys get a 422
 STOCK = 100
+MOST_WAITERS = 200  # for each item, in each worker
+places = {item: asyncio.Semaphore(MOST_WAITERS) for item in get_args(Item)}
 
 
 async def count_sales(hf: aio.Client, leadership: aio.Leadership):
@@ -58,8 +60,11 @@ async def sell(hf: aio.Client, item: Item, key: str) -> int:
 
 @app.post("/orders/{item}")
 async def order(item: Item, idempotency_key: Key, hf: HF):
+    if places[item].locked():  # in a flash sale, more waiters would only time out
+        raise HTTPException(503, "too many orders", {"Retry-After": "1"})
     once = hf.once(f"order:{idempotency_key}", same_arguments=["item"], timeout_s=5)
-    return {"left": await once.call(sell, hf, item, idempotency_key)}
+    async with places[item]:
+        return {"left": await once.call(sell, hf, item, idempotency_key)}
 
 
 async def look_up_price(item: Item) -> int:

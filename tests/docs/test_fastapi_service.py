@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import signal
@@ -55,6 +56,20 @@ def test_a_sale_that_was_not_recorded_is_not_repeated_and_stock_runs_out(service
         hf.once("order:a").forget()
         assert order(http, "a").json() == {"left": 0}
         assert order(http, "b").status_code == 410
+
+
+def test_orders_beyond_the_bound_are_refused_for_their_item_until_there_is_room(service):
+    service["places"]["tea"] = asyncio.Semaphore(2)
+    with served(service["app"]) as http, holdfast.connect() as hf, ThreadPoolExecutor(2) as pool:
+        lock = hf.lock("stock:tea")
+        with lock:
+            waiting = [pool.submit(order, http, key) for key in "ab"]
+            eventually(lambda: len(lock.waiters()) == 2)
+            refused = order(http, "c")
+            assert (refused.status_code, refused.headers["Retry-After"]) == (503, "1")
+            assert order(http, "d", "coffee").json() == {"left": 99}
+        assert {answer.result().json()["left"] for answer in waiting} == {98, 99}
+        assert order(http, "c").json() == {"left": 97}
 
 
 def test_a_price_is_looked_up_once_for_many_requests(service):
