@@ -15,6 +15,9 @@ ROOT = Path(__file__).resolve().parent.parent
 PAGES = ("README.md", "README.zh.md")
 
 LOCKS = ("Redis: holdfast", "Redis: redis-py", "PostgreSQL: advisory lock")
+UNFENCED_LOCKS = ("Redis: holdfast, token unchecked", *LOCKS[1:])
+"""The peers' writes are not fenced, so holdfast's stale writes are counted without fencing too."""
+LOCKS_IN_A_SALE = ("holdfast, bounded", "redis-py behind a mutex, bounded", "advisory lock, bounded")
 LOCKS_IN_A_CONTEST = ("holdfast", "redis-py, 0.1 s", "PostgreSQL advisory lock")
 """The same locks, by their titles in docs/measured/locks.md."""
 ROUTERS = ("HTTP: Router", "HTTP: bare ring", "HTTP: HAProxy")
@@ -51,6 +54,11 @@ def _contest(column: str) -> list[str]:
     return [rows[lock][column] for lock in LOCKS_IN_A_CONTEST]
 
 
+def _sale(column: str) -> list[str]:
+    rows = _measured("rush", "sale")
+    return [rows[lock][column] for lock in LOCKS_IN_A_SALE]
+
+
 def stale_writes(contender: str) -> str:
     """Return the stale writes in all faults together.
 
@@ -67,12 +75,12 @@ def stale_writes(contender: str) -> str:
 
 def _beside_peers() -> list[Figures]:
     return [
-        [stale_writes(lock) for lock in LOCKS],
+        [stale_writes(lock) for lock in UNFENCED_LOCKS],
         _contest("32: longest wait, ms"),
         _contest("32: acquisitions/s"),
+        _sale("2 ×: sales/s"),
         _seconds("locking", "the holder is killed", LOCKS),
         _seconds("locking", "the engine restarts", LOCKS),
-        _seconds("locking", "a spike of 2 s", LOCKS),
         None,
         _seconds("hashing", "a slow node for 8 s", ROUTERS),
         _seconds("hashing", "a node dies in a traffic spike of 8 s", ROUTERS),
@@ -93,6 +101,10 @@ def page(name: str) -> str:
     return pages.PLACE.sub(_filled, (ROOT / name).read_text("utf-8"))
 
 
-if __name__ == "__main__":
+def main() -> None:
     for name in PAGES:
         (ROOT / name).write_text(page(name), encoding="utf-8", newline="\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -12,13 +12,14 @@ from .chart import chart
 from .engines import ENGINES
 from .load import FEW
 from .outcome import Outcome
-from .plan import HAND_OVERS, Row, of_part
+from .plan import HAND_OVERS, KINDS, Row, of_part
 
 Rows = Mapping[str, Sequence[Row]]
 """Rows by their engine's name."""
 
 _HARM = ("latest timeout, ms", "other errors", "overlaps")
 _BYSTANDER = ("bystander's lock, ms", "bystander's lost leases")
+_ONLY_IN_CHART = ("arrivals at 1 ×", "arrivals at 2 ×")
 
 
 def report(results: Results) -> str:
@@ -36,16 +37,15 @@ def report(results: Results) -> str:
 def publish(results: Results, origin: Origin) -> None:
     locks = of_part(results, "locks")
     peers = of_part(results, "peers")
+    kinds = of_part(results, "kinds")
     blocks = {
         "rates": _rates(locks),
-        "harm": _worst(locks),
-        "production": _details(of_part(results, "production"), are_peers=False),
-        "peers": _details(peers, are_peers=True),
-        "kinds": _details(of_part(results, "kinds"), are_peers=False),
+        "harm": _worst({"": locks, ", for production": of_part(results, "production"), ", other kinds": kinds}),
+        "kinds": _kinds(kinds),
         "trips": _trips(of_part(results, "trips")),
         "run": origin,
     }
-    pages.write("rush", blocks)
+    pages.write("rush", blocks, owns=lambda place: not place.startswith("sale"))
     panels = {ENGINES[name].title: [*rows, *peers.get(name, ())] for name, rows in locks.items()}
     (pages.FOLDER / "rush.svg").write_text(chart(panels))
 
@@ -53,7 +53,7 @@ def publish(results: Results, origin: Origin) -> None:
 def _rates(found: Rows) -> str:
     columns = [
         {str(row.calm.load): f"{row.calm.served_per_s:,.0f}" for row in rows}
-        | {row.title: _served(row) for row in rows}
+        | {row.title: _served(row) for row in rows if row.title not in _ONLY_IN_CHART}
         for rows in found.values()
     ]
     titles = dict.fromkeys(title for column in columns for title in column)
@@ -61,8 +61,19 @@ def _rates(found: Rows) -> str:
     return table(["", *(ENGINES[name].title for name in found)], lines)
 
 
-def _worst(found: Rows) -> str:
-    crowds = {ENGINES[name].title: [row.crowd for row in rows] for name, rows in found.items()}
+def _kinds(found: Rows) -> str:
+    served = {ENGINES[name].title: {row.title: _served(row) for row in rows} for name, rows in found.items()}
+    lines = [[title, *(cells.get(kind, "–") for kind in KINDS)] for title, cells in served.items()]
+    return table(["", *KINDS], lines)
+
+
+def _worst(groups: Mapping[str, Rows]) -> str:
+    """Return the harm on each engine. The keys of ``groups`` follow the engine's title."""
+    crowds = {
+        ENGINES[name].title + suffix: [row.crowd for row in rows]
+        for suffix, found in groups.items()
+        for name, rows in found.items()
+    }
     lines = [[title, *_harm(outcomes), *_bystander(outcomes)] for title, outcomes in crowds.items()]
     return table(["", *_HARM, *_BYSTANDER], lines)
 

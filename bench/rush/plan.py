@@ -129,10 +129,7 @@ def peers(engine: RushEngine, is_quick: bool) -> list[Row]:
         crew.measure(url, RUSH.calm())  # a new server is slow at first
         for peer in engine.peers:
             load = replace(RUSH, subject=peer, api="tasks" if peer in OF_TASKS else "threads")
-            series.add(load)
             series.add_arrivals(load, is_quick)
-            if peer == "redis-py behind a mutex":  # the others serve nobody in much smaller crowds
-                series.add(replace(THRONG, subject=peer))
     return series.rows
 
 

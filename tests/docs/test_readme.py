@@ -43,6 +43,12 @@ def test_the_figures_are_the_measured_ones(readme: Path) -> None:
     assert text == availability_tables.page(readme.name), "run `python -m tools.availability_tables`"
 
 
+def test_holdfast_s_stale_writes_are_counted_without_fencing_as_those_of_its_peers_are() -> None:
+    unfenced = availability_tables.stale_writes("Redis: holdfast, token unchecked")
+    assert unfenced != availability_tables.stale_writes("Redis: holdfast")
+    assert f"without fencing | {unfenced} |" in availability_tables.page("README.md")
+
+
 def test_a_service_that_stayed_down_is_not_quoted_as_safe() -> None:
     with pytest.raises(ValueError, match="no service"):
         availability_tables.stale_writes("ZooKeeper: kazoo")

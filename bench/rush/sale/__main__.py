@@ -1,0 +1,43 @@
+"""Measure the sale, and write its figures into docs/measured/rush.md and the READMEs.
+
+``--quick`` runs one round, and writes nothing.
+"""
+
+from __future__ import annotations
+
+import resource
+import sys
+
+from tools import availability_tables
+
+from ...common import parts
+from . import page, plan
+from .shop import MOST_CONNECTIONS
+
+OPEN_FILES = MOST_CONNECTIONS + 4000
+"""Besides the orders' connections, redis-py has one for each of a worker's waiters."""
+
+
+def _publish(results: parts.Results, origin: parts.Origin) -> None:
+    page.publish(results, origin._replace(command=origin.command.replace("BENCH_ARGS=", "")))
+    availability_tables.main()
+
+
+BENCH = parts.Bench(
+    "rush-sale",
+    "python -m bench.rush.sale",
+    {page.PART: lambda options: plan.run(options.quick)},
+    page.report,
+    _publish,
+    lambda: parts.versions("fastapi", "uvicorn", "uvloop", "httptools", "redis", "psycopg", "psycopg-pool"),
+)
+
+
+def main() -> int:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(OPEN_FILES, hard)), hard))
+    return parts.run(BENCH, parts.parser(BENCH).parse_args())
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,69 @@
+"""`python -m bench.rush.sale` counts sales and waits, judges the bounded service, and fills its table."""
+
+from __future__ import annotations
+
+import math
+import time
+from pathlib import Path
+
+import pytest
+
+import holdfast
+from bench.common.parts import Origin
+from bench.rush.sale import customers, page, plan, shop
+from bench.rush.sale.customers import Order
+from bench.rush.sale.plan import Record, Trial
+from tools import availability_tables
+
+USUAL = Trial(sales_per_s=100, waits_s=[0.5], errors=0, oversold=0)
+
+
+def record(bounded_at_twice: Trial) -> Record:
+    trials = {(title, multiple): [USUAL] for title in plan.SHOPS for multiple in plan.MULTIPLES}
+    return Record(100, trials | {(plan.BOUNDED, 2): [bounded_at_twice]})
+
+
+def test_sales_count_when_they_are_answered_and_waits_when_they_were_due() -> None:
+    orders = [
+        Order(due=0, answered=0.5, response=b"HTTP/1.1 200 OK"),
+        Order(due=0, answered=2, response=b"HTTP/1.1 200 OK"),
+        Order(due=0, answered=2, response=b"HTTP/1.1 500 Internal Server Error"),
+        Order(due=1, answered=2, response=b"HTTP/1.1 503 Service Unavailable"),
+        Order(due=2, answered=4, response=b"HTTP/1.1 200 OK"),
+        Order(due=2),
+    ]
+    trial = plan.count(orders, start=1, end=3, recorded=2)
+    assert trial == Trial(sales_per_s=0.5, waits_s=[1, 2, math.inf], errors=1, oversold=1)
+
+
+@pytest.mark.parametrize(
+    ("trial", "missed"),
+    [
+        (USUAL._replace(sales_per_s=75), []),
+        (USUAL._replace(sales_per_s=74), ["holdfast, bounded: sales at 2 ×"]),
+        (USUAL._replace(oversold=1), ["holdfast: errors and oversold items"]),
+    ],
+)
+def test_the_bounded_service_is_judged_at_each_load(trial: Trial, missed: list[str]) -> None:
+    assert [aim.what for aim in page.judge(record(trial)) if not aim.holds] == missed
+
+
+def test_the_page_and_the_readme_show_the_record(measured: Path) -> None:
+    trial = USUAL._replace(sales_per_s=80, waits_s=[0.1] * 98 + [math.inf] * 2)
+    page.publish({page.PART: record(trial)}, Origin("make it", "this machine"))
+    written = (measured / "rush.md").read_text()
+    assert "| holdfast, bounded | 100 | 80 | 100 | 0.50 | unanswered | 0.50 | 0/0 |" in written
+    assert "1.00, 0.80, 1.00 times" in written
+    assert "calm rate | 80 | 100 | 100 |" in availability_tables.page("README.md")
+
+
+@pytest.mark.slow
+def test_a_shop_refuses_beyond_its_bound_and_sells_once_its_lock_is_free(redis_url: str) -> None:
+    sale = shop.Sale("tea", lock_url=redis_url, stock_url=redis_url)
+    with shop.opened(shop.Shop("lock", most_waiters=1), sale) as ports, customers.connected(ports, 8) as crowd:
+        with holdfast.connect(redis_url) as client, client.lock("tea"):
+            crowd.order_in_turn(8, time.monotonic() + 0.2)
+        assert {order.status for order in crowd.orders} <= {503, None}
+        assert min(order.answered - order.due for order in crowd.orders) < shop.TIMEOUT_S  # refused, not timed out
+        crowd.order_at_random(200, time.monotonic() + 0.3)
+    assert 200 in {order.status for order in crowd.orders}
