@@ -26,7 +26,7 @@ def test_racing_calls_get_the_results_of_one_redis(first: int) -> None:
     assert sum(outcome.errors for outcome in outcomes.values()) < calls / 10
 
 
-@pytest.mark.parametrize("seed", [256, 367, 447, 528, 819])
+@pytest.mark.parametrize("seed", [256, 367, 447, 528, 781, 819])
 def test_days_that_have_shown_a_fault_show_none(seed: int) -> None:
     assert not run(draw(seed)).failures
 
@@ -46,14 +46,14 @@ def _ignore_refusal(*arguments, write_to=cache_updates._write_to):
 
 
 BUGS = {
-    "a stored write is sent again": (VoteCount, "stored_by", property(lambda _: set(), lambda *_: None)),
+    "a stored write is sent again": (VoteCount, "is_stored", property(lambda _: False, lambda *_: None)),
     "an update ignores that it has lost a race": (cache_updates, "_write_to", _ignore_refusal),
 }
 
 
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_makes_a_day_red(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(*BUGS[bug], raising=False)  # `stored_by` is an attribute of instances only
+    monkeypatch.setattr(*BUGS[bug], raising=False)  # `is_stored` is an attribute of instances only
     assert any(run(draw(seed)).failures for seed in range(1, 61))
 
 

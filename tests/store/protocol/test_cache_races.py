@@ -132,3 +132,26 @@ def test_a_write_from_a_slow_clock_is_repeated_if_only_a_lagging_primary_stored_
     slow.health.set_aside(primary)
     write(slow, b"later")
     assert get(slow) == b"later"
+
+
+@pytest.mark.parametrize("lagging", [0, 1])
+def test_a_deletion_from_a_slow_clock_is_repeated_though_a_node_lacks_the_earlier_write(nodes, lagging):
+    slow = nodes.client(1)
+    other = nodes.client(2)
+    slow.registers.wall_ms = lambda: nodes.wall_ms() - 10
+    names = replicas(nodes)
+    refusing = names[1 - lagging]
+    nodes.deaf = {names[lagging]}
+    write(other, b"earlier")
+    nodes.deaf = set()
+
+    def exchange(round: Round) -> dict[str, Any]:
+        del slow.exchange
+        replies = {name: nodes.do(name, requests) for name, requests in round.requests.items()}
+        assert round.enough({refusing: replies[refusing]}), "the other node's reply could change nothing"
+        return {refusing: replies[refusing]}
+
+    slow.exchange = exchange
+    write(slow, None)
+    nodes.deaf = {names[lagging]}
+    assert get(other) is None

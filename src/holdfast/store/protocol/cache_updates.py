@@ -31,8 +31,10 @@ from .write_tallies import WriteTally
 FIRST_WAIT_S = 1.0
 """How long an update waits for the primary. If a merely slow one were passed over, updates could conflict."""
 
-PRIMARY_TRIES = 3
-"""After how many errors a cache passes over the primary. The first may only show that a connection was closed."""
+PRIMARY_READS = [(0.9, 3), (0.1, 1)]
+"""The reads after which a cache passes over the primary, each with its share of the wait and its most tries.
+The first error may only show a closed connection. A pause of this process can use up the first read's time.
+"""
 
 PATIENCE = 20
 """The factor for the timeout of requests to the primary. A node that is down still refuses the connection at once."""
@@ -141,8 +143,7 @@ def _read_copies(
         else:
             able = [name for name in names if name not in context.passed_over.union(health.barred)] or names
         wait_s = run.left_s if len(able) == 1 else min(FIRST_WAIT_S, run.left_s / 2)
-        # A pause of this process can use up a wait. So the last tenth is a read of its own, with a new deadline.
-        parts = [(0.9, PRIMARY_TRIES), (0.1, 1)] if run.is_cache and len(able) > 1 else [(1.0, math.inf)]
+        parts = PRIMARY_READS if run.is_cache and len(able) > 1 else [(1.0, math.inf)]
         for share, most_tries in parts:
             tally = (_CachePrimaryRead if run.is_cache else _PrimaryRead)(key, list(dict.fromkeys(able)))
             reading = run.part(min(share * wait_s, run.left_s), most_tries=most_tries)

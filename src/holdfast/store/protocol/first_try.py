@@ -6,7 +6,7 @@ when a hedge is due, the tally takes over with all answers so far.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Generic, TypeVar
 
 from ..data.floor import NO_FLOOR
@@ -111,10 +111,11 @@ class FirstRead(FirstTry[ReadTally]):
 class FirstWrite(FirstTry[WriteTally]):
     """The write of one record."""
 
-    def __init__(self, map: StoreMap, health: NodeHealth, request: WriteRecords) -> None:
+    def __init__(self, map: StoreMap, health: NodeHealth, request: WriteRecords, now_us: Callable[[], int]) -> None:
         (names,) = map.sets(request.records[0][0].partition)
         super().__init__(map, health, dict.fromkeys(names, (request,)), map.write)
         self._request = request
+        self._now_us = now_us
 
     def _accept(self, name: str, reply: Any) -> bool:
         return bool(reply == _STORED)
@@ -122,6 +123,7 @@ class FirstWrite(FirstTry[WriteTally]):
     def _new_tally(self) -> WriteTally:
         request = self._request
         tally = (CacheWrite if request.is_cache else WriteTally)(request.records, request.generation)
+        tally.now_us = self._now_us
         tally.begin(self.map)
         tally.take_over(self._health, self.requests)
         return tally
