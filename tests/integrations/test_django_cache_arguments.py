@@ -42,7 +42,7 @@ CALLS = [
     *(("incr_version", "old", delta) for delta in (0, -1, 2)),
     *(("get_many", keys) for keys in ([], "", {"old"}, {"old": 1}, ["old", "old"])),
     *(("delete_many", keys) for keys in (None, [], "", {"old"}, {"old": 1}, ["old", "old"])),
-    *(("set_many", data) for data in (None, {}, {1: 1, "new": None})),
+    *(("set_many", data) for data in (None, [], {}, {1: 1, "new": None})),
 ]
 
 
@@ -95,6 +95,8 @@ def test_a_timeout_of_centuries_never_expires(ours: Any) -> None:
 
 def test_a_counter_that_begins_with_a_text_is_a_number(ours: Any) -> None:
     assert [ours.incr("new", "2", ignore_key_check=True) for _ in range(2)] == [2, 4]
+    ours.set("text", "1")
+    assert ours.incr("text", "2") == "12"
 
 
 @pytest.mark.parametrize(("value", "delta"), [(1, 0.5), (Decimal(1), Decimal("0.1")), (2**63, 1), ("a", "b")])
@@ -109,7 +111,6 @@ def test_incr_also_adds_what_redis_cannot(ours: Any, value: Any, delta: Any) -> 
         (("set", "x" * 70_000, 1), Misuse, "key of 70003 bytes is too long"),
         (("set", "new", bytes(17 << 20)), Misuse, "too large: the limit is 16777216 bytes"),
         (("set", ["new"], 1), TypeError, "unhashable type: 'list'"),
-        (("set_many", []), AttributeError, "'list' object has no attribute 'items'"),
         (("incr", "old", b"2"), TypeError, "'int' and 'bytes'"),
     ],
     ids=["long key", "large value", "list as key", "list as mapping", "bytes as delta"],
