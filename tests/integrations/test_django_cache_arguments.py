@@ -113,7 +113,7 @@ def test_incr_also_adds_what_redis_cannot(ours: Any, value: Any, delta: Any) -> 
         (("set", ["new"], 1), TypeError, "unhashable type: 'list'"),
         (("incr", "old", b"2"), TypeError, "'int' and 'bytes'"),
     ],
-    ids=["long key", "large value", "list as key", "list as mapping", "bytes as delta"],
+    ids=["long key", "large value", "list as key", "bytes as delta"],
 )
 def test_what_only_djangos_cache_takes_is_refused_with_the_reason(
     caches: tuple[Any, Any], call: tuple[Any, ...], error: type[Exception], reason: str
