@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 GUIDE = Path(__file__).parents[3] / "docs" / "high-availability.md"
+LEAD_GUIDE = GUIDE.with_name("lead.md")
 
 
 class Settings(NamedTuple):
@@ -18,6 +19,14 @@ class Settings(NamedTuple):
     variables: dict[str, str]
     lead_options: list[str]
     timeout_s: float
+
+
+def _lead_options() -> list[str]:
+    """Return the options that the systemd unit in the guide to `holdfast lead` gives the command."""
+    found = re.search(r"^ExecStart=\S*holdfast lead \w+(.*) -- ", LEAD_GUIDE.read_text("utf-8"), re.MULTILINE)
+    if found is None:
+        raise ValueError(f"{LEAD_GUIDE} has no unit that starts `holdfast lead`")
+    return found[1].split()
 
 
 def read(guide: Path = GUIDE, heading: str = "Settings for production") -> Settings:
@@ -38,6 +47,6 @@ def read(guide: Path = GUIDE, heading: str = "Settings for production") -> Setti
         sentinel=lines_of("sentinel.conf"),
         zookeeper=lines_of("zoo.cfg"),
         variables=dict(re.findall(r"^export (\w+)=(\S+)", section, re.MULTILINE)),
-        lead_options=find(r"^holdfast lead \w+(.*) -- ").split(),
+        lead_options=_lead_options(),
         timeout_s=float(find(r"`timeout_s=([\d.]+)`")),
     )
