@@ -17,7 +17,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -34,6 +34,12 @@ SAVED = ROOT / "evidence" / "clusters.jsonl"
 
 Row = dict[str, Any]
 """The ``findings`` of a scenario, with the ``day``, the ``machine`` and its ``load``."""
+LineOf = Callable[[ClusterFindings], tuple[str, str]]
+"""Names the line of a table to which a scenario belongs: its deployment and its events."""
+
+HARMS = ("second holders", "writes lost", "leaders deposed")
+TIMES = ("away, s", "holdfast's gap, s", "own client's gap, s", "others' wait, s", "held back, s")
+COLUMNS = (*HARMS, *TIMES, "late tries refused")
 
 
 def saved() -> list[Row]:
@@ -145,29 +151,73 @@ def _figures(runs: Sequence[ClusterFindings]) -> list[str]:
     ]
 
 
-def results(rows: Sequence[Row], line_of: Callable[[ClusterFindings], tuple[str, str]] = _kind) -> str:
-    """Return the table, with one line for all scenarios for which ``line_of`` gives the same two names."""
-    every = [ClusterFindings(**row["findings"]) for row in rows]
+def _lines(every: Iterable[ClusterFindings], line_of: LineOf) -> dict[tuple[str, str], list[ClusterFindings]]:
+    """Group the scenarios by the two names of their line, with the lines of a deployment together."""
     groups: dict[str, dict[str, list[ClusterFindings]]] = {}
     for found in every:
         deployment, events = line_of(found)
         groups.setdefault(deployment, {}).setdefault(events, []).append(found)
-    lines = [
-        ["" if number else deployment, events, *_figures(runs)]
-        for deployment, kinds in groups.items()
-        for number, (events, runs) in enumerate(kinds.items())
-    ]
-    head = ["deployment", "events", "second holders", "writes lost", "leaders deposed"]
-    head += ["away, s", "holdfast's gap, s", "own client's gap, s"]
-    head += ["others' wait, s", "held back, s", "late tries refused"]
+    return {(deployment, events): runs for deployment, kinds in groups.items() for events, runs in kinds.items()}
+
+
+def _table(lines: Mapping[tuple[str, str], Sequence[ClusterFindings]], columns: Sequence[str]) -> str:
+    """Return a table with these of the `COLUMNS`. Only the first line of a deployment names it."""
+    body = []
+    previous = None
+    for (deployment, events), runs in lines.items():
+        figures = dict(zip(COLUMNS, _figures(runs), strict=True))
+        body.append(["" if deployment == previous else deployment, events, *(figures[name] for name in columns)])
+        previous = deployment
+    return _markdown(["deployment", "events", *columns], len(columns), body)
+
+
+def _summary(every: Sequence[ClusterFindings]) -> str:
     met = sum(map(is_settled, every))
     missed = sum(bool(aims.failures(found)) for found in every)
-    failures = [f"- {', '.join(_scenario(one))}: {text}." for one in every for text in aims.failures(one)]
     summary = f"Of {len(every)} scenarios, {met} met every aim."
     if unjudged := len(every) - met - missed:
-        summary += f" {missed} missed one, and {unjudged} missed none but lack the figures of the last three columns."
-    parts = [summary, _markdown(head, 9, lines)]
-    return "\n\n".join([*parts, *(["The failures:", "\n".join(failures)] if failures else [])])
+        summary += f" {missed} missed one, and {unjudged} missed none but lack the figures of the others' waits."
+    return summary
+
+
+def _failures(every: Sequence[ClusterFindings]) -> list[str]:
+    """Return the paragraphs that list the missed aims, if there are any."""
+    failures = [f"- {', '.join(_scenario(one))}: {text}." for one in every for text in aims.failures(one)]
+    return ["The failures:", "\n".join(failures)] if failures else []
+
+
+def results(rows: Sequence[Row], line_of: LineOf = _kind) -> str:
+    """Return the full table, with one line for all scenarios for which ``line_of`` gives the same two names."""
+    every = [ClusterFindings(**row["findings"]) for row in rows]
+    return "\n\n".join([_summary(every), _table(_lines(every, line_of), COLUMNS), *_failures(every)])
+
+
+def _is_harmful(found: ClusterFindings) -> bool:
+    return bool(found.second_holders or found.lost_writes or found.deposed)
+
+
+def brief_results(rows: Sequence[Row]) -> str:
+    """Return the page's tables, in which sums replace the counts that are mostly zero.
+
+    The refused late tries need no column, because the list of failures names each.
+    """
+    every = [ClusterFindings(**row["findings"]) for row in rows]
+    lines = _lines(every, _kind)
+    harmful = {names: runs for names, runs in lines.items() if any(map(_is_harmful, runs))}
+    harmless = {names: runs for names, runs in lines.items() if names not in harmful}
+    writes = sum(found.writes for runs in harmless.values() for found in runs)
+    leaders = sum(found.leaders for runs in harmless.values() for found in runs)
+    tries = sum(found.late_tries for found in every)
+    refused = sum(len(found.late_refusals) for found in every)
+    parts = [
+        f"{_summary(every)} Of {tries} late tries, {refused} were refused.",
+        f"These events gave no second holder, lost none of {writes:,} writes, and deposed none of {leaders} leaders:",
+        _table(harmless, TIMES),
+        "These events did harm:",
+        _table(harmful, [*HARMS, *TIMES]),
+        *_failures(every),
+    ]
+    return "\n\n".join(parts)
 
 
 def exceptions() -> str:
@@ -201,7 +251,7 @@ def run(rows: Sequence[Row]) -> str:
 def page() -> str:
     """Return the page with the current tables."""
     rows = saved()
-    tables = {"results": results(rows), "exceptions": exceptions(), "run": run(rows)}
+    tables = {"results": brief_results(rows), "exceptions": exceptions(), "run": run(rows)}
     place = r"(?s)(<!-- table: (\w+) -->\n).*?(?=<!-- end -->)"
     return re.sub(place, lambda found: f"{found[1]}\n{tables[found[2]]}\n\n", PAGE.read_text(encoding="utf-8"))
 

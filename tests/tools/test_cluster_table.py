@@ -40,6 +40,16 @@ def test_a_line_adds_up_its_scenarios_and_hides_no_missed_aim() -> None:
     assert "primary killed" not in table
 
 
+def test_the_page_keeps_the_counts_of_each_line_that_did_harm_and_adds_up_the_others() -> None:
+    planned = ClusterFindings("etcd", "failover", 15.0, "3.4", writes=9, leaders=6, away_s=1.0, pause_s=1.0)
+    fault = dataclasses.replace(planned, event="hang", deposed=1)
+    tables = cluster_table.brief_results([{"findings": dataclasses.asdict(found)} for found in (planned, fault)])
+    harmless, harmful = tables.split("These events did harm:")
+    assert "lost none of 9 writes, and deposed none of 6 leaders" in harmless
+    assert "| etcd | planned | 1.0 | 1.0 |" in harmless
+    assert "| etcd | faults | 0 | 0 of 9 | **1 of 6** | 1.0 |" in harmful
+
+
 def test_a_needless_pause_a_long_wait_and_a_late_refusal_are_bold() -> None:
     assert "| **16.0** | 0.2 | – | – | – |" in shown("failover", pause_s=16.0, client_pause_s=0.2)
     late = {"late_tries": 6, "late_refusals": ["idle, ttl_s=15"]}
