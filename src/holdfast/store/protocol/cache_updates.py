@@ -152,7 +152,7 @@ def _read_copies(
                 run.rest_on(reading)
                 return able[0], tally.found[0]
         if len(able) == 1 or run.left_s <= 0:
-            raise run.failed(Unavailable, "no node could take the update", tally)
+            raise run.failed(Unavailable, "no node could take the update", tally)  # pyright: ignore[reportPossiblyUnboundVariable]
         context.passed_over |= {able[0]}
 
 
