@@ -1,4 +1,4 @@
-"""Measure the sale, and write its figures into docs/measured/rush.md and the READMEs.
+"""Measure the sale, and write its figures into docs/measured/rush.md. ``make generate`` copies them to the READMEs.
 
 ``--quick`` runs one round, and writes nothing.
 """
@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import resource
 import sys
-
-from tools import availability_tables
 
 from ...common import parts
 from . import page, plan
@@ -20,7 +18,6 @@ OPEN_FILES = MOST_CONNECTIONS + 4000
 
 def _publish(results: parts.Results, origin: parts.Origin) -> None:
     page.publish(results, origin._replace(command=origin.command.replace("BENCH_ARGS=", "")))
-    availability_tables.main()
 
 
 BENCH = parts.Bench(
