@@ -19,6 +19,7 @@ def test_beat_sends_nothing_after_a_reply_that_outlasted_its_leadership(hf, monk
     monkeypatch.setattr(celery_beat, "connect", lambda *_, **__: hf)
     monkeypatch.setattr(beat.Scheduler, "tick", lambda self: ticks.append(self._leadership.state))
     with Celery("shop", broker="memory://", set_as_current=False) as app:
+        app.conf.holdfast_url = "memory://"
         scheduler = celery_beat.LeaderScheduler(app, lazy=True)
         with monkeypatch.context() as patch:
             patch.setattr(type(scheduler), "_write", lambda self: self._leadership.lose())
