@@ -15,6 +15,9 @@ mended = pytest.mark.fails_on("0.6.0" if sys.version_info < (3, 12) else "")
 
 MOST_STEPS = 200
 
+FEWEST_TURNS = 0 if sys.version_info < (3, 12) else 1
+"""Later versions run the work in the caller's task, so a loop over work that never waits would block the event loop."""
+
 
 async def turns(count):
     for _ in range(count):
@@ -75,7 +78,7 @@ def test_a_block_stops_whenever_its_lease_is_lost_and_finishes_its_clean_up(ahf,
         assert asyncio.current_task().cancelling() == 0
 
     async def main():
-        for work_turns, loss_turns in itertools.product(range(3), range(8)):
+        for work_turns, loss_turns in itertools.product(range(FEWEST_TURNS, 3), range(8)):
             await block(work_turns, loss_turns)
 
     asyncio.run(main())
@@ -89,7 +92,7 @@ def test_a_leaders_job_stops_at_the_end_of_its_block():
         async def job(leadership):
             for step in range(MOST_STEPS):
                 steps.append(step)
-                await asyncio.wait_for(turns(0), 60)
+                await asyncio.wait_for(turns(FEWEST_TURNS), 60)
 
         async with hf.election("relay").running(job):
             while not steps:
