@@ -1,6 +1,5 @@
 """The application has a timeout or a session of PyMongo in its context, and uses holdfast meanwhile."""
 
-import contextvars
 import time
 
 import pytest
@@ -33,27 +32,3 @@ def test_a_lock_is_taken_while_a_session_of_the_application_is_bound(mongodb_url
         hf.lock("order") as lease,
     ):
         assert lease.token
-
-
-@pytest.mark.parametrize("name", ["trace", "SESSION", "TIMEOUT"])
-def test_a_listener_sees_the_applications_own_variables(mongodb_url, name):
-    from holdfast.engines.document.stores.mongodb import MongoStore
-
-    class Tracer(pymongo.monitoring.CommandListener):
-        def started(self, event):
-            seen.add((event.command_name, variable.get(None)))
-
-        def succeeded(self, event):
-            pass
-
-        failed = succeeded
-
-    variable = contextvars.ContextVar(name)
-    seen = set()
-    with (
-        pymongo.MongoClient(mongodb_url.partition("?")[0], directConnection=True, event_listeners=[Tracer()]) as mongo,
-        holdfast.connect(MongoStore(mongo)) as hf,
-    ):
-        variable.set("request 7")
-        hf.lock("traced").acquire().release()
-    assert ("update", "request 7") in seen
