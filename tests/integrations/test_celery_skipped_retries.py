@@ -73,6 +73,11 @@ def test_a_redelivered_retry_leaves_the_result_to_its_running_first_copy(run_ret
     assert run_retry(redelivered=True).state == "PENDING"
 
 
+def test_a_redelivery_stores_no_none_if_its_first_copy_has_just_ended(run_retry, first_run, monkeypatch):
+    before_each_look(monkeypatch, first_run.release)
+    assert run_retry(redelivered=True).result == "export.csv"
+
+
 def test_a_retry_is_skipped_if_another_task_holds_the_lock(run_retry, hf):
     with hf.lock("export", payload=b"another task"):
         results = []
