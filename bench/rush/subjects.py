@@ -115,8 +115,10 @@ async def _redis_py(client: redis.asyncio.Redis, name: str, timeout_s: float | N
     lock = client.lock(name, timeout=PEER_TTL_S, blocking_timeout=timeout_s)
     if not await lock.acquire():
         raise Refused
-    await work(name)
-    await lock.release()
+    try:
+        await work(name)
+    finally:
+        await lock.release()
 
 
 _mutexes = defaultdict[str, asyncio.Lock](asyncio.Lock)
