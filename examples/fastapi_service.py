@@ -21,7 +21,7 @@ HF = Annotated[aio.Client, Depends(client)]
 Item = Literal["tea", "coffee"]
 Key = Annotated[str, Header(max_length=200, pattern="^[^{}]+$")]  # other keys get a 422
 STOCK = 100
-MOST_WAITERS = 200  # for each item, in each worker
+MOST_WAITERS = 200  # for each item and worker, at 400 orders a second
 places = {item: asyncio.Semaphore(MOST_WAITERS) for item in get_args(Item)}
 
 
