@@ -14,7 +14,7 @@ from pathlib import Path
 
 from .mutant import Mutant, Probe
 from .python_rules import Function, Source
-from .targets import PACKAGE
+from .targets import PACKAGE, with_generated
 
 MARKS = "HOLDFAST_MARKS"
 """The environment variable with the path of the file."""
@@ -90,7 +90,8 @@ class Probes:
         """Rewrite the package in a copy of the checkout."""
         (copy / PACKAGE / "_probes.py").write_text(_MODULE)
         for path, probes in self._of_file.items():
-            (copy / path).write_bytes(probed((copy / path).read_bytes(), probes))
+            for file, source in with_generated(path, probed((copy / path).read_bytes(), probes)).items():
+                (copy / file).write_bytes(source)
 
 
 def _returns(path: Path, names: str) -> Iterator[Probe]:

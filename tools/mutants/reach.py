@@ -18,8 +18,8 @@ from .targets import PACKAGE
 from .workspace import Workspace
 
 TESTS = (
-    "api", "contract", "core", "engines", "one_process", "programs", "redis_lock", "routing", "runtime", "simulator",
-    "store", "testing",
+    "api", "contract", "core", "engines", "integrations", "migration", "one_process", "programs", "redis_lock",
+    "routing", "runtime", "simulator", "store", "testing",
 )  # fmt: skip
 """The folders of `tests` that are tried. Those of commands, hosts and pages cost much more for each kill."""
 

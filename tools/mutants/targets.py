@@ -5,13 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
+from tools import unasync
+
 from . import lua_rules, python_rules, sql_rules
 from .mutant import Change, Mutant, named
 
 PACKAGE = "src/holdfast"
 
 PARTS = {
-    "core": ("core/**/*.py", "_orms/*.py", "engines/common/*_change.py"),
+    "core": ("core/**/*.py", "continuity.py", "_orms/*.py", "engines/common/*_change.py"),
+    "APIs": ("aio/*.py", "_clients/*.py", "fence/*.py"),
+    "compat": ("compat.py", "_redis_lock/*.py"),
+    "integrations": ("integrations/**/*.py",),
+    "Redis": ("engines/redis/*.py",),
     "Lua": ("engines/**/*.lua", "store/**/*.lua"),
     "SQL": ("engines/postgres/*.sql",),
     "etcd": ("engines/etcd/*.py",),
@@ -28,6 +34,7 @@ LEFT_OUT = frozenset(
         *("names", "options", "target", "settings", "log_lines", "errors", "health"),  # input, messages, the doctor
         *("access", "aws", "kubeconfig", "login_program"),  # logins
         *("http_client", "http_date"),  # formats of the wire
+        "hook-holdfast",  # packaging
     }
 )
 """Modules that decide nothing about a claim or a value. A new module counts until it is named here."""
@@ -50,3 +57,14 @@ def mutants(root: Path) -> Iterator[Mutant]:
     for path, part in files(root).items():
         source = (root / path).read_bytes()
         yield from named(path, source, _RULES.get(part, python_rules.changes)(source))
+
+
+def with_generated(path: str, source: bytes) -> dict[str, bytes]:
+    """Return a changed file by its path, together with the module of the blocking API that is generated from it."""
+    origin = path.removeprefix(f"{PACKAGE}/")
+    if origin not in unasync.FILES:
+        return {path: source}
+    return {
+        path: source,
+        f"{PACKAGE}/{unasync.FILES[origin]}": unasync.blocking_module(origin, source.decode()).encode(),
+    }
