@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tools.mutants import lua_rules, probes, python_rules, reach, sql_rules, targets
+from tools.mutants import lua_rules, probes, python_rules, reach, sql_rules, swapping, targets
 from tools.mutants.__main__ import main
 from tools.mutants.mutant import named
 from tools.mutants.results import equivalent
@@ -151,3 +151,35 @@ def test_a_run_tells_killed_from_surviving_and_continues_with_new_tests(tmp_path
     assert "test_less" not in out
     assert "| all | 2 | 0 | 0 | 100 % |" in out
     assert (tmp_path / "src/holdfast/core/rule.py").read_text() == source
+
+
+def test_a_swap_reaches_methods_decorated_functions_and_closures_of_the_import():
+    source = b"""
+def doubled(function):
+    def wrapper(*arguments):
+        return 2 * function(*arguments)
+    return wrapper
+
+class Rule:
+    @doubled
+    def size(self):
+        return 1 + 2
+"""
+    exec(compile(source, "rule.py", "exec", dont_inherit=True), names := {})
+    wrapper = names["Rule"].size
+    changed = source.replace(b"2 * f", b"10 * f").replace(b"1 + 2", b"1 - 2")
+    assert swapping.can_swap(source, changed)
+    swapping.swap([wrapper, wrapper.__closure__[0].cell_contents], "rule.py", source, changed)
+    assert names["Rule"]().size() == -10
+
+
+def test_a_mutant_that_changes_a_closure_is_not_swapped():
+    source = b"class Rule:\n    def close(self):\n        super().close()\n"
+    assert not swapping.can_swap(source, source.replace(b"super().close()", b"pass"))
+
+
+def test_a_mutant_of_the_asyncio_api_is_in_the_blocking_api_too():
+    path = f"{targets.PACKAGE}/aio/lock.py"
+    sources = targets.with_generated(path, (ROOT / path).read_bytes().replace(b"lease._give_up()", b"lease.planted()"))
+    assert set(sources) == {path, f"{targets.PACKAGE}/sync/lock.py"}
+    assert all(b"lease.planted()" in source for source in sources.values())

@@ -23,7 +23,7 @@ from . import targets
 from .mutant import Mutant
 from .reach import Reach, Test, reaching
 from .results import Results, equivalent, fates, table
-from .trial import try_to_kill
+from .trial import Trials
 from .workspace import Workspace
 
 INTERRUPTED = 130
@@ -70,7 +70,8 @@ def _sample(mutants: Sequence[Mutant], parts: Mapping[str, str], options: argpar
     """Return the chosen mutants in the seed's order. A larger sample begins with the smaller one."""
     if options.mutant:
         return [mutant for mutant in mutants if mutant.id in options.mutant]
-    chosen = (one for one in mutants if parts[one.path] in (options.part or targets.PARTS) and options.file in one.path)
+    of_parts = (one for one in mutants if parts[one.path] in (options.part or targets.PARTS))
+    chosen = (one for one in of_parts if any(piece in one.path for piece in options.file or [""]))
     return sorted(chosen, key=lambda one: hashlib.sha256(f"{options.seed} {one.id}".encode()).digest())[
         : options.sample
     ]
@@ -87,27 +88,31 @@ def _record(reach: Reach, mutants: Sequence[Mutant], jobs: int) -> None:
 def _try_all(
     root: Path, mutants: Sequence[Mutant], tests: Sequence[Test], results: Results, options: argparse.Namespace
 ) -> None:
-    free: queue.SimpleQueue[Workspace] = queue.SimpleQueue()
+    free: queue.SimpleQueue[Trials] = queue.SimpleQueue()
+    files = sorted({test.file for mutant in mutants for test in results.untried(mutant, tests)})
 
     def try_one(mutant: Mutant) -> None:
-        workspace = free.get()
+        trials = free.get()
         try:
-            trial = try_to_kill(workspace, mutant, results.untried(mutant, tests), options.budget)
+            trial = trials.try_to_kill(mutant, results.untried(mutant, tests), options.budget)
         finally:
-            free.put(workspace)
+            free.put(trials)
         results.add(mutant, trial)
         print(f"{mutant}\n    {f'killed by {trial.killer}' if trial.killer else 'SURVIVED'}", flush=True)
 
     with tempfile.TemporaryDirectory(prefix="holdfast-mutants-") as temporary, ThreadPoolExecutor(options.jobs) as pool:
         workspaces = [Workspace(root, Path(temporary) / str(job)) for job in range(min(options.jobs, len(mutants)))]
         for workspace in workspaces:
-            free.put(workspace)
+            free.put(Trials(workspace, files))
         try:
             list(pool.map(try_one, mutants))
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
             for workspace in workspaces:
                 workspace.stop()
+            pool.shutdown()
+            for workspace in workspaces:
+                workspace.close()
 
 
 def _positive(text: str) -> int:
@@ -122,7 +127,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--sample", type=_positive, default=200, help="how many mutants to draw (200)")
     add("--seed", type=int, default=1, help="which sample; a seed that nobody has used gives a fresh one (1)")
     add("--part", action="append", choices=targets.PARTS, help="draw from this part only; may be repeated")
-    add("--file", default="", help="draw from the files whose path contains this")
+    add("--file", action="append", help="draw from the files whose path contains this; may be repeated")
     add("--mutant", action="append", metavar="ID", help="try this mutant in place of a sample; may be repeated")
     add("--list", action="store_true", help="print the sample, and run nothing")
     add("--budget", type=_positive, default=60, metavar="SECONDS", help="what the tests of one mutant may cost (60)")

@@ -38,7 +38,7 @@ DIRECT_TESTS = {
 
 @dataclass(frozen=True, slots=True)
 class Test:
-    """A test that passed, and what it reached."""
+    """A test that ran, and what it reached."""
 
     id: str
     version: str
@@ -109,7 +109,7 @@ class Reach:
             arguments += ["-n", str(jobs), "--dist", "worksteal"]  # or one worker gets all the long seeds
             code = workspace.pytest(arguments, {"HOLDFAST_RECORDS": temporary, "HOLDFAST_PROBES": str(probes.count)})
             log = shutil.copy(workspace.log, self._folder)
-            if code not in (0, 1, 5):  # a test that fails, perhaps because of the probes, only gets no record
+            if code not in (0, 1, 5):  # a test may fail because of the probes
                 raise RuntimeError(f"pytest could not run the tests; see {log}")
             lines = [line for path in Path(temporary).glob("*.jsonl") for line in path.read_text().splitlines()]
         tests = [json.loads(line) for line in lines]

@@ -1,4 +1,4 @@
-"""A pytest plugin that writes down, for each test that passes, its cost and the probes that it marked."""
+"""A pytest plugin that writes down, for each test that runs, its cost and the probes that it marked."""
 
 from __future__ import annotations
 
@@ -42,7 +42,8 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None]:
     try:
         return (yield)
     finally:
-        if len(_reports) == 3 and all(report.passed for report in _reports):
+        # A probe is a call, in which a signal handler can run. So a test may fail here, and pass in its trials.
+        if len(_reports) == 3 and not any(report.skipped for report in _reports):
             marks = base64.b64encode(zlib.compress(_marks[:])).decode()
             record = {"id": item.nodeid, "processor_s": _used_s() - began_s, "wall_s": _reports[1].duration}
             with (FOLDER / f"{os.getpid()}.jsonl").open("a") as file:

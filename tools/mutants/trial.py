@@ -4,18 +4,29 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from .mutant import Mutant
 from .reach import Test
+from .swapping import can_swap
+from .targets import with_generated
 from .workspace import Workspace
 
 _START_S = 120.0
 """How long pytest may take to collect its tests and to start their servers."""
-_FILE_S = 0.3
-"""About what it costs to collect one more file."""
+_LEAST_TIMEOUT_S = 8.0
+_CLEAN_UP_S = 3.0
+_FILE_S = 0.1
+"""About what one more file costs, for its collection or its fixtures."""
+_ARGUMENTS = ("-p", "tools.mutants.trial_plugin", "-x", "--tb=line")
+_COSTLY = re.compile(
+    "zookeeper|etcd|postgres|pgbouncer|quorum|sentinel|cluster|mysql|kubernetes|mongo|consul|dynamo|minio"
+)
+"""Servers that take seconds to start. A test's record has that cost only if it was the first to use the server."""
 
 
 class Trial(NamedTuple):
@@ -36,7 +47,8 @@ def promising(mutant: Mutant, tests: Sequence[Test]) -> list[Test]:
     words = _words(mutant.path) - {"src", "holdfast", "engine", "py"}
 
     def promise(test: Test) -> float:
-        return 2 ** len(words & _words(test.id)) * (0.1 + test.share_of(mutant.path)) / (0.05 + cost_s(test)) ** 0.5
+        start_s = 5.0 if _COSTLY.search(test.id) and "/engines/" not in mutant.path else 0.05
+        return 2 ** len(words & _words(test.id)) * (0.1 + test.share_of(mutant.path)) / (start_s + cost_s(test)) ** 0.5
 
     # Cases of one function mostly notice the same faults, so each counts for less than the one before.
     cases: Counter[str] = Counter()
@@ -51,23 +63,6 @@ def _words(text: str) -> set[str]:
     return {word.removesuffix("s") for word in re.findall(r"[a-z]+", text)}
 
 
-def try_to_kill(workspace: Workspace, mutant: Mutant, tests: Sequence[Test], budget_s: float) -> Trial:
-    """Try tests that cost ``budget_s`` in all, in batches that grow, since most mutants die of the first few."""
-    planted = mutant.applied((workspace.folder / mutant.path).read_bytes())
-    left, tried = promising(mutant, tests), list[Test]()
-    batch_s = 2.0
-    while left and (unspent_s := budget_s - sum(map(cost_s, tried))) > 0:
-        with workspace.changed(mutant.path, planted):
-            failed, ran = _run(workspace, _batch(left, min(batch_s, unspent_s)))
-        if failed and _is_to_blame(workspace, mutant.path, planted, failed):
-            return Trial(failed.id, tried)
-        tried += ran
-        done = {test.id for test in ran}
-        left = [test for test in left if test.id not in done]
-        batch_s *= 4
-    return Trial(None, tried)
-
-
 def _batch(tests: Sequence[Test], most_s: float) -> list[Test]:
     batch, files = list[Test](), set[str]()
     for test in tests:
@@ -79,28 +74,65 @@ def _batch(tests: Sequence[Test], most_s: float) -> list[Test]:
     return batch
 
 
-def _is_to_blame(workspace: Workspace, path: str, planted: bytes, test: Test) -> bool:
-    """Return whether a test passes without the mutant, and fails with it once more. A busy machine kills nothing."""
-    if _run(workspace, [test])[0]:
-        return False
-    with workspace.changed(path, planted):
-        return _run(workspace, [test])[0] is not None
+class Trials:
+    """Tries mutants in one workspace, one at a time, on tests from ``files``."""
 
+    def __init__(self, workspace: Workspace, files: Sequence[str]) -> None:
+        self._workspace, self._files = workspace, files
+        self._list = workspace.folder / "trial.json"
+        self._notes = self._list.with_suffix(".notes")
+        self._variables = {"HOLDFAST_TRIAL": str(self._list)}
+        self._forks = False
 
-def _run(workspace: Workspace, tests: Sequence[Test]) -> tuple[Test | None, list[Test]]:
-    """Return the first test that failed or hung, and all that ran."""
-    timeouts_s = {test.id: 15 + 5 * test.wall_s for test in tests}
-    listed = workspace.folder / "trial.json"
-    listed.write_text(json.dumps(timeouts_s))
-    (notes := listed.with_suffix(".notes")).write_text("")
-    arguments = ["-p", "tools.mutants.trial_plugin", "-x", "--tb=line", *dict.fromkeys(test.file for test in tests)]
-    most_s = _START_S + 5 * sum(test.wall_s for test in tests)
-    code = workspace.pytest(arguments, {"HOLDFAST_TRIAL": str(listed)}, most_s)
-    seen = [tuple(json.loads(line)) for line in notes.read_text().splitlines()]
-    if code in (0, 5):
-        return None, list(tests)
-    if not seen:  # the mutant broke the import of a test's file
-        return tests[0], [tests[0]]
-    ran = [test for test in tests if ("began", test.id) in seen]
-    # After the last test, a process may still hang or fail in its exit.
-    return next((test for test in ran if ("failed", test.id) in seen or ("ended", test.id) not in seen), ran[-1]), ran
+    def try_to_kill(self, mutant: Mutant, tests: Sequence[Test], budget_s: float) -> Trial:
+        """Try tests that cost ``budget_s`` in all, in batches that grow, since most mutants die of the first few."""
+        source = (self._workspace.folder / mutant.path).read_bytes()
+        sound, planted = with_generated(mutant.path, source), with_generated(mutant.path, mutant.applied(source))
+        self._forks = self._can_fork(mutant, tests, planted)
+        if self._forks:
+            self._list.write_text("{}")
+            self._workspace.collect([*_ARGUMENTS, *self._files], self._variables)
+        left, tried = promising(mutant, tests), list[Test]()
+        batch_s = 2.0
+        while left and (unspent_s := budget_s - sum(map(cost_s, tried))) > 0:
+            failed, ran = self._run(planted, _batch(left, min(batch_s, unspent_s)))
+            # A busy machine kills nothing: the test must pass without the mutant, and fail with it once more.
+            if failed and not self._run(sound, [failed])[0] and self._run(planted, [failed])[0]:
+                return Trial(failed.id, tried)
+            tried += ran
+            done = {test.id for test in ran}
+            left = [test for test in left if test.id not in done]
+            batch_s *= 4
+        return Trial(None, tried)
+
+    def _can_fork(self, mutant: Mutant, tests: Sequence[Test], planted: Mapping[str, bytes]) -> bool:
+        """Scripts are read during the imports, and code that no test reaches may run only then."""
+        if not mutant.change.probe or not any(test.reaches(mutant) for test in tests):
+            return False
+        return all(can_swap((self._workspace.folder / path).read_bytes(), source) for path, source in planted.items())
+
+    def _run(self, sources: Mapping[str, bytes], tests: Sequence[Test]) -> tuple[Test | None, list[Test]]:
+        """Return the first test that failed or hung, and all that ran."""
+        self._list.write_text(json.dumps({test.id: _LEAST_TIMEOUT_S + 5 * test.wall_s for test in tests}))
+        self._notes.write_text("")
+        most_s = _START_S + 5 * sum(test.wall_s for test in tests)
+        with self._workspace.changed(sources):
+            if self._forks:
+                code = self._workspace.fork(partial(self._is_overdue, time.monotonic() + most_s))
+            else:
+                files = dict.fromkeys(test.file for test in tests)
+                code = self._workspace.pytest([*_ARGUMENTS, *files], self._variables, most_s)
+        seen = [tuple(json.loads(line)) for line in self._notes.read_text().splitlines()]
+        if code in (0, 5):
+            return None, list(tests)
+        if not seen:  # the mutant broke the import of a test's file
+            return tests[0], [tests[0]]
+        ran = [test for test in tests if ("began", test.id) in seen]
+        # After the last test, a process may still hang or fail in its exit.
+        unsound = (test for test in ran if ("failed", test.id) in seen or ("ended", test.id) not in seen)
+        return next(unsound, ran[-1]), ran
+
+    def _is_overdue(self, deadline: float) -> bool:
+        """After a failure, the verdict is known, and a clean-up that hangs is not worth waiting for."""
+        has_failed = '["failed"' in self._notes.read_text()
+        return time.monotonic() > deadline or (has_failed and time.time() > self._notes.stat().st_mtime + _CLEAN_UP_S)

@@ -11,17 +11,21 @@ from typing import Any
 
 import pytest
 
+from .workspace import CHANNEL
+
 _LIST = Path(os.environ["HOLDFAST_TRIAL"])
-_TIMEOUTS_S: dict[str, float] = json.loads(_LIST.read_text())
 _LOOPBACK = (None, "localhost", "127.0.0.1", b"127.0.0.1", "::1")
+_DEFAULT_PORTS = (2181, 2379, 3306, 5432, 6379, 8500, 26379, 27017)
 
 
 def _stay_on_loopback(event: str, arguments: tuple[Any, ...]) -> None:
-    """Refuse other hosts. A mutant may ignore a test's endpoint, and fall back to that of a cloud service."""
+    """Refuse other servers. A mutant may ignore a test's endpoint, and use a cloud service or a default port."""
     if event == "socket.getaddrinfo" and arguments[0] not in _LOOPBACK:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-    if event == "socket.connect" and isinstance(arguments[1], tuple) and arguments[1][0] not in _LOOPBACK:
-        raise ConnectionRefusedError(f"a mutant may not connect to {arguments[1][0]}")
+    if event == "socket.connect" and isinstance(arguments[1], tuple):
+        host, port, *_ = arguments[1]
+        if host not in _LOOPBACK or port in _DEFAULT_PORTS:
+            raise ConnectionRefusedError(f"a mutant may not connect to {host}:{port}")
 
 
 sys.addaudithook(_stay_on_loopback)
@@ -34,10 +38,17 @@ def _note(what: str, test: str) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    if CHANNEL not in os.environ:  # otherwise each fork selects its own
+        select(items)
+
+
+def select(items: list[pytest.Item]) -> None:
+    """Keep the listed tests, and give each its timeout."""
+    timeouts_s: dict[str, float] = json.loads(_LIST.read_text())
     found = {item.nodeid: item for item in items}
-    items[:] = [found[test] for test in _TIMEOUTS_S if test in found]
+    items[:] = [found[test] for test in timeouts_s if test in found]
     for item in items:
-        item.add_marker(pytest.mark.timeout(_TIMEOUTS_S[item.nodeid], func_only=True), append=False)
+        item.add_marker(pytest.mark.timeout(timeouts_s[item.nodeid], func_only=True), append=False)
 
 
 def pytest_runtest_logstart(nodeid: str) -> None:
