@@ -6,7 +6,7 @@ holdfast's production code.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from copy import copy
 from functools import partial
 from random import Random
@@ -16,7 +16,7 @@ from holdfast._transport.redis.nodes.connections import allowed_silence_s
 from holdfast.errors import HoldfastError, OutcomeUnknown, StaleToken, Unavailable, Unsupported
 from holdfast.store.client.node_time import NodeTime
 from holdfast.store.data.map import Servers, StoreMap
-from holdfast.store.data.requests import NodeRequests, Operation, Round
+from holdfast.store.data.requests import NodeRequest, NodeRequests, Operation, ProbeNode, Round, WriteRecords
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.maintenance.map_cell import ChangeProgress
 from holdfast.store.protocol.register import RegisterProtocol
@@ -77,6 +77,9 @@ class StoreClient:
     restoring a node's lost data.
     """
 
+    notices_lost_writes = False
+    """Whether the client learns of a write that a cut has dropped, as a real one does unless its program ends first."""
+
     def __init__(
         self, environment: Environment, servers: Mapping[str, StoreServer], cell: MapCell, known: Servers, host: int,
         clock: Clock, random: Random, process: Process, inbox: str,
@@ -101,6 +104,8 @@ class StoreClient:
         if map.is_cache:
             self.registers.wall_us = self._time.now_us
         self.maintainer = StoreMaintainer(self)
+        self.unnoticed_losses: dict[str, set[bytes]] = {}
+        """For each node, the keys whose writes a cut has dropped, until the client `notices_lost_writes`."""
 
     def restarted(self, map: StoreMap) -> StoreClient:
         """End this client's maintenance, and return a client that knows nothing but ``map``."""
@@ -171,8 +176,24 @@ class StoreClient:
                 self._scheduler.at(self._scheduler.now + REFUSED_S, self._process, partial(self._refused, name), waiter)
                 continue
             self._unanswered_since.setdefault(name, self.now())
+            if self.notices_lost_writes:
+                self._track_losses(name, some)
             call = (some, self._reply_routes[number], self._process, partial(self._answered, name, waiter))
             self._request_routes[number].carry(server.process, server.serve, call)
+
+    def _track_losses(self, name: str, requests: Sequence[NodeRequest]) -> None:
+        """Note the writes that a cut drops, and report them with the first probe that gets through.
+
+        TCP skips no request. A real client needs a new connection for that probe, and `NodeServers.connection_lost`
+        reports the writes that the old one has left unanswered.
+        """
+        is_cut = self._request_routes[self._numbers[name]].loss == 1.0
+        for request in requests:
+            if is_cut and isinstance(request, WriteRecords):
+                self.unnoticed_losses.setdefault(name, set()).update(place.key for place, _ in request.records)
+            elif not is_cut and isinstance(request, ProbeNode) and name in self.unnoticed_losses:
+                del self.unnoticed_losses[name]
+                self.health.missed_write(name)
 
     def _refused(self, name: str, waiter: _RoundWaiter) -> None:
         """Handle a refused connection to the stopped node ``name``.

@@ -48,6 +48,8 @@ The following belong to the promises themselves, so the checks accept them witho
 - ``store-edits``: the value from before a client's restart, if a later write got a lower stamp because the new client's
   clock had not reached the value's stamp, while one of the key's nodes lacked the value (a cache may lose a write that
   follows another within the difference of the clients' clocks).
+- ``store-edits``: the value on a node whose next write a cut has dropped, if the writer ended before a probe of its own
+  got through, and no marker or hint showed the gap (only the routine repair finds it).
 - ``mistakes``: a second member once the first is lost; a second run after ``keep_s`` (what they clash with is gone).
 - worker ids: a skipped number, while a disturbed call was under way (that may have had it, and lost it in its rest).
 - even shares: uneven ones while a partition is declined (that overrides the balance).

@@ -8,8 +8,9 @@ from typing import Any, cast
 from holdfast.lab.checkers import Verdict, progress
 from holdfast.lab.history import Event
 from holdfast.store.data.map import StoreMap
+from holdfast.store.data.marker import SERVING
 from holdfast.store.data.record import Record, RecordKey
-from holdfast.store.data.requests import DropRecords, ReadRecords, RecordsReply
+from holdfast.store.data.requests import DropRecords, ReadHints, ReadRecords, RecordsReply
 
 from ..backends.store_nodes import NAME, CacheNodes
 from ..host import Host
@@ -72,7 +73,10 @@ class StoreEdits(Store):
         for deploy, map in enumerate(cast(EditedNodes, host.backend).maps):
             began = deploy * DEPLOY_S
             if deploy:
-                await _use(host, allowed, map, until=began + host.random.uniform(0, ROLLING_S))
+                restart_s = host.random.uniform(0, ROLLING_S)
+                await _use(host, allowed, map, until=began + restart_s)
+                for key, value in _left_unnoticed(host, keys, map):
+                    allowed[key] = [*allowed[key], value]
             await _restart(host, map)
             await _use(host, allowed, map, until=began + ROLLING_S)
             await host.runtime.sleep(began + ROLLING_S + REPAIR_S - scheduler.now)
@@ -94,6 +98,7 @@ class StoreEdits(Store):
 
 async def _restart(host: Host, map: StoreMap) -> None:
     client = client_of(host).restarted(map)
+    client.notices_lost_writes = True
     cast(Any, host.runtime).link = client
     await client.maintainer.begin()
     host.runtime.spawn(client.maintainer.run(), "maintainer")
@@ -132,6 +137,26 @@ def _ahead_and_lacking(host: Host, key: str) -> list[Record]:
     replicas = [stored[name] for name in client.map.sets(client.map.partition(key))[0]]
     ahead = [record for record in stored.values() if record and record.stamp.counter > client.registers.wall_us()]
     return [record for record in ahead if any(not replica or replica.stamp < record.stamp for replica in replicas)]
+
+
+def _left_unnoticed(host: Host, keys: list[str], deployed: StoreMap) -> list[tuple[str, int | None]]:
+    """Return the keys and values that stay on a node, since the client ends before it notices that a write was lost.
+
+    Unless a marker or a hint shows the gap, only the routine repair finds it, as the manual says.
+    """
+    left: list[tuple[str, int | None]] = []
+    for name, lost_keys in client_of(host).unnoticed_losses.items():
+        if not _is_known_to_lag(host, name, deployed):
+            records = {key: _stored(host, name, key) for key in keys if key.encode() in lost_keys}
+            left += [(key, _number(record)) for key, record in records.items() if record]
+    return left
+
+
+def _is_known_to_lag(host: Host, name: str, deployed: StoreMap) -> bool:
+    servers = nodes_of(host).servers
+    marker = servers[name].marker
+    has_hints = any(servers[holder].execute(ReadHints(name, 0, 1)).records for holder in deployed.nodes)
+    return has_hints or (marker is not None and marker.state != SERVING)
 
 
 def _inspect(host: Host, key: str, allowed: list[int | None]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from holdfast.store.protocol.register import RegisterProtocol
+from holdfast.store.transport.node_health import NodeHealth
 from simulator.simulation import Outcome, run
 from simulator.workloads import store_edits
 from tests.support.planting import rewrite
@@ -13,6 +14,10 @@ from tests.support.saved_plans import saved_plan
 # A client writes 153, and restarts with a list whose median clock is 0.7 s behind. It deletes the key 0.6 s after the
 # write. The key's new node lacks the value, and is the first to acknowledge the deletion.
 PLAN = saved_plan("store-edits", 9150003)
+
+# Node c is cut off for 0.6 s, so briefly that no request times out. It misses only the deletion of 0-2, at 54.5 s.
+SHORT_CUT = saved_plan("store-edits", 880018)
+LEFT_ON_C = ["repaired: node c has an outdated value of 0-2"]
 
 
 def keys_with_two_allowed_values(outcome: Outcome) -> set[str]:
@@ -32,3 +37,21 @@ def test_a_write_may_be_lost_to_one_from_a_clock_ahead_that_a_node_lacks(monkeyp
 def test_the_loss_is_not_accepted_if_the_clock_had_passed_the_earlier_stamp(monkeypatch: pytest.MonkeyPatch) -> None:
     rewrite(monkeypatch, RegisterProtocol, "_clock_stamp", "self.wall_us()", "self.wall_us() - 300_000")
     assert "repaired: node c has an outdated value of 1-0" in run(PLAN).violations
+
+
+def test_a_write_that_a_short_cut_drops_is_noticed_and_repaired(monkeypatch: pytest.MonkeyPatch) -> None:
+    repaired = run(SHORT_CUT)
+    assert repaired.violations == []
+    assert "0-2" not in keys_with_two_allowed_values(repaired)
+
+    monkeypatch.setattr(NodeHealth, "missed_write", lambda self, name: None)
+    assert run(SHORT_CUT).violations == LEFT_ON_C
+
+
+def test_the_old_value_may_stay_if_the_writer_ends_before_it_notices(monkeypatch: pytest.MonkeyPatch) -> None:
+    restart_after_the_deletion = "54.6 if (host.index, deploy) == (0, 1) else began + restart_s"
+    rewrite(monkeypatch, store_edits.StoreEdits, "work", "began + restart_s", restart_after_the_deletion)
+    assert run(SHORT_CUT).violations == []
+
+    monkeypatch.setattr(store_edits, "_left_unnoticed", lambda host, keys, deployed: [])
+    assert run(SHORT_CUT).violations == LEFT_ON_C
