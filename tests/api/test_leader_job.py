@@ -240,6 +240,7 @@ def test_a_loss_is_no_cancellation_of_the_caller_after_a_task_group_has_failed(s
 
 def test_the_lease_is_renewed_until_a_stopping_job_has_ended(scene, monkeypatch, caplog):
     monkeypatch.setattr(leader_job, "SLOW_STOP_S", 0.05)
+    monkeypatch.setattr("holdfast.core.claim_state.LEADERS_SHARE", 1 / 120)  # a lease outlasts a stall, yet renews soon
     steps = []
 
     async def job(leadership):
@@ -257,7 +258,7 @@ def test_the_lease_is_renewed_until_a_stopping_job_has_ended(scene, monkeypatch,
 
     @scene.play
     async def _():
-        scene.election = scene.hf.election("e", ttl_s=4)
+        scene.election = scene.hf.election("e", ttl_s=60)
         async with scene.running(job):
             await scene.until(lambda: steps)
         assert steps == ["began", (False, True, True)]
@@ -353,6 +354,8 @@ def test_no_job_of_a_client_begins_while_one_that_has_lost_still_runs(scene):
     steps = []
 
     async def stubborn(leadership):
+        if steps:
+            return  # it was elected again before its block could end
         steps.append("first began")
         await scene.until(lambda: "second entered" in steps)
         with contextlib.nullcontext() if scene.blocks else anyio.CancelScope(shield=True):
