@@ -42,6 +42,16 @@ def test_a_healthy_cache_executes_the_bytecodes_that_are_recorded(tmp_path_facto
 
 
 def test_the_work_of_other_libraries_is_not_counted():
-    idle = bytecodes.blocking("memory://", {"hooks": [lambda event: None]})
-    busy = bytecodes.blocking("memory://", {"hooks": [lambda event: tomllib.loads("work = 1")]})
-    assert busy.total() == idle.total() > 0
+    # In this process, an earlier test's lease can make each lock cost more, until the garbage collector frees it.
+    program = """
+import gc, tomllib
+from tests.support import bytecodes
+
+gc.disable()
+for hook in (lambda event: None, lambda event: tomllib.loads("work = 1")):
+    print(bytecodes.blocking("memory://", {"hooks": [hook]}).total())
+"""
+    # With `-c`, the hooks would have the file name of generated methods, and be counted.
+    printed = subprocess.check_output([sys.executable, "-"], input=program, text=True, cwd=Path(__file__).parents[2])
+    idle, busy = map(int, printed.split())
+    assert busy == idle > 0
