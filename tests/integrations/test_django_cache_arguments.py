@@ -37,12 +37,12 @@ CALLS = [
     *(("get_or_set", key, 1) for key in ("", 1, None, b"new", (1, 2), "é", "\0", "a b\n", "x" * 2000)),
     *(("set", "new", value) for value in (None, b"", "5", True, 2**80)),
     *(("get_or_set", "new", 1, 3600, version) for version in ("1", 0, -1, 1.5, "beta")),
-    *(("incr", "old", delta) for delta in (0, -7, 2**62, "2", "-2")),
+    *(("incr", "old", delta) for delta in (0, -7, 2**62)),
     *(("decr", "old", delta) for delta in (0, -7)),
     *(("incr_version", "old", delta) for delta in (0, -1, 2)),
     *(("get_many", keys) for keys in ([], "", {"old"}, {"old": 1}, ["old", "old"])),
-    *(("delete_many", keys) for keys in (None, [], "", {"old"}, {"old": 1}, ["old", "old"])),
-    *(("set_many", data) for data in (None, [], {}, {1: 1, "new": None})),
+    *(("delete_many", keys) for keys in ([], "", {"old"}, {"old": 1}, ["old", "old"])),
+    *(("set_many", data) for data in ({}, {1: 1, "new": None})),
 ]
 
 
@@ -88,15 +88,16 @@ def test_a_timeout_keeps_its_fraction(ours: Any, timeout: Any) -> None:
     assert ours.get_backend_timeout(timeout) == 0.5
 
 
-def test_a_timeout_of_centuries_never_expires(ours: Any) -> None:
+def test_a_timeout_of_centuries_is_cut_to_one(ours: Any) -> None:
     ours.set("new", 1, 9_999_999_999)
-    assert ours.ttl("new") is None
+    assert round(ours.ttl("new") / (365 * 86400)) == 100
 
 
-def test_a_counter_that_begins_with_a_text_is_a_number(ours: Any) -> None:
-    assert [ours.incr("new", "2", ignore_key_check=True) for _ in range(2)] == [2, 4]
-    ours.set("text", "1")
-    assert ours.incr("text", "2") == "12"
+@pytest.mark.parametrize("timeout", [3_600_000, Decimal(3_600_000), "3600000", b"3600000", timedelta(hours=1)])
+def test_pexpire_takes_every_kind_of_number_for_milliseconds(ours: Any, timeout: Any) -> None:
+    ours.set("old", 1)
+    assert ours.pexpire("old", timeout)
+    assert 0 < ours.ttl("old") <= 3601
 
 
 @pytest.mark.parametrize(("value", "delta"), [(1, 0.5), (Decimal(1), Decimal("0.1")), (2**63, 1), ("a", "b")])
@@ -111,9 +112,11 @@ def test_incr_also_adds_what_redis_cannot(ours: Any, value: Any, delta: Any) -> 
         (("set", "x" * 70_000, 1), Misuse, "key of 70003 bytes is too long"),
         (("set", "new", bytes(17 << 20)), Misuse, "too large: the limit is 16777216 bytes"),
         (("set", ["new"], 1), TypeError, "unhashable type: 'list'"),
-        (("incr", "old", b"2"), TypeError, "'int' and 'bytes'"),
+        (("set_many", []), AttributeError, "'list' object has no attribute 'items'"),
+        (("delete_many", None), TypeError, "'NoneType' object is not iterable"),
+        (("incr", "old", "2"), TypeError, "'int' and 'str'"),
     ],
-    ids=["long key", "large value", "list as key", "bytes as delta"],
+    ids=["long key", "large value", "list as key", "list as mapping", "no keys", "text as delta"],
 )
 def test_what_only_djangos_cache_takes_is_refused_with_the_reason(
     caches: tuple[Any, Any], call: tuple[Any, ...], error: type[Exception], reason: str

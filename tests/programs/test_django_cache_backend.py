@@ -43,10 +43,21 @@ assert not hasattr(cache, "client")
     [
         "cache.set('page', 'text', os.environ['PAGE_TIMEOUT']); assert 0 < cache.ttl('page') <= 3601",
         "cache.set('page', 'text', 9_999_999_999); assert cache.get('page') == 'text'",
-        "cache.set('stock', 5); assert cache.incr('stock', '2') == 7",
-        "cache.delete_many(cache.get('keys of a tag'))",
     ],
-    ids=["timeout as text", "timeout of centuries", "delta as text", "no keys"],
+    ids=["timeout as text", "timeout of centuries"],
 )
 def test_arguments_that_djangos_redis_cache_takes_work(script, program):
     script(f"{SETTINGS}import os\ncache = ShardedCache('memory://', {{}})\n{program}", PAGE_TIMEOUT="3600")
+
+
+def test_set_many_takes_a_table_that_has_no_truth_value(script):
+    program = """
+class Series(dict):
+    def __bool__(self):
+        raise ValueError("ambiguous, as in pandas")
+
+cache = ShardedCache("memory://", {})
+cache.set_many(Series(tea=3))
+assert cache.get("tea") == 3
+"""
+    script(SETTINGS + program)
