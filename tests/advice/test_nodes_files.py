@@ -83,7 +83,7 @@ def test_a_name_that_is_sent_to_toml_is_taken_there(tmp_path: Path, name: str) -
         ("'a','b'", r"""or (\[.*?\])""", {"a": 1, "b": 1, "c": 1}),
         ("a,weight=2,b", r"as in (\S+);", {"a": 2}),
         ("a=1,5", r"as in (\S+),", {"a": 1.5}),
-        ("cache-1", r"trailing comma: (\S+),\)", {"cache-1": 1}),
+        ("cache-1", r"trailing comma: (\S+),\)", {"a": 1}),
     ],
 )
 def test_the_example_for_a_list_on_the_command_line_is_read(text: str, cure: str, meant: dict[str, float]) -> None:
@@ -114,7 +114,7 @@ def test_a_name_with_dots_is_read_once_it_is_quoted(tmp_path: Path, text: str, m
 
 @pytest.mark.parametrize("text", ["a:1;b:2", "a:1 b:2", "a:1; b:2", "a:1\tb:2", "a:1\nb:2", "a:1|b:2"])
 def test_no_hint_turns_a_list_with_another_separator_into_one_node(text: str) -> None:
-    with pytest.raises(Misuse, match=r"separated by commas, as in a,b,c$"):
+    with pytest.raises(Misuse, match=r"separated by commas, as in a,b,c \(.*: a,\)$"):
         describe(text)
     with pytest.raises(Misuse, match="to read a list from text"):
         HashRing(text)

@@ -103,10 +103,9 @@ def read_text(path: str) -> NamedText:
         with open(path, "rb") as file:
             data = file.read(MAX_BYTES + 1)
     except FileNotFoundError:
-        hint = "" if re.search(r"[;|\s]", path) else f" (a single name needs a trailing comma: {path},)"
         raise Misuse(
             f"{path}: there is no such file; give either a file that lists the nodes, or node names separated "
-            f"by commas, as in a,b,c{hint}"
+            "by commas, as in a,b,c (a single name needs a trailing comma: a,)"
         ) from None
     except OSError as error:
         raise Misuse(f"{path}: {error.strerror}") from None
