@@ -46,14 +46,14 @@ def _ignore_refusal(*arguments, write_to=cache_updates._write_to):
 
 
 BUGS = {
-    "a stored write is sent again": (VoteCount, "is_stored", property(lambda _: False, lambda *_: None)),
+    "a stored write is sent again": (VoteCount, "stored_by", property(lambda _: {}, lambda *_: None)),
     "an update ignores that it has lost a race": (cache_updates, "_write_to", _ignore_refusal),
 }
 
 
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_makes_a_day_red(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(*BUGS[bug], raising=False)  # `is_stored` is an attribute of instances only
+    monkeypatch.setattr(*BUGS[bug], raising=False)  # `stored_by` is an attribute of instances only
     assert any(run(draw(seed)).failures for seed in range(1, 61))
 
 

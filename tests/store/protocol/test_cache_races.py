@@ -155,3 +155,26 @@ def test_a_deletion_from_a_slow_clock_is_repeated_though_a_node_lacks_the_earlie
     write(slow, None)
     nodes.deaf = {names[lagging]}
     assert get(other) is None
+
+
+def test_an_update_whose_copy_is_overtaken_does_not_wait_for_a_third_node():
+    nodes = Nodes("abc", replicas=3, write=2, read=1)
+    updater = nodes.client(1)
+    write(updater, None)
+    primary, second, _ = replicas(nodes)
+    usual_exchange = updater.exchange
+    was_enough = []
+
+    def exchange(round: Round) -> dict[str, Any]:
+        if primary in round.requests:
+            return usual_exchange(round)
+        nodes.now_s += 0.01
+        write(nodes.client(2), b"later")
+        nodes.now_s += 0.01
+        answers = {second: nodes.do(second, round.requests[second])}
+        was_enough.append(round.enough(answers))
+        return answers
+
+    updater.exchange = exchange
+    assert add(updater)
+    assert was_enough == [True]

@@ -10,7 +10,7 @@ RECORD = Record(WriteStamp(0, 7, 1), b"v", 0)
 
 
 def begun(nodes: Nodes) -> WriteTally:
-    tally = WriteTally([(RecordKey(nodes.map.partition(b"k"), b"k"), RECORD)], 1)
+    tally = WriteTally([(RecordKey(nodes.map.partition(b"k"), b"k"), RECORD)], 1, lambda: 0)
     tally.now_ms = nodes.wall_ms
     tally.begin(nodes.map)
     return tally

@@ -93,7 +93,7 @@ def update(
                 closing = present._replace(fence=_closed(highest))
                 is_unchanged = yield from _write_to(run, primary, key, closing, refusals)
             if is_unchanged and (yield from _write_to(run, primary, key, record, refusals)):
-                copies = (_CacheReplicaWrite if run.is_cache else _ReplicaWrite)(key, record, primary, run.generation)
+                copies = (_CacheReplicaWrite if run.is_cache else _ReplicaWrite)(key, record, primary, run)
                 yield from run.settle(copies)
                 if not copies.settled:
                     raise run.failed(OutcomeUnknown, "too few nodes have confirmed it", copies)
@@ -283,13 +283,14 @@ class _NodeWrite(QuorumTally):
 class _ReplicaWrite(WriteTally):
     """A write to the other replicas of a record that the primary has stored. The primary counts towards the quorum."""
 
-    def __init__(self, key: RecordKey, record: Record, primary: str, generation: int) -> None:
-        super().__init__([(key, record)], generation)
+    def __init__(self, key: RecordKey, record: Record, primary: str, run: OperationRun) -> None:
+        super().__init__([(key, record)], run.generation, run.context.wall_us)
         self._accepted_by = primary
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
         self.votes[0].count(self._accepted_by, KEPT, None, has_vote=True)
+        self.votes[0].stored_by[self._accepted_by] = True  # so no other witness is waited for
 
     @property
     def settled(self) -> bool:

@@ -122,8 +122,7 @@ class FirstWrite(FirstTry[WriteTally]):
 
     def _new_tally(self) -> WriteTally:
         request = self._request
-        tally = (CacheWrite if request.is_cache else WriteTally)(request.records, request.generation)
-        tally.now_us = self._now_us
+        tally = (CacheWrite if request.is_cache else WriteTally)(request.records, request.generation, self._now_us)
         tally.begin(self.map)
         tally.take_over(self._health, self.requests)
         return tally
