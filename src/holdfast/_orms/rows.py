@@ -6,7 +6,7 @@ import contextlib
 import re
 import sys
 from collections import defaultdict
-from collections.abc import Generator, Hashable, Iterable
+from collections.abc import Generator, Iterable
 from typing import Any
 
 from .._insides.modules import imported
@@ -164,8 +164,8 @@ class _LoadedRows:
     """
 
     def __init__(self, session: Any) -> None:
-        self._families: defaultdict[Any, dict[Any, dict[str, tuple[object, str] | None]]] = defaultdict(dict)
-        """Each row's loaded columns, each mutable value with its first repr, by the row's base mapper and its state."""
+        self._families: defaultdict[Any, dict[Any, set[str]]] = defaultdict(dict)
+        """The names of each row's loaded columns, by the row's base mapper and its state."""
         self.is_loading = False
         """Whether the query is that of `_loading_columns`, whose values are no fresher than the earlier ones."""
         listen = imported("sqlalchemy").event.listen
@@ -173,18 +173,9 @@ class _LoadedRows:
         listen(session, "do_orm_execute", self._expire_at_update)
         listen(session, "do_orm_execute", self._let_query_replace)
         listen(session, "after_commit", self._forget)
-        listen(session, "after_flush", self._forget_saved_reprs)
 
     def follow(self, state: Any, names: set[str]) -> None:
-        values = {name: state.dict[name] for name in names}
-        reprs = {name: None if isinstance(value, Hashable) else (value, repr(value)) for name, value in values.items()}
-        self._families[state.mapper.base_mapper][state] = reprs
-
-    def _forget_saved_reprs(self, session: Any, _: object) -> None:
-        """An edit that is saved must not hide later updates."""
-        for state in map(imported("sqlalchemy").inspect, session.dirty):
-            if reprs := self._families.get(state.mapper.base_mapper, {}).get(state):
-                reprs.update(dict.fromkeys(reprs.keys() - state.unmodified))
+        self._families[state.mapper.base_mapper][state] = names
 
     def _rows(self, families: Iterable[Any] | None = None) -> list[Any]:
         """Return the states of the rows of these base mappers, or of all."""
@@ -233,14 +224,9 @@ class _LoadedRows:
 
     def _take_unchanged(self, session: Any, state: Any) -> set[str]:
         """Stop following a row. Return the names of its loaded columns, except those that the caller has changed."""
-        reprs = self._families[state.mapper.base_mapper].pop(state)
+        names = self._families[state.mapper.base_mapper].pop(state)
         if state.object is None or state.session is not session or not state.persistent:
             return set()
-        # SQLAlchemy does not notice an edit in place, as of a JSON column. A refresh replaces the object.
-        same = {name: first for name, first in reprs.items() if first and first[0] is state.dict.get(name)}
-        edited = {name for name, (value, first_repr) in same.items() if repr(value) != first_repr}
-        state.expired_attributes -= edited  # or the next load of any column would replace them
-        names = reprs.keys() - edited
         if state.modified:
             names &= state.unmodified
         version_column = state.mapper.version_id_col
@@ -257,13 +243,14 @@ class _LoadedRows:
         """Make a row look expired, and return its values. `session.expire` would void a list that the caller holds."""
         names = self._take_unchanged(session, state)
         state.expired_attributes.update(names)
-        return {name: state.dict.pop(name) for name in names}
+        values = state.dict
+        return {name: values.pop(name) for name in names}
 
     def _restore(self, state: Any, old_values: dict[str, object]) -> None:
         """Put back the hidden values that the query has not replaced, and follow those columns again."""
         values = state.dict
         if missing := old_values.keys() - values.keys():
-            values.update({name: old_values[name] for name in missing})
             self.follow(state, missing)
+            values.update({name: old_values[name] for name in missing})
             if not state.expired:
                 state.expired_attributes.difference_update(missing)
