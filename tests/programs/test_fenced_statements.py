@@ -254,13 +254,32 @@ def test_criteria_for_a_second_table_hide_no_row_that_the_statement_addresses(se
         execute_fenced(session, pay)
 
 
+USED = update(Payment).values(uses=Payment.uses + 1).returning(Payment.invoice_id).cte()
+in_both_modes = pytest.mark.parametrize("isolation", ["READ COMMITTED", "AUTOCOMMIT"])
+
+
 @mended
 @on_postgres
-def test_a_cte_that_writes_runs_once(session, caplog):
-    used = update(Payment).values(uses=Payment.uses + 1).returning(Payment.invoice_id).cte()
-    assert execute_fenced(session, PAY.where(Invoice.id == used.c.invoice_id)).rowcount == 1
-    assert session.scalar(select(Payment.uses)) == 1
-    assert "cannot raise StaleToken" in caplog.text
+@in_both_modes
+def test_a_cte_writes_once(make_engine, isolation):
+    with Session(make_engine(NEW).execution_options(isolation_level=isolation)) as session:
+        assert execute_fenced(session, PAY.where(Invoice.id == USED.c.invoice_id)).rowcount == 1
+        session.commit()
+        assert session.scalar(select(Payment.uses)) == 1
+
+
+@on_postgres
+@in_both_modes
+def test_a_stale_token_is_refused_beside_a_cte_that_writes(make_engine, isolation):
+    engine = make_engine(NEW)
+    with Session(engine.execution_options(isolation_level=isolation)) as session:
+        session.execute(insert(Payment).values(invoice_id=2))
+        with pytest.raises(StaleToken):
+            execute_fenced(session, PAY.where(Invoice.id == USED.c.invoice_id))
+        session.execute(insert(Payment).values(invoice_id=3))
+        session.rollback()
+    with engine.connect() as other:
+        assert len(other.execute(select(Payment)).all()) == (3 if isolation == "AUTOCOMMIT" else 1)
 
 
 @mended
