@@ -102,6 +102,18 @@ def test_a_skipped_redelivery_leaves_the_result_to_the_first_run(app, client):
     assert first_run.result().get(50) == "export.csv"
 
 
+def test_an_eager_task_takes_a_timedelta_for_its_expiry(app, hf):
+    from holdfast.integrations.celery import queued_once
+
+    app.conf.task_always_eager = True
+
+    @app.task(base=queued_once(hf, "refresh"), shared=False)
+    def refresh():
+        return "fresh"
+
+    assert refresh.apply_async(expires=timedelta(minutes=10)).get() == "fresh"
+
+
 @fails_up_to_0_6
 @pytest.mark.parametrize("form", ["seconds", "datetime", "text", "attribute"])
 def test_a_task_that_has_expired_in_the_queue_keeps_no_other_out(app, form):
