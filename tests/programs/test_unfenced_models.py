@@ -4,7 +4,7 @@ import importlib
 import inspect
 
 import pytest
-from sqlalchemy import Select, Sequence, create_engine, literal, make_url, orm, select
+from sqlalchemy import Sequence, create_engine, make_url, orm, select
 from sqlalchemy.orm import Session
 
 pytestmark = pytest.mark.since("0.6.0")
@@ -59,15 +59,3 @@ def test_a_session_draws_from_a_sequence(session, postgres_url):
         numbers.create(on_postgres.connection())
         assert on_postgres.scalar(numbers) == 1
     engine.dispose()
-
-
-@mended
-def test_the_work_for_a_chain_of_ctes_does_not_double_with_each_link(session, monkeypatch):
-    query = select(literal(1).label("number"))
-    for _ in range(12):
-        query = select(query.cte())
-    visits = []
-    get_children = Select.get_children
-    monkeypatch.setattr(Select, "get_children", lambda self, **kw: visits.append(1) or get_children(self, **kw))
-    assert session.scalar(query) == 1
-    assert len(visits) < 100

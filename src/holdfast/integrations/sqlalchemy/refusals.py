@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, cast
 
 import sqlalchemy
 from sqlalchemy import ClauseElement, Delete, Insert, Update, event
 from sqlalchemy.orm import Mapper, ORMExecuteState, Session, attributes
+from sqlalchemy.sql import visitors
 
 from ..._insides.sqlalchemy_statements import changed_by, replaces_rows
 from ...errors import Misuse, Unsupported, install_command
@@ -39,23 +40,14 @@ def _refuse(what: str, mapper: Mapper[Any]) -> None:
         )
 
 
-def writes_in(statement: object) -> list[Insert | Update | Delete]:
-    """Return the writes in a statement. SQLAlchemy's own walk takes exponential time for a chain of CTEs."""
-    left: list[Any] = [statement] if isinstance(statement, ClauseElement) else []  # a `Sequence` has no parts
-    parts: dict[int, object] = {}
-    while left:
-        part = left.pop()
-        parts[id(part)] = part
-        left += [child for child in part.get_children() if id(child) not in parts]
-    return [part for part in parts.values() if isinstance(part, (Insert, Update, Delete))]
-
-
 @event.listens_for(Session, "do_orm_execute")
 def _refuse_statements(state: ORMExecuteState) -> None:
     """Check an ORM statement, and those nested in it, such as a CTE or one passed to ``from_statement``."""
-    if state.execution_options.get(CHECKED):
+    if state.execution_options.get(CHECKED) or not isinstance(state.statement, ClauseElement):  # such as a Sequence
         return
-    for part in writes_in(state.statement):
+    for part in visitors.iterate(cast(Any, state.statement)):
+        if not isinstance(part, (Insert, Update, Delete)):
+            continue
         try:
             for mapper in filter(_is_fenced, changed_by(part)):
                 if not isinstance(part, Insert):
