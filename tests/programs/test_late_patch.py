@@ -187,27 +187,15 @@ def test_a_refusal_of_a_distributed_lock_counts_for_its_own_greenlet(run):
 
 
 @pytest.mark.since("0.4.0")
-@pytest.mark.fails_on(*faulty_from("0.4.0"))
-def test_a_refused_greenlet_frees_no_shared_redis_lock(run):
+def test_another_greenlet_extends_and_releases_a_redis_lock_as_with_redis_py(run):
     run("""
         from holdfast.compat import RedisLock
 
-        shared = RedisLock(server, "prize", timeout=600, blocking=False)
-        assert shared.acquire()
+        locks = [server.lock("theirs", timeout=600), RedisLock(server, "ours", timeout=600)]
         patch()
-        shared.release()
-
-        def refused():
-            assert not shared.acquire()
-            assert not shared.owned()
-            with pytest.raises(redis.exceptions.LockError):
-                shared.release()
-
-        def holder():
-            with shared:
-                in_greenlet(refused)
-                assert shared.owned()
-
-        in_greenlet(holder)
-        holder()
+        for lock in locks:
+            assert in_greenlet(lock.acquire)
+            assert in_greenlet(lock.reacquire)
+            in_greenlet(lock.release)
+            assert not lock.locked()
     """)

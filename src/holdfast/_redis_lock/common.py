@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import threading
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -20,8 +19,6 @@ from .holding import LOST, HeldKey
 from .runtime import LockRuntime
 
 DEFAULT_SLEEP_S = 0.1
-
-_LOCAL_AT_IMPORT = threading.local
 
 
 class LockAdditions:
@@ -102,10 +99,6 @@ class LockAdditions:
         holding = await AcquireCall(runtime, terms).run(self)
         if holding is None:
             return False
-        if type(self.local) is _LOCAL_AT_IMPORT and threading.local is not _LOCAL_AT_IMPORT:
-            # gevent or eventlet has patched since, so all greenlets would share the token.
-            # The old tokens can be dropped, because this caller has the lock now.
-            self.local = type("local", (threading.local,), {"token": None})()
         self.local.holdfast = holding
         self.local.token = terms.value
         if self._hf_renews and self.timeout:
