@@ -12,6 +12,8 @@ from tools.mutants import lua_rules, probes, python_rules, reach, sql_rules, swa
 from tools.mutants.__main__ import main
 from tools.mutants.mutant import named
 from tools.mutants.results import equivalent
+from tools.mutants.trial import Trials
+from tools.mutants.workspace import Workspace
 
 ROOT = Path(__file__).parents[2]
 
@@ -183,3 +185,33 @@ def test_a_mutant_of_the_asyncio_api_is_in_the_blocking_api_too():
     sources = targets.with_generated(path, (ROOT / path).read_bytes().replace(b"lease._give_up()", b"lease.planted()"))
     assert set(sources) == {path, f"{targets.PACKAGE}/sync/lock.py"}
     assert all(b"lease.planted()" in source for source in sources.values())
+
+
+@pytest.fixture
+def killer_of(tmp_path, monkeypatch):
+    """Return a function that tries the mutant `a > b` of `fits` on one test, which is given by its body."""
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    source, path = b"def fits(a, b):\n    return a <= b\n", "src/rule.py"
+    (mutant,) = (one for one in named(path, source, python_rules.changes(source)) if one.change.text == ">")
+    workspace = Workspace(tmp_path / "empty", tmp_path / "copy")
+    for name in ("src", "tests"):
+        (workspace.folder / name).mkdir()
+    shutil.copytree(ROOT / "tools/mutants", workspace.folder / "tools/mutants")
+    (workspace.folder / "tools/__init__.py").touch()
+    shutil.copy(ROOT / "tests/support/planting.py", workspace.folder / "src")
+    (workspace.folder / "pytest.ini").touch()
+    (workspace.folder / path).write_bytes(source)
+    trials = Trials(workspace, ["tests/test_it.py"])
+
+    def killer_of(body):
+        head = "import os, pathlib, planting, rule\nfrom rule import fits\ndef test(monkeypatch):\n    "
+        (workspace.folder / "tests/test_it.py").write_text(head + body)
+        test = reach.Test("tests/test_it.py::test", "", 0, 0, b"\1", {mutant.id: [0]})
+        return trials.try_to_kill(mutant, [test], 60).killer
+
+    yield killer_of
+    workspace.close()
+
+
+def test_a_test_that_misses_the_line_that_it_would_rewrite_kills_nothing(killer_of):
+    assert not killer_of("planting.rewrite(monkeypatch, rule, 'fits', 'a <= b', 'True')")

@@ -6,6 +6,7 @@ import json
 import os
 import socket
 import sys
+from collections.abc import Generator
 from pathlib import Path
 from typing import Any
 
@@ -49,6 +50,15 @@ def select(items: list[pytest.Item]) -> None:
     items[:] = [found[test] for test in timeouts_s if test in found]
     for item in items:
         item.add_marker(pytest.mark.timeout(timeouts_s[item.nodeid], func_only=True), append=False)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """A test that cannot plant its own bug, because the mutant has changed that line, has noticed no fault."""
+    report = yield
+    if call.excinfo and Path(call.excinfo.traceback[-1].path).name == "planting.py":
+        report.outcome = "passed"
+    return report
 
 
 def pytest_runtest_logstart(nodeid: str) -> None:
