@@ -215,3 +215,8 @@ def killer_of(tmp_path, monkeypatch):
 
 def test_a_test_that_misses_the_line_that_it_would_rewrite_kills_nothing(killer_of):
     assert not killer_of("planting.rewrite(monkeypatch, rule, 'fits', 'a <= b', 'True')")
+
+
+def test_a_test_that_fails_without_the_mutant_after_its_second_failure_kills_nothing(killer_of):
+    count = "runs = len(list(pathlib.Path().glob('run-*'))); pathlib.Path(f'run-{runs}').touch()"
+    assert not killer_of(f"{count}; assert runs == 1")

@@ -96,14 +96,21 @@ class Trials:
         batch_s = 2.0
         while left and (unspent_s := budget_s - sum(map(cost_s, tried))) > 0:
             failed, ran = self._run(planted, _batch(left, min(batch_s, unspent_s)))
-            # A busy machine kills nothing: the test must pass without the mutant, and fail with it once more.
-            if failed and not self._run(sound, [failed])[0] and self._run(planted, [failed])[0]:
+            if failed and self._fails_only_with(planted, sound, failed):
                 return Trial(failed.id, tried)
             tried += ran
             done = {test.id for test in ran}
             left = [test for test in left if test.id not in done]
             batch_s *= 4
         return Trial(None, tried)
+
+    def _fails_only_with(self, planted: Mapping[str, bytes], sound: Mapping[str, bytes], test: Test) -> bool:
+        """A busy machine kills nothing: the test must fail once more, between two passes without the mutant."""
+
+        def fails(sources: Mapping[str, bytes]) -> bool:
+            return self._run(sources, [test])[0] is not None
+
+        return not fails(sound) and fails(planted) and not fails(sound)
 
     def _can_fork(self, mutant: Mutant, tests: Sequence[Test], planted: Mapping[str, bytes]) -> bool:
         """Scripts are read during the imports, and code that no test reaches may run only then."""
