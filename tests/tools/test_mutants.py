@@ -220,3 +220,8 @@ def test_a_test_that_misses_the_line_that_it_would_rewrite_kills_nothing(killer_
 def test_a_test_that_fails_without_the_mutant_after_its_second_failure_kills_nothing(killer_of):
     count = "runs = len(list(pathlib.Path().glob('run-*'))); pathlib.Path(f'run-{runs}').touch()"
     assert not killer_of(f"{count}; assert runs == 1")
+
+
+def test_a_fork_that_fails_before_its_first_test_kills_nothing(killer_of):
+    is_planted = "'>' in pathlib.Path('src/rule.py').read_text()"
+    assert not killer_of(f"pass\nos.register_at_fork(after_in_child=lambda: {is_planted} and os._exit(3))")

@@ -132,6 +132,9 @@ class Trials:
         seen = [tuple(json.loads(line)) for line in self._notes.read_text().splitlines()]
         if code in (0, 5):
             return None, list(tests)
+        if not seen and self._forks:  # the swap failed, which says nothing about the tests
+            self._forks = False
+            return self._run(sources, tests)
         if not seen:  # the mutant broke the import of a test's file
             return tests[0], [tests[0]]
         ran = [test for test in tests if ("began", test.id) in seen]
