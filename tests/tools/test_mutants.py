@@ -225,3 +225,7 @@ def test_a_test_that_fails_without_the_mutant_after_its_second_failure_kills_not
 def test_a_fork_that_fails_before_its_first_test_kills_nothing(killer_of):
     is_planted = "'>' in pathlib.Path('src/rule.py').read_text()"
     assert not killer_of(f"pass\nos.register_at_fork(after_in_child=lambda: {is_planted} and os._exit(3))")
+
+
+def test_a_mutant_that_ends_the_process_with_code_0_is_killed(killer_of):
+    assert killer_of("fits(1, 2) or os._exit(0)")

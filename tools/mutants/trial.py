@@ -130,7 +130,8 @@ class Trials:
                 files = dict.fromkeys(test.file for test in tests)
                 code = self._workspace.pytest([*_ARGUMENTS, *files], self._variables, most_s)
         seen = [tuple(json.loads(line)) for line in self._notes.read_text().splitlines()]
-        if code in (0, 5):
+        has_left_a_test = any(("ended", test) not in seen for _, test in seen)  # as `os._exit(0)` does
+        if code in (0, 5) and not has_left_a_test:
             return None, list(tests)
         if not seen and self._forks:  # the swap failed, which says nothing about the tests
             self._forks = False
