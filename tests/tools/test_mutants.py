@@ -11,8 +11,8 @@ import pytest
 from tools.mutants import lua_rules, probes, python_rules, reach, sql_rules, swapping, targets
 from tools.mutants.__main__ import main
 from tools.mutants.mutant import named
-from tools.mutants.results import equivalent
-from tools.mutants.trial import Trials
+from tools.mutants.results import Results, equivalent
+from tools.mutants.trial import Trial, Trials
 from tools.mutants.workspace import Workspace
 
 ROOT = Path(__file__).parents[2]
@@ -229,3 +229,12 @@ def test_a_fork_that_fails_before_its_first_test_kills_nothing(killer_of):
 
 def test_a_mutant_that_ends_the_process_with_code_0_is_killed(killer_of):
     assert killer_of("fits(1, 2) or os._exit(0)")
+
+
+def test_results_continue_after_a_line_that_was_cut_off(tmp_path):
+    first, second, *_ = named("file", PYTHON, python_rules.changes(PYTHON))
+    path = tmp_path / "results.jsonl"
+    Results(path).add(first, Trial("a test", []))
+    path.write_text(path.read_text() + '{"mutant": "12')
+    Results(path).add(second, Trial(None, []))
+    assert Results(path).killers == {first.id: "a test", second.id: None}

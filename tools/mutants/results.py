@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import threading
 import tomllib
@@ -30,9 +31,12 @@ class Results:
         self.killers: dict[str, str | None] = {}
         """The test that killed each mutant that was tried, or None."""
         self._tried: dict[str, set[str]] = defaultdict(set)
-        for line in path.read_text().splitlines(keepends=True) if path.exists() else ():
-            if line.endswith("\n"):
+        for line in path.read_text().splitlines() if path.exists() else ():
+            with contextlib.suppress(json.JSONDecodeError):  # a run was killed while it wrote this line
                 self._take(**json.loads(line))
+        if path.exists() and not path.read_text().endswith("\n"):
+            with path.open("a") as file:
+                file.write("\n")
 
     def _take(self, mutant: str, killer: str | None, tried: list[str]) -> None:
         self.killers[mutant] = killer
