@@ -238,3 +238,10 @@ def test_results_continue_after_a_line_that_was_cut_off(tmp_path):
     path.write_text(path.read_text() + '{"mutant": "12')
     Results(path).add(second, Trial(None, []))
     assert Results(path).killers == {first.id: "a test", second.id: None}
+
+
+def test_the_scope_has_subpackages_scripts_and_the_written_part_of_the_blocking_api():
+    paths = {path.removeprefix(f"{targets.PACKAGE}/") for path in targets.files(ROOT)}
+    assert {"_clients/liveness/watch.py", "fence/lua/fenced_command.lua", "sync/lifetime.py"} <= paths
+    assert "integrations/apscheduler/lua/replace_job.lua" in paths
+    assert "sync/lock.py" not in paths

@@ -48,6 +48,7 @@ def main(argv: Sequence[str] | None = None, root: Path = Path(__file__).parents[
     try:
         _record(reach, everything, options.jobs)
         tests = list(reach.tests())
+        _warn_of_older_records(sample, tests)
         open_ones = [mutant for mutant in sample if not results.killers.get(mutant.id) and mutant.id not in reasons]
         if not (options.again or options.mutant):
             open_ones = [mutant for mutant in sample if mutant.id not in results.killers]
@@ -83,6 +84,13 @@ def _record(reach: Reach, mutants: Sequence[Mutant], jobs: int) -> None:
         files = list(grouped)
         print(f"recording what {len(files)} files of tests/{folder} reach", flush=True)
         print(f"  {reach.record(files, mutants, min(jobs, len(files) + 1))}", flush=True)
+
+
+def _warn_of_older_records(sample: Sequence[Mutant], tests: Sequence[Test]) -> None:
+    """A test that was recorded before a file had mutants is never tried on them, so they would seem to survive."""
+    for path in sorted({mutant.path for mutant in sample}):
+        if count := sum(path not in test.index for test in tests):
+            print(f"warning: the records of {count} tests lack {path}; delete build/mutants/reach", flush=True)
 
 
 def _try_all(

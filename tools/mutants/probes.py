@@ -56,6 +56,8 @@ CALLERS = {
     "engines/quorum/lua/": ("engines/quorum/protocol.py", ""),
     "engines/postgres/cell.sql": ("engines/postgres/engine.py", "open|put|read"),
     "engines/postgres/": ("engines/postgres/engine.py", "enter|look|page|list"),
+    "fence/lua/": ("fence/__init__.py", "redis"),
+    "integrations/apscheduler/lua/": ("integrations/apscheduler/rescheduling.py", "_in_redis"),
     "store/node/": ("store/node/packing.py", ""),
 }
 """A script counts as reached by the tests that run its caller: a module, and a pattern for the names of functions."""

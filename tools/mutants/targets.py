@@ -14,11 +14,11 @@ PACKAGE = "src/holdfast"
 
 PARTS = {
     "core": ("core/**/*.py", "continuity.py", "_orms/*.py", "engines/common/*_change.py"),
-    "APIs": ("aio/*.py", "_clients/*.py", "fence/*.py"),
+    "APIs": ("aio/*.py", "sync/lifetime.py", "sync/threads.py", "sync/eviction.py", "_clients/**/*.py", "fence/*.py"),
     "compat": ("compat.py", "_redis_lock/*.py"),
     "integrations": ("integrations/**/*.py",),
     "Redis": ("engines/redis/*.py",),
-    "Lua": ("engines/**/*.lua", "store/**/*.lua"),
+    "Lua": ("**/*.lua",),
     "SQL": ("engines/postgres/*.sql",),
     "etcd": ("engines/etcd/*.py",),
     "ZooKeeper": ("engines/zookeeper/*.py",),
