@@ -245,3 +245,7 @@ def test_the_scope_has_subpackages_scripts_and_the_written_part_of_the_blocking_
     assert {"_clients/liveness/watch.py", "fence/lua/fenced_command.lua", "sync/lifetime.py"} <= paths
     assert "integrations/apscheduler/lua/replace_job.lua" in paths
     assert "sync/lock.py" not in paths
+
+
+def test_the_single_files_of_other_folders_are_recorded(tmp_path):
+    assert {f"tests/{name}" for name in reach.SINGLE_FILES} <= set(reach.Reach(ROOT, tmp_path).missing())

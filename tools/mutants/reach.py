@@ -23,6 +23,9 @@ TESTS = (
 )  # fmt: skip
 """The folders of `tests` that are tried. Those of commands, hosts and pages cost much more for each kill."""
 
+SINGLE_FILES = ("hosts/test_liveness_dir.py",)
+"""Tests of other folders that are tried too, since no others reach their code."""
+
 PLANTING = ("planted", "catch", "quoted", "test_reach")
 """Tests with these words in their file's name edit the source. They would fail for not finding a line."""
 
@@ -85,7 +88,8 @@ class Reach:
     def __init__(self, root: Path, folder: Path) -> None:
         self._root, self._folder = root, folder
         folder.mkdir(parents=True, exist_ok=True)
-        paths = (path for name in TESTS for path in sorted((root / "tests" / name).rglob("test_*.py")))
+        paths = [path for name in TESTS for path in sorted((root / "tests" / name).rglob("test_*.py"))]
+        paths += (path for name in SINGLE_FILES for path in (root / "tests").glob(name))
         self._versions = {
             path.relative_to(root).as_posix(): _digest(path.relative_to(root).as_posix().encode() + path.read_bytes())
             for path in paths
