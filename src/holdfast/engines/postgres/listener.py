@@ -94,7 +94,6 @@ class PostgresListener:
         self._channels: dict[str, str] = {self.channel: ""}
         self._confirmed: set[str] = set()
         self._confirm_s = CONNECT_S  # the timeout for a change of the channels
-        self._must_ping = False
         self._changed = system.condition()
         self._notified = system.event()
         self._closing = system.event()
@@ -135,12 +134,6 @@ class PostgresListener:
         self._wake.wake()
 
     def wake(self) -> None:
-        self._wake.wake()
-
-    def check(self) -> None:
-        """Test the connection. A NAT that has dropped the connection for calls may have dropped this one too."""
-        # A borrowed connection is closed with the others of its pool. One that keeps leases must not be given up early.
-        self._must_ping = self._borrow is None and not self.target.ends_with_connection
         self._wake.wake()
 
     def close(self) -> None:
@@ -296,10 +289,7 @@ class PostgresListener:
         if self._wake.fileno in readable:
             self._wake.clear()
             self._follow_channels(connection)
-        if self._must_ping:
-            self._must_ping = False
-            self._execute(connection, ["SELECT 1"], self._system.monotonic() + CONNECT_S / 2)
-        elif connection.fileno in readable:
+        if connection.fileno in readable:
             connection.pg.consume_input()
         elif not readable:
             self._execute(connection, ["SELECT 1"], self._system.monotonic() + PING_S)

@@ -126,9 +126,9 @@ class SignalSource:
             self._listener.remove(channel)
 
     def follow_calls(self) -> None:
-        """Have the listener check that it reaches the server that the calls have just connected to."""
+        """Have the listener check that it is on the server that the calls have just connected to."""
         if self._listener is not None:
-            self._listener.check()
+            self._listener.wake()
 
     def must_tie(self, request: Request[Any]) -> bool:
         """Return whether `tie` must be called before ``request`` is sent."""
