@@ -64,7 +64,7 @@ def test_a_slow_reply_costs_the_subscription_only_a_ping(
     server: LiveRedis, proxy: TcpProxy, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     check_s = 2.0  # enough for a busy machine
-    monkeypatch.setattr("holdfast.engines.redis.links.CHECK_S", check_s)
+    monkeypatch.setattr("holdfast.engines.redis.signals.Channels.check_s", check_s)
 
     def subscribers() -> list[tuple[str, str]]:
         return [(client["id"], client["cmd"]) for client in server.client.client_list("pubsub")]

@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Sequence
 from typing import Any
 
 from ..._transport.operations import unwrap
-from ..._transport.redis.nodes.subscribers import CHECK_S, NodeSubscription
+from ..._transport.redis.nodes.subscribers import NodeSubscription
 from ..._transport.redis.protocol import CHANNELS, ErrorReply, pack, parse_signals, reply_or_error
 from ...contract import Deliver
 from ...errors import Unavailable
@@ -32,7 +32,7 @@ class Channels(NodeSubscription[str]):
     ``resync`` is called after each reconnect, because messages may have been missed.
     """
 
-    read_s = CHECK_S
+    check_s = 0.5
     longest_pause_s = 2.0
 
     def __init__(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import math
 import threading
 from collections.abc import Callable, Generator, Mapping, Sequence
 from functools import partial
@@ -29,9 +28,6 @@ CONNECT_S = 5.0
 FIRST_PAUSE_S = 0.02
 """The pause between attempts to connect doubles after each failure."""
 
-CHECK_S = 0.5
-"""The least time that a subscriber's `check` allows for an answer."""
-
 PING = pack("PING")
 
 
@@ -44,8 +40,8 @@ class NodeSubscription(Generic[K]):
     log = get_logger("holdfast.redis")
     ping_s = 5.0
     """After this long without data, a PING is sent. After as long again, the connection is closed."""
-    read_s = math.inf
-    """A thread reads for at most this long at a time, since nothing wakes it for `Subscriber.check`."""
+    check_s = ping_s
+    """The least time that a subscriber's `check` allows for an answer."""
     longest_pause_s = 1.0
 
     def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
@@ -156,7 +152,8 @@ class Subscriber(Generic[K]):
     def _receive_all(self, connection: RedisConnection) -> None:
         """Pass on messages until `stop` is called. Raises OSError or a `HoldfastError` if the connection is lost."""
         is_pinged = False
-        read_s = min(self._subscription.read_s, self._subscription.ping_s)
+        # Nothing wakes this thread for `check`, so it reads for only a short time at once.
+        read_s = min(self._subscription.check_s, self._subscription.ping_s)
         quiet_s = 0.0
         while not self._stopping.is_set():
             # This comes first, since the message that was to wake this thread may have come during `connect`.
