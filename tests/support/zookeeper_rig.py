@@ -13,7 +13,6 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple, TypeVar
 
 from holdfast.engines.zookeeper.cells import CellOperations
-from holdfast.engines.zookeeper.ephemerals import STOCK_JUTE_MAXBUFFER
 from holdfast.engines.zookeeper.errors import exceptions
 from holdfast.engines.zookeeper.queue import claim_id_of
 from holdfast.engines.zookeeper.requests import EPHEMERAL, SEQUENTIAL
@@ -124,7 +123,7 @@ class Keeper:
         """The requests since the last `run` or `sees` began."""
         self.signals: list[Signal] = []
         target: Any = SimpleNamespace(chroot="", acl=[], where="the model", who="anybody")
-        target.jute_maxbuffer = STOCK_JUTE_MAXBUFFER
+        target.extra_buffer_bytes = 0
         self.state = SessionState(target, "")
         self.state.session_id = next(server.ids)
         self.session: Any = SimpleNamespace(state=self.state, exchange=self._exchange)

@@ -10,8 +10,6 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict
 
-STOCK_JUTE_MAXBUFFER = 1_048_575
-
 MAX_BYTES = 2_080_000
 """How much a session may keep. A stock server reads 2,097,102 bytes of paths: nearly twice its jute.maxbuffer."""
 
@@ -31,8 +29,8 @@ class Ephemerals:
     depends on them, so they can be deleted to make room.
     """
 
-    def __init__(self, lock: threading.RLock, jute_maxbuffer: int) -> None:
-        self.max_bytes = MAX_BYTES + 2 * (jute_maxbuffer - STOCK_JUTE_MAXBUFFER)
+    def __init__(self, lock: threading.RLock, extra_buffer_bytes: int) -> None:
+        self.max_bytes = MAX_BYTES + 2 * extra_buffer_bytes
         self._lock = lock
         self._bytes = 0
         self._claims: dict[ClaimKey, int] = {}

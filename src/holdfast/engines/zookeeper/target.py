@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import platform
-import re
 from dataclasses import dataclass, field, replace
 from importlib import import_module
 from importlib.util import find_spec
@@ -16,7 +15,6 @@ from ...core.locks.options import DEFAULT_TTL_S
 from ...errors import Misuse, Unsupported
 from ..common.cluster_url import ClusterUrl, address_of
 from .connection import sasl_and_timeout_s
-from .ephemerals import STOCK_JUTE_MAXBUFFER
 
 security: Any = import_module("kazoo.security")
 
@@ -25,6 +23,7 @@ KAZOO_NAMES = {"ca": "ca", "cert": "certfile", "key": "keyfile", "key_password":
 
 PORT = 2181
 MIN_TTL_S = 0.1
+STOCK_JUTE_MAXBUFFER = 1_048_575
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +38,7 @@ class ZooKeeperTarget:
     session_timeout_s: float
     acl: list[Any]
     options: dict[str, Any] = field(repr=False)
-    jute_maxbuffer: int = STOCK_JUTE_MAXBUFFER
+    extra_buffer_bytes: int = 0  # the servers' jute.maxbuffer, less that of a stock server
 
     @property
     def ttl_s(self) -> float:
@@ -112,7 +111,7 @@ def target_at(url: str) -> ZooKeeperTarget:
         raise Misuse(f"acl must be open or creator, not {acl!r}")
     hosts = ",".join(map(address_of, given.hosts))
     target = ZooKeeperTarget(hosts, _chroot(given.path), _session_timeout_s(given.options), acls[acl], options)
-    return replace(target, jute_maxbuffer=_jute_maxbuffer(given.options))
+    return replace(target, extra_buffer_bytes=_jute_maxbuffer(given.options) - STOCK_JUTE_MAXBUFFER)
 
 
 def target_of(client: Any) -> ZooKeeperTarget:
@@ -142,7 +141,7 @@ def _chroot(path: str) -> str:
 
 def _jute_maxbuffer(options: dict[str, str]) -> int:
     text = options.get("jute_maxbuffer", str(STOCK_JUTE_MAXBUFFER))
-    if not re.fullmatch("[0-9]{1,10}", text) or not 2**16 <= int(text) < 2**31:
+    if not text.isdecimal() or not 2**16 <= int(text) < 2**31:
         raise Misuse(f"jute_maxbuffer must be the servers' jute.maxbuffer in bytes, 65536 to 2147483647, not {text!r}")
     return int(text)
 
