@@ -12,7 +12,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
-from contextvars import Context, ContextVar, copy_context
+from contextvars import Context, copy_context
 from datetime import UTC
 from typing import Any, TypeVar
 
@@ -35,7 +35,7 @@ from ...._transport.gate import Gate
 from ...._transport.names import unresolved
 from ...._transport.urls import BackendUrl
 from ...._util.clock import monotonic, timeout_until
-from ...._util.contexts import BackgroundThread, in_empty_context
+from ...._util.contexts import BackgroundThread
 from ...._util.messages import get_logger
 from ...._util.secret_url import SecretUrl
 from ...._util.wrappers import unwrapped
@@ -339,15 +339,11 @@ class MongoStore(ServerStore):
             self._inherited.append(self._take_client())
 
 
-def _timeout_variables() -> set[ContextVar[Any]]:
-    """Return the variables that `pymongo.timeout` sets in an empty context. Their names are private."""
-    with pymongo.timeout(1):
-        return set(copy_context())
-
-
 def _context_for_requests() -> Context:
     """Return the caller's context, which tracers need, without its `pymongo.timeout` and its bound session."""
-    of_timeout = in_empty_context(_timeout_variables)
+    # The variables of `pymongo.timeout` are private. Entering one in an empty context shows which they are.
+    of_timeout = Context()
+    of_timeout.run(pymongo.timeout(1).__enter__)
     context = Context()
     for variable, value in copy_context().items():
         is_session = issubclass(type(value), ClientSession)  # `isinstance` would evaluate a lazy proxy
