@@ -25,7 +25,7 @@ from ...contract import LAYOUT
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from . import errors, history
 from .connecting import CAN_CANCEL, as_unavailable, libpq_connection
-from .pipeline import ECHO, NUMBERED, CallPipeline, UnsentCall, number_in
+from .pipeline import ECHO, NUMBERED, POOLED_ECHO, CallPipeline, UnsentCall, number_in
 from .pipeline import Call as Call
 from .schema import (
     LOCK_KEY,
@@ -330,9 +330,9 @@ class PostgresConnection:
 
     def _send_now(self, call: Call, waiter: Any, begins: bool) -> None:
         statement, values = call
-        numbered = NUMBERED.get(statement.name)
+        # Behind a pooler, each call needs `POOLED_ECHO`, which turns on the warning for `_note_unreplicated`.
+        numbered = None if self.pooled else NUMBERED.get(statement.name)
         self._is_last_pipelined = bool(self.pipeline.sent)
-        # Behind a pooler, each call needs the echo, which turns on the warning for `_note_unreplicated`.
         number = b"%d" % next(self._numbers) if numbered or self._is_last_pipelined or self.pooled else None
         self._open_steps += 1
         try:
@@ -344,7 +344,7 @@ class PostgresConnection:
             else:
                 self._send_statement(statement, [*values])  # psycopg 3.2 accepts a list, but no tuple.
                 if number is not None:
-                    self._send_statement(ECHO, [number])
+                    self._send_statement(POOLED_ECHO if self.pooled else ECHO, [number])
             if begins:
                 self.pg.send_query_params(b"COMMIT", None)
             self.pipeline.sent.append((waiter, number))

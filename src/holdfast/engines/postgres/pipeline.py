@@ -19,13 +19,11 @@ Call = tuple[Statement, Sequence[bytes | None]]
 """A statement and its arguments. This is the body of each request to this engine."""
 
 _COLUMN = b"holdfast_call"
+_SHOW_WARNINGS = "pg_catalog.set_config('client_min_messages', 'warning', true)"
 
 
 def _echo_of(parameter: int) -> str:
-    """Return the echo's column. It also turns on warnings, which alone tell that a commit has missed its standby."""
-    # This is local to the transaction, since behind a pooler other programs share the session, and may change it.
-    shows_warnings = "pg_catalog.set_config('client_min_messages', 'warning', true) IS NOT NULL"
-    return f"CASE WHEN {shows_warnings} THEN ${parameter}::pg_catalog.text END AS {_COLUMN.decode()}"
+    return f"${parameter}::pg_catalog.text AS {_COLUMN.decode()}"
 
 
 def _numbered(statement: Statement) -> Statement:
@@ -35,6 +33,8 @@ def _numbered(statement: Statement) -> Statement:
 
 
 ECHO = Statement("echo", (TEXT,), sql=f"SELECT {_echo_of(1)}")
+POOLED_ECHO = Statement("pooled_echo", (TEXT,), sql=f"SELECT {_SHOW_WARNINGS}, {_echo_of(1)}")
+"""Also turns on warnings, for its transaction only, since other programs share a pooler's session and may change it."""
 
 NUMBERED = {statement.name: _numbered(statement) for statement in PREPARED + TURNS if not statement.rows}
 """By name, the forms of the frequent statements that take the call's number as their last argument, and echo it."""
