@@ -19,6 +19,7 @@ from celery.exceptions import TaskRevokedError
 import holdfast
 from holdfast import testing
 from holdfast._runtime.threads import drive
+from holdfast.core.locks import detaching
 from holdfast.core.once import set_mark
 from holdfast.integrations import celery as integration
 from holdfast.integrations.celery import queued_once
@@ -185,6 +186,24 @@ def test_a_slow_send_does_not_keep_the_key_beyond_the_tasks_expiry() -> None:
         assert later.apply_async().id == first.id
         client.clock.advance(6)
         assert later.apply_async().id != first.id
+
+
+@pytest.mark.parametrize("expires", [-1, 0, 1])
+def test_a_task_that_expires_before_the_engine_answers_is_sent(monkeypatch: pytest.MonkeyPatch, expires: int) -> None:
+    let_go = detaching.let_go
+    sent: list[str] = []
+    with testing.client() as client:
+
+        async def let_go_late(*arguments: Any) -> Any:
+            client.clock.advance(2)
+            return await let_go(*arguments)
+
+        monkeypatch.setattr(detaching, "let_go", let_go_late)
+        task = task_with(client, sent.append)
+        task.apply_async(task_id="first", expires=expires)
+        client.clock.advance(2)
+        task.apply_async(task_id="second")
+    assert sent == ["first", "second"]
 
 
 def test_a_duplicate_during_a_send_neither_waits_nor_is_sent() -> None:
