@@ -79,13 +79,6 @@ class FirstRead(FirstTry[ReadTally]):
         self.floor = NO_FLOOR
         self._precedes_write = precedes_write
 
-    def hedge(self, answers: Answers) -> NodeRequests:
-        tally = self.tally()
-        tally.enough(answers)
-        requests: NodeRequests = tally.hedge(self._health) if self._health.may_retry() else {}
-        tally.asked.update(requests)
-        return requests
-
     def _accept(self, name: str, reply: Any) -> bool:
         if type(reply) is not RecordsReply or reply.marker is None:
             return False
