@@ -26,7 +26,11 @@ def on_dropped_cancellation(task: asyncio.Task[Any], callback: Callable[[], None
     while awaited is not None:
         if inspect.iscoroutine(awaited):
             call = awaited
-        awaited = _awaited_by(awaited)
+        if type(awaited).__name__ in _WRAPPERS:
+            awaited = gc.get_referents(awaited)[0]
+        else:
+            inner = [getattr(awaited, name, None) for name in ("cr_await", "ag_await", "gi_yieldfrom")]
+            awaited = next((one for one in inner if one is not None), None)
     if call is None or call.cr_code != _WAIT_FOR:
         return
     variables = inspect.getcoroutinelocals(call)
@@ -43,10 +47,3 @@ def on_dropped_cancellation(task: asyncio.Task[Any], callback: Callable[[], None
             callback()
 
     task.get_loop().call_soon(check)  # the task's next step is scheduled by now, so this runs right after it
-
-
-def _awaited_by(waiting: object) -> object:
-    if type(waiting).__name__ in _WRAPPERS:
-        return gc.get_referents(waiting)[0]
-    attributes = (getattr(waiting, name, None) for name in ("cr_await", "ag_await", "gi_yieldfrom"))
-    return next((awaited for awaited in attributes if awaited is not None), None)

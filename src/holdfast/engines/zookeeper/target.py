@@ -109,9 +109,12 @@ def target_at(url: str) -> ZooKeeperTarget:
     acls = {"open": security.OPEN_ACL_UNSAFE, "creator": security.CREATOR_ALL_ACL}
     if (acl := given.options.get("acl", "creator" if given.user else "open")) not in acls:
         raise Misuse(f"acl must be open or creator, not {acl!r}")
+    size = given.options.get("jute_maxbuffer", str(STOCK_JUTE_MAXBUFFER))
+    if not size.isdecimal() or not 2**16 <= int(size) < 2**31:
+        raise Misuse(f"jute_maxbuffer must be the servers' jute.maxbuffer in bytes, 65536 to 2147483647, not {size!r}")
+    extra = int(size) - STOCK_JUTE_MAXBUFFER
     hosts = ",".join(map(address_of, given.hosts))
-    target = ZooKeeperTarget(hosts, _chroot(given.path), _session_timeout_s(given.options), acls[acl], options)
-    return replace(target, extra_buffer_bytes=_jute_maxbuffer(given.options) - STOCK_JUTE_MAXBUFFER)
+    return ZooKeeperTarget(hosts, _chroot(given.path), _session_timeout_s(given.options), acls[acl], options, extra)
 
 
 def target_of(client: Any) -> ZooKeeperTarget:
@@ -137,13 +140,6 @@ def _chroot(path: str) -> str:
     if any(part in (".", "..") or "\0" in part for part in parts):
         raise Misuse(f"the chroot /{path} is not a valid path in ZooKeeper: . and .. are not allowed")
     return "".join(f"/{part}" for part in parts)
-
-
-def _jute_maxbuffer(options: dict[str, str]) -> int:
-    text = options.get("jute_maxbuffer", str(STOCK_JUTE_MAXBUFFER))
-    if not text.isdecimal() or not 2**16 <= int(text) < 2**31:
-        raise Misuse(f"jute_maxbuffer must be the servers' jute.maxbuffer in bytes, 65536 to 2147483647, not {text!r}")
-    return int(text)
 
 
 def _session_timeout_s(options: dict[str, str]) -> float:
