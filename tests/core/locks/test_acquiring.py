@@ -1,0 +1,91 @@
+"""Which acquires fail fast, and what a caller gets whose lease has ended before it could be used."""
+
+import contextlib
+import math
+
+import pytest
+
+from holdfast.core.locks import lease as leases
+from holdfast.core.locks.options import QUEUE
+from holdfast.errors import AcquireTimeout, Unavailable
+from holdfast.model import Turnstile
+from tests.support.scripted import LOCK
+from tests.support.stage import TTL_S, named, since_start
+
+OUTAGE_S = 1.0
+
+
+def acquire(session, claim_state):
+    return leases.acquire(session, claim_state, QUEUE, None)
+
+
+def acquire_in_time(session, claim_state):
+    return leases.acquire(session, claim_state, QUEUE, 60)
+
+
+def acquire_in_infinite_time(session, claim_state):
+    return leases.acquire(session, claim_state, QUEUE, math.inf)
+
+
+def acquire_for_begun_work(session, claim_state):
+    return leases.acquire(session, claim_state, QUEUE, None, is_new_call=False)
+
+
+def call_in_outage(stage, call, kind):
+    """Open the breaker, and return the task of a call that begins shortly before the server returns."""
+    stage.session.outages.fail_fast_s = 2.0
+    stage.down = True
+    with contextlib.suppress(Unavailable):
+        stage.run(acquire_in_time(stage.session, stage.claim(named("earlier"))))
+    claim_state = stage.claim(Turnstile(kind, "x", 1))
+    task = stage.start(call(stage.session, claim_state))
+    task.claim_state = claim_state
+    stage.until(since_start(stage.time) + OUTAGE_S)
+    stage.down = False
+    return stage.finish(task)
+
+
+@pytest.mark.parametrize("call", [acquire, acquire_in_time, acquire_in_infinite_time, leases.try_acquire])
+@pytest.mark.parametrize("kind", ["lock", "rwlock", "semaphore"])
+def test_a_new_acquire_fails_fast_with_any_timeout(stage, call, kind):
+    assert isinstance(call_in_outage(stage, call, kind).error, Unavailable)
+
+
+@pytest.mark.parametrize(
+    ("call", "kind"), [(acquire, "election"), (leases.try_acquire, "election"), (acquire_for_begun_work, "lock")]
+)
+def test_elections_and_begun_work_outlast_an_open_breaker(stage, call, kind):
+    task = call_in_outage(stage, call, kind)
+    assert task.error is None
+    assert task.claim_state.admitted
+
+
+class Slow:
+    """A strategy that returns only when the lease of its first admission has expired."""
+
+    def __init__(self, stage):
+        self.stage = stage
+        self.pauses_s = [TTL_S + 1]
+
+    async def take(self, session, claim_state, deadline):
+        await QUEUE.take(session, claim_state, deadline)
+        if self.pauses_s:
+            self.stage.time += self.pauses_s.pop()
+
+
+@pytest.mark.parametrize(("was_taken", "error"), [(True, AcquireTimeout), (False, Unavailable)])
+def test_a_lease_that_ends_unused_is_a_timeout_only_if_the_lock_was_taken(stage, was_taken, error):
+    if was_taken:
+        stage.rival()
+    task = stage.acquire(LOCK, timeout_s=5, strategy=Slow(stage))
+    if was_taken:
+        stage.remove()
+    assert type(stage.finish(task).error) is error
+    assert not stage.queue()
+
+
+def test_a_caller_with_time_left_queues_again_if_its_lease_has_ended_unused(stage):
+    task = stage.finish(stage.acquire(LOCK, timeout_s=60, strategy=Slow(stage)))
+    assert task.error is None
+    assert [view.token for view in stage.queue()] == [task.claim_state.token]
+    assert leases.LeaseBase(stage.session, task.claim_state).is_held
