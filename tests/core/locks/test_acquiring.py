@@ -7,6 +7,7 @@ import pytest
 
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE
+from holdfast.core.locks.waiting import Poll
 from holdfast.errors import AcquireTimeout, Unavailable
 from holdfast.model import Turnstile
 from tests.support.scripted import LOCK
@@ -89,3 +90,11 @@ def test_a_caller_with_time_left_queues_again_if_its_lease_has_ended_unused(stag
     assert task.error is None
     assert [view.token for view in stage.queue()] == [task.claim_state.token]
     assert leases.LeaseBase(stage.session, task.claim_state).is_held
+
+
+def test_a_slow_reply_about_a_free_lock_is_not_reported_as_a_wait(new_stage):
+    stage = new_stage(times_waits=False)
+    stage.latency_s = 1
+    stage.hold(strategy=Poll())
+    stage.until(3.5)
+    assert stage.ops() == ["enter"]

@@ -1,14 +1,18 @@
-"""What the holder of a lease can rely on when the same work acquires the lock again."""
+"""What a holder can rely on from its lease object: in nested acquires, in other tasks, and about its time."""
 
 from __future__ import annotations
 
+import asyncio
 import weakref
 from typing import Any
 
 import pytest
 
 from holdfast import LeaseLost, testing
+from holdfast.core.claim_state import REFUTED
+from holdfast.core.locks.lease import LeaseBase
 from tests.support.apis import Api, go
+from tests.support.stage import Stage
 
 
 @pytest.mark.parametrize("limit", [{"max_hold_s": 3}, {"renew": False}])
@@ -34,3 +38,39 @@ def test_a_long_hold_does_not_keep_its_released_nested_leases_in_memory(api: Api
         await go(outer.release())
 
     api.run(scenario)
+
+
+def test_a_task_that_waits_for_the_loss_of_a_given_lease_is_told_when_the_client_closes() -> None:
+    async def main() -> None:
+        async with testing.aio_client() as hf:
+            lease = await hf.lock("x").acquire()
+            worker = asyncio.create_task(lease.wait_lost())
+            await asyncio.sleep(0)
+        assert await worker is True
+
+    asyncio.run(main())
+
+
+def test_a_task_that_has_set_a_callback_on_a_given_lease_is_told_when_the_client_closes() -> None:
+    async def work(lease: Any, stop: asyncio.Event) -> None:
+        lease.on_lost(stop.set)
+        await stop.wait()
+
+    async def main() -> None:
+        stop = asyncio.Event()
+        async with testing.aio_client() as hf:
+            lease = await hf.lock("x").acquire()
+            worker = asyncio.create_task(work(lease, stop))
+            await asyncio.sleep(0)
+        assert lease.state == "LOST"
+        await worker
+
+    asyncio.run(main())
+
+
+def test_a_lease_that_the_engine_has_denied_to_the_helper_process_has_no_time_left(stage: Stage) -> None:
+    claim_state = stage.hold()
+    lease = LeaseBase(stage.session, claim_state)
+    assert lease.remaining_s > 0
+    claim_state.validity.helper_deadline = lambda: REFUTED
+    assert lease.remaining_s == 0
