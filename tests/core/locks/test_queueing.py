@@ -44,11 +44,18 @@ def test_a_caller_that_has_lost_its_place_may_enter_again_until_its_own_deadline
     claim_state = stage.claim()
     task = wait_in_queue(stage, claim_state, timeout_s=10, enter_s=1)
     stage.until(2)
-    stage.answers["enter"] = down_until(stage, 3)
+    stage.answers["enter"] = down_until(stage, 5)
     stage.remove(claim_state.claim.id)
-    stage.until(6)
+    stage.until(8)
+    assert len(stage.sent("enter")) > 2, "no enter has met the outage"
     stage.remove()
-    assert stage.finish(task).outcome == (None, 6)
+    assert stage.finish(task).outcome == (None, 8)
+
+
+def test_fail_fast_wakes_a_queued_caller_that_cannot_outlast_a_recovery_delay(stage):
+    stage.session.outages.fail_fast_s = 1
+    stage.continuity.lost("restart")
+    assert stage.finish(stage.acquire(timeout_s=10)).outcome == (AcquireTimeout, 1)
 
 
 def test_a_subscription_before_the_enter_ends_with_the_time_to_enter(stage):
