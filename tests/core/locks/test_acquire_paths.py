@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import pytest
@@ -11,6 +12,8 @@ import pytest
 from holdfast import AcquireTimeout, LeaseLost, Misuse
 from holdfast.core.held_leases import HeldLeases
 from holdfast.core.locks.lease import LeaseBase
+from holdfast.sync.lock import JobLock, Lock
+from tests.core.test_continuity import forget, watched
 from tests.support import slow_server
 from tests.support.apis import go
 from tests.support.stage import Cancelled
@@ -164,3 +167,53 @@ def test_a_stranger_cannot_release_a_lock_that_an_ended_task_has_acquired_for_a_
             assert not lease.is_held
 
     asyncio.run(main())
+
+
+def test_a_decorated_call_that_is_interrupted_just_before_its_body_frees_the_lock(hf):
+    lock = hf.lock("x")
+    acquire = Lock._acquire
+
+    def acquire_and_interrupt(*args):
+        acquire(*args)
+        raise Cancelled
+
+    with mock.patch.object(Lock, "_acquire", acquire_and_interrupt), pytest.raises(Cancelled) as _kept:
+        lock(lambda: "ran")()
+    assert lock.holders() == []
+
+
+def test_a_lock_that_an_ended_thread_has_left_can_be_released(hf):
+    lock = hf.lock("x")
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(lock.acquire).result()
+    lock.release()
+    assert lock.holders() == []
+
+
+def test_a_lock_that_an_ended_task_has_entered_by_hand_can_be_released(ahf):
+    async def main():
+        async with ahf:
+            lock = ahf.lock("x")
+            await asyncio.create_task(lock.__aenter__())
+            await lock.release()
+            assert await lock.holders() == []
+
+    asyncio.run(main())
+
+
+def test_only_the_try_of_a_job_waits_out_a_recovery_delay(hf):
+    watched(hf)
+    forget(hf)
+    lock = hf.lock("x", on_busy="skip")
+    assert lock.try_acquire() is None
+    assert JobLock.like(lock).try_acquire() is not None
+
+
+def test_an_option_of_another_library_is_refused_before_the_lock_is_taken(api):
+    async def scenario(hf):
+        lock = hf.lock("x")
+        with pytest.raises(TypeError, match="no option 'blocking'"):
+            await go(lock.acquire(blocking=False))
+        assert await go(lock.holders()) == []
+
+    api.run(scenario)
