@@ -98,3 +98,10 @@ def test_a_slow_reply_about_a_free_lock_is_not_reported_as_a_wait(new_stage):
     stage.hold(strategy=Poll())
     stage.until(3.5)
     assert stage.ops() == ["enter"]
+
+
+def test_a_refused_try_costs_one_request(stage):
+    stage.rival()
+    assert stage.run(leases.try_acquire(stage.session, stage.claim())) is False
+    stage.until(1)
+    assert stage.ops() == ["enter"]

@@ -74,3 +74,27 @@ def test_a_lease_that_the_engine_has_denied_to_the_helper_process_has_no_time_le
     assert lease.remaining_s > 0
     claim_state.validity.helper_deadline = lambda: REFUTED
     assert lease.remaining_s == 0
+
+
+def test_each_release_of_a_lost_reentrant_lock_raises(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        lock = hf.lock("x", reentrant=True, ttl_s=5, renew=False)
+        outer = await go(lock.acquire())
+        inner = await go(lock.acquire())
+        await go(hf.clock.advance(6))
+        for lease in (inner, outer):
+            with pytest.raises(LeaseLost):
+                await go(lease.release())
+            assert lease.state == "LOST"
+
+    api.run(scenario)
+
+
+def test_a_nested_acquire_that_loses_a_race_does_not_keep_the_lock_taken(stage: Stage) -> None:
+    outer = LeaseBase(stage.session, stage.hold())
+    winner = outer._twin()
+    loser = outer._twin()
+    assert winner._join(outer)
+    assert not loser._join(outer)
+    assert not winner._let_go()
+    assert outer._let_go(), "the last release has to free the lock"
