@@ -1,6 +1,7 @@
 """What a key's record holds after a disturbed write, and what the caller and the hooks learn of that."""
 
 import signal
+from dataclasses import dataclass
 from functools import partial
 from types import SimpleNamespace
 
@@ -9,6 +10,7 @@ import pytest
 from holdfast import HoldfastError, KeyReused, OutcomeUnknown, Unavailable
 from holdfast.core import once
 from holdfast.core.locks.options import MAX_PAYLOAD
+from holdfast.core.once.duplicates import AT_LOCK
 from holdfast.model import MARK, Turnstile
 from tests.support.scripted import unavailable
 from tests.support.stage import fails
@@ -56,6 +58,12 @@ def test_the_warning_says_why_a_result_could_not_be_stored(stage, caplog):
     assert "duplicates will get no result (it has a socket)" in caplog.text
 
 
+def test_the_warning_says_why_a_result_cannot_be_read_back(stage, caplog):
+    serializer = SimpleNamespace(dumps=str, loads=fails(ValueError("no such class")))
+    stage.run(begun(stage, key_run(stage, serializer=serializer)).finish(7))
+    assert "no result ('k' has run, but its result cannot be read: no such class)" in caplog.text
+
+
 def test_a_time_limit_that_strikes_while_the_result_is_read_back_reaches_the_caller(stage):
     class TimeLimit(HoldfastError):
         """An ordinary exception, as those of task queues are."""
@@ -86,3 +94,27 @@ def test_only_the_named_arguments_are_compared(stage):
     stage.run(begun(stage, key_run(stage, 1, "first", same_arguments=["amount"])).finish(7))
     assert stage.run(key_run(stage, 1, "second", same_arguments=["amount"]).is_done())
     assert stage.outcome(key_run(stage, 2, "first", same_arguments=["amount"]).is_done())[0] is KeyReused
+
+
+@dataclass
+class Order:
+    amount: int
+
+
+def test_a_delayed_record_of_other_arguments_does_not_pass_for_the_result_of_this_call(stage):
+    lease = stage.hold()
+    earlier = key_run(stage, Order(1), same_arguments=True)
+    later = key_run(stage, Order(2), same_arguments=True)
+    stage.run(earlier.begin(lease))
+    stage.run(later.begin(lease))
+    stage.run(earlier.finish(1))
+    assert stage.outcome(later.finish(2))[0] is KeyReused
+
+
+@pytest.mark.parametrize(("error", "woken"), [(None, 3), (Unavailable("down"), 3), (ValueError("the work failed"), 1)])
+def test_a_record_or_an_outage_wakes_a_whole_crowd_and_failed_work_only_one_more_duplicate(stage, error, woken):
+    runs = [key_run(stage) for _ in range(AT_LOCK + 3)]
+    waits = [stage.start(run.waits_inside()) for run in runs]
+    runs[0].__exit__(type(error), error, None)
+    stage.until(1)
+    assert sum(wait.done() for wait in waits[AT_LOCK:]) == woken
