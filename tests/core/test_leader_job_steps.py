@@ -104,6 +104,16 @@ def test_a_job_is_not_called_with_a_lease_that_has_expired_since_the_election(st
     assert job.began == [TTL_S + JITTER]
 
 
+def test_only_a_blocking_run_calls_the_job_in_the_strand_of_its_caller(stage):
+    """Ctrl-C has to reach a blocking job, and a loss must not cancel the task that waits for an async one."""
+
+    async def report(leadership):
+        return stage.strand()
+
+    caller = stage.finish(stage.start(Job(stage, (0, report)).run()))
+    assert (caller.result is caller.strand) == stage.blocks
+
+
 # -- Pauses
 
 
@@ -117,6 +127,15 @@ def test_the_pauses_begin_anew_after_a_run_of_thirty_seconds(stage, caplog, dura
     failure = (0, Broken())
     assert pauses_s(stage, failure, failure, (duration_s, Broken()), failure) == [1, 2, *last_pauses_s]
     assert len(take_failures(caplog)) == 4
+
+
+def test_the_pauses_also_begin_anew_after_a_long_run_that_returns_at_a_loss(stage, caplog):
+    async def return_at_loss(leadership):
+        lose(stage)
+
+    failure = (0, Broken())
+    assert pauses_s(stage, failure, failure, (30, return_at_loss), failure) == [1, 2, 1, 1]
+    assert len(take_failures(caplog)) == 3
 
 
 def test_the_pause_after_an_outage_is_short_and_counts_as_no_failure(stage, caplog):
@@ -212,6 +231,16 @@ def test_a_stop_waits_for_the_job_and_warns_after_five_seconds(stage, caplog, du
     assert stage.outcome(job.stop()) == (None, duration_s)
     assert caplog.text.count("still waiting for the job") == warnings
     assert not stage.queue(ELECTION)
+
+
+def test_a_stop_reports_no_loss_to_a_job_that_has_ended(stage):
+    async def keep(leadership):
+        return leadership
+
+    job = Job(stage, (0, keep))
+    leadership = stage.run(job.run())
+    stage.run(job.stop())
+    leadership.on_lost(lambda: pytest.fail("it has resigned"))
 
 
 def test_a_job_can_end_its_own_block(stage):
