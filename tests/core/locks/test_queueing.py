@@ -78,6 +78,16 @@ def test_a_signal_does_not_admit_a_waiter_whose_lease_is_nearly_over(stage):
     assert claim_state.validity.deadline - stage.now() > TTL_S / 3
 
 
+def test_a_woken_waiter_waits_for_a_slow_reply_to_its_check(stage):
+    stage.rival()
+    task = stage.acquire()
+    stage.hears = False
+    stage.latency_s = 1
+    stage.remove()
+    task.claim_state.mailbox.post(Signal(model.NUDGE))
+    assert stage.finish(task).outcome == (None, 1)
+
+
 def test_a_waiter_whose_check_only_loses_races_enters_again_after_its_patience(stage):
     stage.run(stage.session.listen())
     stage.hears = False
