@@ -61,6 +61,16 @@ def test_a_lease_that_is_lost_after_the_call_does_not_cancel_the_rest_of_the_tra
     AIO.run(scenario)
 
 
+def test_the_error_of_a_run_that_could_not_be_recorded_has_its_result(hf):
+    def work():
+        hf.lose("k")
+        return 7
+
+    with pytest.raises(LeaseLost) as raised:
+        hf.once("k").call(work)
+    assert (raised.value.has_result, raised.value.result) == (True, 7)
+
+
 def test_a_call_whose_function_has_not_run_has_no_result_in_its_error(hf, monkeypatch):
     begin = KeyRun.begin
 
