@@ -302,6 +302,17 @@ def test_a_job_that_gives_way_is_stopped_at_once(stage):
     assert not later.began
 
 
+def test_clients_with_clocks_of_their_own_stand_for_two_processes_and_do_not_give_way(stage, new_stage):
+    other = new_stage()
+    other.engine.identity = stage.engine.identity
+    running(stage, (60, "done"))
+    stage.until(1)
+    lose(stage)
+    successor = running(other)
+    other.until(1)
+    assert successor.began == [0]
+
+
 # -- Errors
 
 
@@ -408,3 +419,13 @@ def test_the_result_of_a_job_is_not_kept_after_run_has_returned(stage):
 
     result = weakref.ref(stage.run(LeaderJob(stage.session, RULES, Leadership, work).run()))
     assert result() is None
+
+
+def test_a_background_job_that_has_finished_in_an_outage_is_not_run_again(stage):
+    job = running(stage, (1, "done"))
+    stage.until(0.5)
+    stage.down = True
+    stage.until(2 * TTL_S)
+    stage.down = False
+    stage.until(5 * TTL_S)
+    assert job.began == [0]

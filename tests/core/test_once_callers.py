@@ -86,6 +86,21 @@ def test_a_call_whose_function_has_not_run_has_no_result_in_its_error(hf, monkey
 
 
 @both_apis
+def test_a_class_method_can_be_decorated_and_runs_once(api):
+    callers = []
+
+    async def scenario(hf):
+        class Orders:
+            book = hf.once("k")(classmethod(api.function(lambda cls: callers.append(cls) or 7)))
+
+        assert await go(Orders.book()) == 7
+        assert await go(Orders().book()) == 7
+        assert callers == [Orders]
+
+    api.run(scenario)
+
+
+@both_apis
 def test_a_periodic_call_returns_as_soon_as_it_has_run(api):
     async def scenario(hf):
         called_at = hf.clock.now()

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from holdfast import HoldfastError, KeyReused, OutcomeUnknown, Unavailable
+from holdfast import HoldfastError, KeyReused, Misuse, OutcomeUnknown, Unavailable
 from holdfast.core import once
 from holdfast.core.locks.options import MAX_PAYLOAD
 from holdfast.core.once.duplicates import AT_LOCK
@@ -36,6 +36,18 @@ def test_a_record_that_expires_in_an_outage_during_its_write_is_written_again(st
     stage.answers.clear()
     assert stage.finish(finishing).error is None
     assert [claim.payload for claim in stage.queue(RECORD)] == [b"7"]
+
+
+def test_a_record_that_vanishes_during_its_write_is_not_reported_as_written(stage):
+    def renew_after_the_loss(do):
+        (record,) = stage.queue(RECORD)
+        stage.remove(record.id, RECORD)
+        return do()
+
+    run = begun(stage, key_run(stage))
+    stage.answers["renew"] = [renew_after_the_loss]
+    assert stage.outcome(run.finish(7))[0] is OutcomeUnknown
+    assert not run.is_recorded
 
 
 def test_a_large_result_is_not_tried_again_once_the_lease_has_ended(stage, caplog):
@@ -118,3 +130,11 @@ def test_a_record_or_an_outage_wakes_a_whole_crowd_and_failed_work_only_one_more
     runs[0].__exit__(type(error), error, None)
     stage.until(1)
     assert sum(wait.done() for wait in waits[AT_LOCK:]) == woken
+
+
+def test_a_duplicate_that_is_woken_after_its_client_was_closed_does_not_start_over(stage):
+    runs = [key_run(stage) for _ in range(AT_LOCK + 1)]
+    waits = [stage.start(run.waits_inside()) for run in runs]
+    stage.run(stage.session.close())
+    runs[0].__exit__(None, None, None)
+    assert stage.finish(waits[-1]).outcome == (Misuse, 0)

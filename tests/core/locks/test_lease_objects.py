@@ -90,6 +90,28 @@ def test_each_release_of_a_lost_reentrant_lock_raises(api: Api) -> None:
     api.run(scenario)
 
 
+@pytest.mark.parametrize("on_unsure", ["pass", "raise"])
+def test_a_nested_lease_treats_a_failed_renewal_as_its_lock_says(on_unsure: Any) -> None:
+    with testing.client() as hf:
+        lock = hf.lock("x", reentrant=True, ttl_s=30, on_unsure=on_unsure)
+        with lock, lock as inner, hf.engine.unavailable(op="renew"):
+            hf.clock.advance(20)
+            assert inner.state == "UNSURE"
+            if on_unsure == "pass":
+                inner.ensure_held()
+            else:
+                with pytest.raises(LeaseLost, match="could not be renewed"):
+                    inner.ensure_held()
+
+
+def test_the_check_of_a_released_lease_says_that_it_was_released() -> None:
+    with testing.client() as hf:
+        lease = hf.lock("x").acquire()
+        lease.release()
+        with pytest.raises(LeaseLost, match="no longer held: it was released"):
+            lease.ensure_held()
+
+
 def test_a_nested_acquire_that_loses_a_race_does_not_keep_the_lock_taken(stage: Stage) -> None:
     outer = LeaseBase(stage.session, stage.hold())
     winner = outer._twin()

@@ -58,6 +58,13 @@ def test_fail_fast_wakes_a_queued_caller_that_cannot_outlast_a_recovery_delay(st
     assert stage.finish(stage.acquire(timeout_s=10)).outcome == (AcquireTimeout, 1)
 
 
+def test_fail_fast_does_not_wake_a_caller_that_no_recovery_delay_holds_back(stage):
+    stage.session.outages.fail_fast_s = 1
+    stage.rival()
+    stage.continuity.lost("restart")
+    assert stage.finish(stage.acquire(timeout_s=10, heeds_delay=False)).outcome == (AcquireTimeout, 10)
+
+
 def test_a_subscription_before_the_enter_ends_with_the_time_to_enter(stage):
     for name in range(queueing.CROWD):
         stage.hold(named(name))
