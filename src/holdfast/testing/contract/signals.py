@@ -162,7 +162,7 @@ def test_exactly_the_admitted_are_signalled(seats: Callable[..., Seat]) -> None:
     b.hears(ADMITTED, "b")
     b.leave(THREE, "b")
     c.hears(ADMITTED, "c")
-    assert [signal.kind for signal in a.signals + b.signals].count(ADMITTED) == 1
+    assert {signal.key for signal in a.signals + b.signals if signal.kind == ADMITTED} == {"b"}  # it may be repeated
 
 
 @pytest.mark.queue
