@@ -1,11 +1,13 @@
-"""Checks that a waiter which was evicted is never told that it has acquired the lock."""
+"""What an eviction means: a waiter is never told that it has acquired the lock, and a holder soon notices."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
+
+from .breaches import Assumption, Breaches, name_of
 
 
 def check(events: Sequence[Event]) -> Verdict:
@@ -21,3 +23,22 @@ def check(events: Sequence[Event]) -> Verdict:
                     "told", f"{own['who']} acquired {own['key']!r} with a claim that had been evicted", event, own
                 )
     return verdict
+
+
+def with_wrong_clocks(events: Sequence[Event], breaches: Breaches, ttl_s: float) -> Iterator[Event]:
+    """Yield a "lost" at the start of its eviction for each holder whose clock failed within the next TTL.
+
+    Any other holder has that TTL to notice. But it counts the time on its own clock.
+    """
+    for eviction in (event for event in events if event["what"] == "fault" and event["kind"] == "evict"):
+        since, until = eviction["at"], eviction["until"] + ttl_s
+        for own in (event for event in events if event["what"] == "own" and event.get("claim") in eviction["claims"]):
+            if breaches.covering((Assumption.HOST_CLOCK,), name_of(own["key"]), until, since=since, host=own["who"]):
+                yield {
+                    "at": since,
+                    "what": "lost",
+                    "who": own["who"],
+                    "key": own["key"],
+                    "id": own["id"],
+                    "why": "evicted",
+                }

@@ -90,6 +90,7 @@ The checks also allow for the following:
 
 - A paused holder cannot end its lease at ``max_hold_s`` or the end of ``extend()``. An evicted waiter's time counts
   anew.
+- An evicted holder has one TTL to notice, on its own clock. If that clock fails meanwhile, it may take longer.
 - A holder counts ``max_hold_s`` on its own clock. While that clock is slow or stands still, the lease lasts longer in
   true time.
 - Steps back of one clock add up. A record of ``once`` outlasts them, goes with its eviction, and may return with a
