@@ -32,7 +32,7 @@ from holdfast.store.data.requests import (
     StoreHints,
     WriteRecords,
 )
-from holdfast.store.maintenance.barrier import announce
+from holdfast.store.maintenance.barrier import announce, shut_out
 from holdfast.store.maintenance.maintainer import StoreMaintainer
 from holdfast.store.maintenance.node_states import accept_loss, distrust
 from holdfast.store.maintenance.purging import Purge, check_without
@@ -253,6 +253,19 @@ def test_a_purge_starts_again_if_another_one_may_have_run_between_its_reads() ->
     drive(Purge(store.program, markers, store.program.sleep).run(store.nodes.now_ms()))
     first = next(request for _, request in store.nodes.done if isinstance(request, PurgeRecords))
     assert first.generation == other[0] + 2, "a new generation comes before the first read, and then the barrier"
+    assert counts(store) == [0, 0, 0]
+
+
+@pytest.mark.xfail(raises=Unavailable, reason="a purge notices only the start of another client's barrier")
+@pytest.mark.parametrize("raises", [0, 1, 2], ids=["first generation", "start of its barrier", "end of its barrier"])
+def test_a_repair_goes_on_if_another_barrier_ends_just_before_its_purge_raises_the_floors(raises: int) -> None:
+    store = Store()
+    store.program.call("delete")
+    store.nodes.now_s += GRACE_S + 1
+    markers = store.repair(purges=False).diagnosis.markers
+    other = store.nodes.run(announce(store.map, markers))
+    when(store, RaiseFloor, lambda: store.nodes.run(shut_out(store.map, markers, other)), skips=3 * raises)
+    store.repair()
     assert counts(store) == [0, 0, 0]
 
 
