@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import pytest
-
 from simulator.simulation import run
 from tests.support.saved_plans import saved_plan
 
 
-@pytest.mark.xfail(raises=AssertionError, reason="a purge notices only the start of another client's barrier")
 def test_a_purge_goes_on_if_the_end_of_another_barrier_makes_all_nodes_refuse_it() -> None:
     # The near client raises the floors to 5 after the distant one has read them, and before that one announces 6.
     assert run(saved_plan("store-progress", 312071)).violations == []

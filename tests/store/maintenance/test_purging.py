@@ -256,7 +256,6 @@ def test_a_purge_starts_again_if_another_one_may_have_run_between_its_reads() ->
     assert counts(store) == [0, 0, 0]
 
 
-@pytest.mark.xfail(raises=Unavailable, reason="a purge notices only the start of another client's barrier")
 @pytest.mark.parametrize("raises", [0, 1, 2], ids=["first generation", "start of its barrier", "end of its barrier"])
 def test_a_repair_goes_on_if_another_barrier_ends_just_before_its_purge_raises_the_floors(raises: int) -> None:
     store = Store()

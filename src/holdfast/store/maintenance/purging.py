@@ -67,7 +67,7 @@ from functools import partial
 
 from ..._util.pauses import AROUND, GrowingPause
 from ...errors import Misuse, Unavailable
-from ..data.floor import merged
+from ..data.floor import NodeFloor, merged
 from ..data.map import StoreMap, server_named
 from ..data.marker import SETTLE_S, NodeMarker
 from ..data.record import NONE, Record, RecordKey, WriteStamp, newest_of
@@ -144,7 +144,7 @@ class Purge:
         self._without = frozenset(without)
         self._markers = {name: marker for name, marker in markers.items() if counts(marker) and name not in without}
         self._replicas = _replicas(self._map, self._markers.keys(), self._without)
-        self._generation = 0  # the latest that this client has announced, or has read before a batch
+        self._generation = 0  # the latest that this client has announced; its barriers are above all earlier ones
 
     async def run(
         self, ended_ms: int, *, keeps_tokens: bool = False, deleted_ms: int = 0, bookmark: Bookmark | None = None
@@ -194,23 +194,24 @@ class Purge:
             await bookmark.save_if_due()
 
     async def _purge_patiently(self, keys: Sequence[RecordKey], is_due: Callable[[Record], bool]) -> None:
-        """Purge ``keys``, and start again whenever the barrier of another client has made the nodes disobey."""
+        """Purge ``keys``, and start again whenever another client has begun a barrier, or ended an earlier one."""
         for tries in range(1, TRIES + 1):
-            self._generation = await self._latest_generation()
+            floor = merged((await self._access.execute(read_floors(self._markers))).values())
             try:
                 await self._purge(keys, is_due)
             except Unavailable:
-                if tries == TRIES or await self._latest_generation() == self._generation:
+                if tries == TRIES or not await self._has_met_another_barrier(floor):
                     raise
             else:
                 # Nodes ignore the last step silently. After the last try, the other client's purge has to do.
-                if tries == TRIES or await self._latest_generation() == self._generation:
+                if tries == TRIES or not await self._has_met_another_barrier(floor):
                     return
             pause = GrowingPause(SETTLE_S, 8 * SETTLE_S, jitter=AROUND)
             await self._pause(pause.jittered_s(tries, self._access.random()))
 
-    async def _latest_generation(self) -> int:
-        return merged((await self._access.execute(read_floors(self._markers))).values()).generation
+    async def _has_met_another_barrier(self, then: NodeFloor) -> bool:
+        now = merged((await self._access.execute(read_floors(self._markers))).values())
+        return now.generation != max(then.generation, self._generation) or then.least < now.least <= then.generation
 
     async def _purge(self, keys: Sequence[RecordKey], is_due: Callable[[Record], bool]) -> None:
         """Take each key through its two steps: to a bare fence, and then to nothing.
