@@ -11,6 +11,7 @@ from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 from holdfast.model import UNBOUNDED
 
+from ..backends.documents import features_of
 from ..faults import Fault
 from ..host import Host
 from ..plan import Plan
@@ -21,6 +22,12 @@ LOOKS, LOOK_EVERY_S = 20, TTL_S / 8
 
 SUSPECTED_IN_S = 0.75 * TTL_S
 """How soon a member must be suspected after its last heartbeat, and so after its death."""
+
+ENDED_IN_S = TTL_S + TTL_S / 3
+"""How soon a dead member must be suspected or gone, if its renewals seem irregular: a TTL after the next poll."""
+
+SLOW_JOIN_S = TTL_S / 20
+"""After a longer join, the first renewal adds so little time that an observer may miss it."""
 
 
 class GroupHealth(Application):
@@ -55,7 +62,7 @@ class GroupHealth(Application):
         return attempt.acquired
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        return [*super().judge(plan, events), check_suspicions(events)]
+        return [*super().judge(plan, events), check_suspicions(events, _irregular_members(plan, events))]
 
 
 async def _follow(host: Host, health: Health) -> None:
@@ -79,8 +86,20 @@ def _check_view(host: Host, health: Health) -> None:
             )
 
 
-def check_suspicions(events: Sequence[Event]) -> Verdict:
-    """Check that the dead are suspected before their leases end, and nobody else is."""
+def _irregular_members(plan: Plan, events: Sequence[Event]) -> set[str]:
+    """Return the claims on a document store whose renewals may seem irregular, so that a long silence is tolerated.
+
+    Without a clock, an observer dates each renewal by the poll that shows it. With one, lost races can delay a join.
+    """
+    if not plan.protocol.endswith("@documents"):
+        return set()
+    asked_at = {event["id"]: event["at"] for event in events if event["what"] == "ask"}
+    joins_s = {event["claim"]: event["at"] - asked_at[event["id"]] for event in events if event["what"] == "own"}
+    return {claim for claim, join_s in joins_s.items() if join_s > SLOW_JOIN_S or not features_of(plan).clock}
+
+
+def check_suspicions(events: Sequence[Event], irregular: set[str]) -> Verdict:
+    """Check that the dead are suspected before their leases end, unless they are ``irregular``, and nobody else is."""
     verdict = Verdict("suspicions")
     members: dict[str, str] = {}  # the host of each claim
     deaths: dict[str, Event] = {}
@@ -95,7 +114,8 @@ def check_suspicions(events: Sequence[Event]) -> Verdict:
                 if claim in members and claim not in deaths:
                     verdict.add("alive", f"{event['who']} suspects {claim}, which is alive", event)
             for claim in (claim for claim in event["alive"] if claim in deaths):
+                within_s = ENDED_IN_S if claim in irregular else SUSPECTED_IN_S
                 # An observer learns the length of a lease from a renewal, so it must have seen one.
-                if event["watched_from"] + TTL_S / 2 < deaths[claim]["at"] < event["of"] - SUSPECTED_IN_S:
+                if event["watched_from"] + TTL_S / 2 < deaths[claim]["at"] < event["of"] - within_s:
                     verdict.add("dead", f"{event['who']} still takes {claim} for alive", deaths[claim], event)
     return verdict
