@@ -54,10 +54,14 @@ class ThreadedClient:
         return outcome
 
     def _report_excess(self) -> None:
-        """Record a violation. One connection too many is a kind of its own if a handshake has outlasted its caller."""
+        """Record a violation. One too many is a kind of its own if a handshake or a cancellation outlasts its call."""
         connections = self._system.connections
         has_late_handshake = any(not opening.has_caller for opening in self._link._opener._running)
-        kind = "late handshake" if has_late_handshake and connections == self._most + 1 else "too many"
+        kind = "too many"
+        if connections == self._most + 1 and has_late_handshake:
+            kind = "late handshake"
+        elif connections == self._most + 1 and self._link._pool._count_closing():
+            kind = "cancellation"
         event = {"at": self._threads.scheduler.now, "what": "connections", "who": self._system.host_name}
         self._verdict.add(kind, f"{self.inbox} has {connections} connections", event)
 

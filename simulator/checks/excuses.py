@@ -186,6 +186,8 @@ EXCUSES: dict[str, Excuse] = {
     "newcomer": Excuse((A.HOST_CLOCK, A.ENGINE_CLOCK, A.NO_STEP_BACK)),
     # After a pause, a caller may time out and connect again before the thread of its first handshake has closed that.
     "connections: late handshake": Excuse((A.RUNNING,), own_host=True),
+    # A call that the network has left unanswered keeps its connection until it is cancelled. The next does not wait.
+    "connections: cancellation": Excuse((A.CONNECTED,), own_host=True),
     "patience": Excuse((A.HOST_CLOCK, *DELAYS), own_host=True),
     "promises: an extended lease lasts as long as was asked": Excuse((*RENEWED, A.QUICK), own_host=True),
     "promises: a crowd is not taken for an outage": Excuse(CALM, during=True),

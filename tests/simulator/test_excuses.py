@@ -140,6 +140,26 @@ def test_after_a_pause_a_handshake_that_has_outlasted_its_caller_is_one_connecti
     assert "connections: late handshake" in [excused.check for excused in outcome.excused]
 
 
+def test_a_client_may_have_one_more_connection_while_it_cancels_an_unanswered_call() -> None:
+    plan = saved_plan("long-holds@postgres", 572780)
+    try:
+        KINDS[plan.protocol].backend.require()
+    except NotInstalled as missing:
+        pytest.skip(str(missing))
+    outcome = run(plan)
+    assert outcome.violations == []
+    assert "connections: cancellation" in [excused.check for excused in outcome.excused]
+
+
+def test_only_the_network_of_its_own_host_excuses_a_cancellation() -> None:
+    def is_excused(assumption: Assumption, who: str = "h0") -> bool:
+        event = {"at": 11.5, "what": "connections", "who": who}
+        return excuses.excuse("connections: cancellation", [event], "x", broken(assumption, host="h0")) is not None
+
+    assert list(filter(is_excused, Assumption)) == [Assumption.CONNECTED]
+    assert not is_excused(Assumption.CONNECTED, who="h1")
+
+
 def test_only_a_pause_of_its_own_host_excuses_a_late_handshake() -> None:
     def is_excused(assumption: Assumption, who: str = "h0", kind: str = "late handshake") -> bool:
         event = {"at": 11.5, "what": "connections", "who": who}
