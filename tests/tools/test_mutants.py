@@ -249,3 +249,27 @@ def test_the_scope_has_subpackages_scripts_and_the_written_part_of_the_blocking_
 
 def test_the_single_files_of_other_folders_are_recorded(tmp_path):
     assert {f"tests/{name}" for name in reach.SINGLE_FILES} <= set(reach.Reach(ROOT, tmp_path).missing())
+
+
+def test_a_forked_trial_stops_the_servers_that_the_simulator_keeps_until_the_exit(tmp_path):
+    root, stopped = tmp_path / "checkout", tmp_path / "stopped"
+    shutil.copytree(ROOT / "tools/mutants", root / "tools/mutants", ignore=shutil.ignore_patterns("*.toml"))
+    files = {
+        "tools/__init__.py": "",
+        "src/holdfast/__init__.py": "",
+        "src/holdfast/core/rule.py": "from __future__ import annotations\ndef fits(a, b):\n    return a == b\n",
+        "pyproject.toml": '[tool.pytest.ini_options]\naddopts = ["-p", "no:holdfast"]',
+        "tests/core/test_rule.py": f"""
+import multiprocessing.util, os, pathlib
+from holdfast.core.rule import fits
+def test_rule():
+    if "HOLDFAST_TRIAL" in os.environ:
+        multiprocessing.util.Finalize(None, pathlib.Path({str(stopped)!r}).touch, exitpriority=0)
+    assert fits(1, 1)
+""",
+    }
+    for path, text in files.items():
+        (root / path).parent.mkdir(parents=True, exist_ok=True)
+        (root / path).write_text(text)
+    assert main(["--jobs", "1"], root) == 0
+    assert stopped.exists()

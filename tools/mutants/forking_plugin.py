@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import json
+import multiprocessing.util
 import os
 import socket
 from collections import defaultdict
@@ -42,6 +43,7 @@ def pytest_runtestloop(session: pytest.Session) -> bool | None:
 def pytest_sessionfinish(session: pytest.Session) -> Generator[None]:
     """Leave once the servers are stopped. A usual exit would take seconds to free all the collected tests."""
     yield
+    multiprocessing.util._run_finalizers()  # they stop the servers of the simulator
     os._exit(session.exitstatus)
 
 
