@@ -56,6 +56,7 @@ class Wire:
         self.clock, self.random, self.server = clock, random, server
         self._scheduler, self._process = scheduler, process
         self._requests, self._replies = routes
+        self._asked_for_time_at: dict[Task, float] = {}
 
     def spawn(self, coroutine: Any) -> Task:
         return Task(self._scheduler, self._process, coroutine)
@@ -70,15 +71,14 @@ class Wire:
 
     async def exchange(self, step: Step, alarm: Alarm | None = None) -> Any:
         """Carry out a step, and return its reply. If ``alarm`` rings first, return True."""
+        if isinstance(step, Call) and step.method in ("time", "rough_time"):
+            return await self._read_clock(step)
         if isinstance(step, Call) and step.method not in BLOCKING:
-            kind = f"document {step.method.removeprefix('rough_')}"
-            return await self._steps.take(kind, self._exchange, step, alarm)
+            return await self._steps.take(f"document {step.method}", self._exchange, step, alarm)
         return await self._exchange(step, alarm)
 
     async def _exchange(self, step: Step, alarm: Alarm | None) -> Any:
         scheduler, wake = self._scheduler, Wake(self._scheduler.task)
-        if isinstance(step, Call) and step.method in ("time", "rough_time"):
-            return await self._read_clock(step, wake)
         if isinstance(step, Call):
             self._send(step, wake)
         elif isinstance(step, Sleep):
@@ -91,16 +91,22 @@ class Wire:
             alarm.on_ring(lambda: scheduler.at(scheduler.now, self._process, wake, True))
         return await suspended()
 
-    async def _read_clock(self, call: Call, wake: Wake) -> Any:
-        server, began = self.server, self._scheduler.now
-        if call.method != server.features.clock:
-            return None  # a method that a store lacks sends no request
-        self._send(call, wake)
-        told = await suspended()
-        if isinstance(told, Exception):
+    async def _read_clock(self, call: Call) -> Any:
+        """Ask for the time. A reading is timed as the client does it: from its first question, and with its pauses."""
+        scheduler, server = self._scheduler, self.server
+        began = self._asked_for_time_at.pop(scheduler.task, scheduler.now)
+        told = await self._steps.take("document time", self._ask_for_time, call)
+        if told is None and server.features.clock:
+            self._asked_for_time_at[scheduler.task] = began  # the client asks for the rough time next
+        if told is None or isinstance(told, Exception):
             return told
-        server.slowest_reading_s = max(server.slowest_reading_s, self._scheduler.now - began)
+        server.slowest_reading_s = max(server.slowest_reading_s, scheduler.now - began)
         return told - self._skew_s * (call.method == "rough_time")
+
+    async def _ask_for_time(self, call: Call) -> Any:
+        if call.method != self.server.features.clock:
+            return None  # a method that a store lacks sends no request
+        return await self._exchange(call, None)
 
     def _send(self, call: Call, wake: Wake) -> None:
         scheduler, process, server = self._scheduler, self._process, self.server

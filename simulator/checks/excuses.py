@@ -74,8 +74,8 @@ The following belong to the promises themselves, so the checks accept them witho
   known only roughly, or not at all).
 - ``agreement``: on a document store with inboxes, a signal that a fault has cost, until the second bound (its waiter
   learns of its turn at its next renewal or poll: within 0.4 TTL, and 12.5 s).
-- ``leftovers``, ``newcomer``: a queue with claims on a store without a clock; 30 s and the slowest reading of the clock
-  (only a client that watches such a claim can tell that it is dead).
+- ``leftovers``, ``newcomer``: a queue with claims on a store without a clock; 30 s and the slowest reading of the
+  clock, with its client's pauses (only a client that watches such a claim can tell that it is dead).
 - SQLite's dead processes: a blocked waiter during a fault that stops it or blocks the file, and for half a TTL after
   lost signals (the waiter cannot check then).
 

@@ -121,3 +121,9 @@ def test_partitions_on_a_document_store_share_the_fate_of_their_member(seed: int
 
 def test_a_client_that_was_paused_does_not_pass_over_a_healthy_primary() -> None:
     assert run(saved_plan("store-counter", 9150003)).violations == []
+
+
+def test_a_pause_within_a_reading_of_a_stores_clock_makes_that_reading_slow() -> None:
+    outcome = run(saved_plan("mistakes@documents", 1226486))
+    assert any(event.get("step", "").startswith("document time") for event in outcome.events)
+    assert outcome.violations == []
