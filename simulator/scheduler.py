@@ -17,9 +17,9 @@ Act = Callable[[Any], object]
 
 
 MOST_STEPS = 200_000
-"""The most scheduled callbacks that a simulated run may execute before it counts as an endless loop.
+"""The most scheduled callbacks that a simulated run may execute without progress. More count as an endless loop.
 
-A normal run executes a few hundred.
+A normal run executes a few hundred in all.
 """
 
 
@@ -49,7 +49,7 @@ class Scheduler:
     Actions with equal times run in the order in which they were planned.
     """
 
-    __slots__ = ("_due", "_number", "before_advance", "now", "running", "stopped")
+    __slots__ = ("_due", "_number", "_steps_left", "before_advance", "now", "running", "stopped")
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -59,6 +59,7 @@ class Scheduler:
         """Called when all actions of an instant have run. Unlike a planned action, it does not prolong a run."""
         self._due: list[tuple[float, int, Process | None, Act, Any]] = []
         self._number = 0
+        self._steps_left = MOST_STEPS
 
     @property
     def task(self) -> Task:
@@ -85,12 +86,16 @@ class Scheduler:
         self._number = number = self._number + 1
         heappush(self._due, (when, number, process, act, arg))
 
+    def note_progress(self) -> None:
+        """Count the steps anew. A run must have only finitely many reasons for this, or it might never end."""
+        self._steps_left = MOST_STEPS
+
     def run(self, until: float) -> None:
         """Run the scheduled callbacks in order, up to the simulated time ``until``.
 
         Return earlier if `stopped` is set or no callbacks are left.
         """
-        due, pop, left = self._due, heappop, MOST_STEPS
+        due, pop, self._steps_left = self._due, heappop, MOST_STEPS
         while due and not self.stopped:
             if self.before_advance is not None and due[0][0] > self.now:
                 self.before_advance()
@@ -106,8 +111,8 @@ class Scheduler:
                 if process.backlog is not None:
                     process.backlog.append((act, arg))
                     continue
-            left -= 1
-            if not left:
+            self._steps_left -= 1
+            if not self._steps_left:
                 raise Endless
             act(arg)
 

@@ -57,7 +57,7 @@ class Barrier(Workload):
                 host.environment.finished(host.index)
             await do_work(host)
             if await self._wait(host, party):
-                host.rounds_left = max(0, host.rounds_left - 1)
+                host.count_round()
             await host.runtime.sleep(0.1 * host.random.random())
 
     async def _wait(self, host: Host, party: str | None) -> bool:

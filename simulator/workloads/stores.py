@@ -67,8 +67,7 @@ class Store(Workload):
         plan, runtime, environment = host.plan, host.runtime, host.environment
         while host.rounds_left:
             await self.round(host)
-            if host.rounds_left:
-                host.rounds_left -= 1
+            host.count_round()
             await runtime.sleep(plan.think_s * host.random.random())
         while not environment.calm:
             await runtime.sleep(0.5)

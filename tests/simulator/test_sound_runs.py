@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from holdfast.lab.servers.server import NotInstalled
+from simulator.protocols import KINDS
 from simulator.simulation import run
 from tests.support.saved_plans import saved_plan
 
@@ -127,3 +129,14 @@ def test_a_pause_within_a_reading_of_a_stores_clock_makes_that_reading_slow() ->
     outcome = run(saved_plan("mistakes@documents", 1226486))
     assert any(event.get("step", "").startswith("document time") for event in outcome.events)
     assert outcome.violations == []
+
+
+@pytest.mark.slow
+def test_a_run_that_finishes_round_after_round_is_not_endless() -> None:
+    """Nine callers renew leases of 2 s while they wait for minutes. That takes more steps than one round may."""
+    plan = saved_plan("cell-entries@postgres", 1226481)
+    try:
+        KINDS[plan.protocol].backend.require()
+    except NotInstalled as missing:
+        pytest.skip(str(missing))
+    assert run(plan).violations == []
