@@ -46,6 +46,11 @@ class FailedAttempts:
         """Note that a request of a claim begins. From then on, a grant may be that request's."""
         self._begun[claim_id] += 1
 
+    def note_minority(self, claim_id: str, began: float) -> None:
+        """Record that a try without waiting was refused, although some nodes had granted it."""
+        environment = self._environment
+        environment.note("minority", key=environment.addresses[claim_id], claim=claim_id, since=began)
+
     def failed(self, claim_id: str, began: float, node: int, wire: NodeWire, socket: Socket) -> None:
         """Look at a node as soon as the client's connection to it is idle, since nobody need wait for an undo."""
         environment, begun = self._environment, self._begun[claim_id]

@@ -54,6 +54,8 @@ The following belong to the promises themselves, so the checks accept them witho
   clock, or the join took a twentieth of the TTL (polls date its renewals, or miss the first, so they seem irregular).
 - ``mistakes``: a second member once the first is lost; a second run after ``keep_s`` (what they clash with is gone).
 - worker ids: a skipped number, while a disturbed call was under way (that may have had it, and lost it in its rest).
+- worker ids: on a quorum, a skipped number for which two or more tries each got a minority during the call (a try
+  without waiting is not repeated after a split vote).
 - even shares: uneven ones while a partition is declined (that overrides the balance).
 - the API's promises: ``Misuse`` after a close, and after a failed second acquire in a block (the API says so).
 - ``agreement``: a claim that its client gave up, for a fifth of the longest TTL; a detached one until it expires (a

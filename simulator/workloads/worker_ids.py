@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from holdfast.aio import WorkerId
 from holdfast.core import worker_ids
 from holdfast.core.locks import lease as leases
@@ -71,6 +73,7 @@ def check_smallest(plan: Plan, events: list[Event]) -> Verdict:
     """Check that each number which an undisturbed call skipped was another task's at some time during the call."""
     verdict, calls = Verdict("numbers"), calls_of(events)
     gave_back = {event["id"]: event["at"] for event in events if event["what"] == "gave_back"}
+    minorities = [event for event in events if event["what"] == "minority"]
     for call in calls:
         if "number" not in call.end or call.end["disturbed_until"] + settle_s(plan) > call.began:
             continue
@@ -83,9 +86,15 @@ def check_smallest(plan: Plan, events: list[Event]) -> Verdict:
             for one in others
             if one.outcome == "done" and gave_back.get(one.begin["id"], NEVER_S) >= call.began
         }
-        if free := sorted(set(range(call.end["number"])) - taken):
+        if free := sorted(set(range(call.end["number"])) - taken - _split_votes(call, minorities)):
             verdict.add("skipped", f"{call.begin['who']} skipped the free numbers {free}", *call)
     return verdict
+
+
+def _split_votes(call: Call, minorities: list[Event]) -> set[int]:
+    """Return the numbers for which two or more tries each got a minority of a quorum, during the call."""
+    keys = Counter(one["key"] for one in minorities if one["since"] <= call.ended and one["at"] >= call.began)
+    return {int(key.rpartition("/")[2]) for key, tries in keys.items() if tries >= 2}
 
 
 def _may_have_lost_one(call: Call) -> bool:

@@ -7,6 +7,7 @@ import pytest
 from holdfast.lab.servers.server import NotInstalled
 from simulator.protocols import KINDS
 from simulator.simulation import run
+from simulator.workloads.worker_ids import check_smallest
 from tests.support.saved_plans import saved_plan
 
 
@@ -140,3 +141,13 @@ def test_a_run_that_finishes_round_after_round_is_not_endless() -> None:
     except NotInstalled as missing:
         pytest.skip(str(missing))
     assert run(plan).violations == []
+
+
+def test_only_a_split_vote_on_a_free_worker_id_lets_all_callers_skip_it() -> None:
+    plan = saved_plan("worker-ids@quorum", 691346)
+    outcome = run(plan)
+    assert outcome.violations == []
+    first, *others = (one for one in outcome.events if one["what"] == "minority" and one["key"] == "worker:x/0")
+    with_one_minority = [event for event in outcome.events if event not in others]
+    assert first in with_one_minority
+    assert check_smallest(plan, with_one_minority).counts["skipped"] == plan.hosts
