@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from holdfast.lab.checkers import Verdict
-from holdfast.lab.servers.server import NotInstalled
 from simulator.checks import excuses, order_within
 from simulator.checks.breaches import LONG_AGO, Assumption, Breach, Breaches
 from simulator.environment import Environment
@@ -131,10 +130,7 @@ def test_lost_races_excuse_only_the_overtaking_of_a_waiter_whose_place_has_expir
 
 def test_after_a_pause_a_handshake_that_has_outlasted_its_caller_is_one_connection_more() -> None:
     plan = saved_plan("rush@postgres", 564884)
-    try:
-        KINDS[plan.protocol].backend.require()
-    except NotInstalled as missing:
-        pytest.skip(str(missing))
+    KINDS[plan.protocol].backend.require()
     outcome = run(plan)
     assert outcome.violations == []
     assert "connections: late handshake" in [excused.check for excused in outcome.excused]
@@ -142,10 +138,7 @@ def test_after_a_pause_a_handshake_that_has_outlasted_its_caller_is_one_connecti
 
 def test_a_client_may_have_one_more_connection_while_it_cancels_an_unanswered_call() -> None:
     plan = saved_plan("long-holds@postgres", 572780)
-    try:
-        KINDS[plan.protocol].backend.require()
-    except NotInstalled as missing:
-        pytest.skip(str(missing))
+    KINDS[plan.protocol].backend.require()
     outcome = run(plan)
     assert outcome.violations == []
     assert "connections: cancellation" in [excused.check for excused in outcome.excused]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from holdfast.lab.servers.server import NotInstalled
 from simulator.protocols import KINDS
 from simulator.simulation import run
 from simulator.workloads.worker_ids import check_smallest
@@ -136,10 +135,7 @@ def test_a_pause_within_a_reading_of_a_stores_clock_makes_that_reading_slow() ->
 def test_a_run_that_finishes_round_after_round_is_not_endless() -> None:
     """Nine callers renew leases of 2 s while they wait for minutes. That takes more steps than one round may."""
     plan = saved_plan("cell-entries@postgres", 1226481)
-    try:
-        KINDS[plan.protocol].backend.require()
-    except NotInstalled as missing:
-        pytest.skip(str(missing))
+    KINDS[plan.protocol].backend.require()
     assert run(plan).violations == []
 
 
