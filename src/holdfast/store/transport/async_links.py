@@ -172,7 +172,8 @@ class AsyncStoreLink:
         requests: PackedRequests,
     ) -> None:
         try:
-            error = await asyncio.shield(redis.connect(node, CONNECT_S))
+            # A connection may have opened before this task's first step. A second would replace it and leave it open.
+            error = None if redis.get(node) else await asyncio.shield(redis.connect(node, CONNECT_S))
         except asyncio.CancelledError:
             progress.received(
                 node,
@@ -184,9 +185,8 @@ class AsyncStoreLink:
             raise
         connection = redis.get(node)
         if connection is None:
-            progress.received(
-                node, Unavailable(f"node {node}: {error or 'the connection broke just after it was opened'}")
-            )
+            reason = error or "the connection broke just after it was opened"
+            progress.received(node, Unavailable(f"node {node}: {reason}"))
         elif node in progress.pending:
             self._send_to(progress, node, connection, requests)
 
