@@ -154,9 +154,11 @@ def test_the_zookeeper_user_can_do_everything_and_harm_nobody_else(zookeeper_url
     assert "Created /app" in done.stderr
     can_do_everything(as_user(zookeeper_url, "app:s3cret") + "/app?ttl_s=39")
     assert rights(as_user(zookeeper_url, "app:s3cret") + "/app") == "fine"
-    for url in (as_user(zookeeper_url, "app:s3cret"), as_user(zookeeper_url, "admin:r00t") + "/app"):
-        with connect(url) as client, pytest.raises(Misuse, match=r"denies user \w+ access to holdfast's znodes"):
-            client.lock("x").acquire()
+    # ZooKeeper deletes the znodes of free locks once a minute. Without that znode, the refusal is an `Unavailable`.
+    with connect(as_user(zookeeper_url, "app:s3cret") + "/app") as owner, owner.lock("x"):
+        for url in (as_user(zookeeper_url, "app:s3cret"), as_user(zookeeper_url, "admin:r00t") + "/app"):
+            with connect(url) as client, pytest.raises(Misuse, match=r"denies user \w+ access to holdfast's znodes"):
+                client.lock("x").acquire()
     stranger = KazooClient(place)
     stranger.start(60)
     for harm in (
