@@ -8,6 +8,7 @@ import time
 import pytest
 
 from holdfast.store.data.requests import ProbeNode, Round
+from holdfast.store.transport import async_links
 from tests.store.transport.test_links import PATIENCE_S, Asker, one_round
 
 pytestmark = pytest.mark.live
@@ -18,7 +19,8 @@ def accepted(server):
     return int(re.search(rb"total_connections_received:(\d+)", server.command("INFO", "stats"))[1])
 
 
-def test_a_request_that_begins_as_the_connection_opens_makes_no_second_one(redis_server):
+def test_a_request_that_begins_as_the_connection_opens_makes_no_second_one(redis_server, monkeypatch):
+    monkeypatch.setattr(async_links, "CONNECT_S", PATIENCE_S)
     before = accepted(redis_server)
     with contextlib.closing(Asker("aio", {"a": redis_server.url})) as client:
 
@@ -30,7 +32,7 @@ def test_a_request_that_begins_as_the_connection_opens_makes_no_second_one(redis
             calls = [ask()]
             while not calls[0].done():
                 calls.append(ask())
-                time.sleep(0.001)  # so that a slow server does not get thousands of requests
+                time.sleep(0.001)  # noqa: ASYNC251 - it slows the loop, or a slow server would get thousands of calls
                 await asyncio.sleep(0)
             return await asyncio.gather(*calls)
 
