@@ -214,8 +214,12 @@ class Postgres(SingleServer):
     def _undo_unflushed(self) -> None:
         self._load(self.primary)
         before = {id for _, id, _ in self.status()}
+        admitted = {claim.id for queue in self.queues() for claim in queue.admitted}
         self._restore(self._on_disk)
         self._revived |= {id for _, id, _ in self.status()} - before
+        waiting = {claim.id for queue in self.queues() for claim in queue.waiting}
+        if undone := sorted(admitted & waiting):
+            self.environment.note("undone", claims=undone)
 
     def restart(self) -> None:
         self._unflushed_until = 0.0

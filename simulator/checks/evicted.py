@@ -17,12 +17,20 @@ def check(events: Sequence[Event]) -> Verdict:
     for event in events:
         for claim in event.get("waited", ()):
             verdict.checked += 1
-            if claim in owns:
+            if claim in owns and not _is_undone(owns[claim], event, events):
                 own = owns[claim]
                 verdict.add(
                     "told", f"{own['who']} acquired {own['key']!r} with a claim that had been evicted", event, own
                 )
     return verdict
+
+
+def _is_undone(own: Event, eviction: Event, events: Sequence[Event]) -> bool:
+    """Return whether a crash has made a holder a waiter again, between its acquisition and its eviction."""
+    return any(
+        event["what"] == "undone" and own["claim"] in event["claims"] and own["at"] <= event["at"] <= eviction["at"]
+        for event in events
+    )
 
 
 def with_wrong_clocks(events: Sequence[Event], breaches: Breaches, ttl_s: float) -> Iterator[Event]:

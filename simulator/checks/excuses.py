@@ -31,7 +31,8 @@ The following belong to the promises themselves, so the checks accept them witho
 - ``fault_free``: a loss with ``on_unsure="stop"`` or ``max_hold_s`` (those options ask for an early end).
 - a released claim is gone: a release that a crash of PostgreSQL undid (the server has lost that write).
 - an evicted waiter never acquires: a waiter whose rival ahead has another token after the eviction (that rival expired
-  and entered again, so the waiter may have been admitted in between).
+  and entered again, so the waiter may have been admitted in between); a waiter that had held the lock before a crash of
+  PostgreSQL undid its admission (it acquired before the eviction, and not after).
 - a leader does not become a candidate again: a candidate that entered during the look (a claim that expired before its
   client learned of the admission enters anew, with the same id); a look during which its host reached another primary
   (a failover loses the old primary's last writes).

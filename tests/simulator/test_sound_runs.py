@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from simulator.checks import evicted
 from simulator.protocols import KINDS
 from simulator.simulation import run
 from simulator.workloads.worker_ids import check_smallest
@@ -147,3 +148,14 @@ def test_only_a_split_vote_on_a_free_worker_id_lets_all_callers_skip_it() -> Non
     with_one_minority = [event for event in outcome.events if event not in others]
     assert first in with_one_minority
     assert check_smallest(plan, with_one_minority).counts["skipped"] == plan.hosts
+
+
+def test_a_holder_that_a_crash_made_a_waiter_again_may_be_evicted_but_not_acquire_anew() -> None:
+    outcome = run(saved_plan("contention@postgres", 4638887))
+    assert outcome.violations == []
+    (undone,) = (event for event in outcome.events if event["what"] == "undone")
+    (own,) = (event for event in outcome.events if event["what"] == "own" and event["claim"] in undone["claims"])
+    without_crash = [event for event in outcome.events if event is not undone]
+    assert evicted.check(without_crash).counts["told"] == 2  # two operators evict that claim
+    with_later_grant = [*outcome.events, {**own, "at": outcome.events[-1]["at"]}]
+    assert evicted.check(with_later_grant).counts["told"] == 2
