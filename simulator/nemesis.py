@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from .backends.base import Backend, nothing
+from .checks.breaches import add_revived
 from .environment import Environment
 from .evictor import EVICTIONS, Operator
 from .faults import SERVER, Fault
@@ -59,6 +60,7 @@ class Nemesis:
         heal = self._inject(fault, task)
         if heal is None:
             return
+        add_revived(breaches, self._backend)
         self._environment.breaches.all += breaches
         self.done += 1
         self._environment.struck.append(fault)

@@ -18,6 +18,8 @@ from typing import NamedTuple
 
 from holdfast.core import recovery
 from holdfast.core.claim_state import ClaimState
+from holdfast.core.eviction import EVICTIONS
+from holdfast.core.locks.options import DEFAULT_TTL_S
 from holdfast.engines.redis.absence import Absence
 from holdfast.model import NEVER_S, ClaimView, Snapshot
 
@@ -151,7 +153,14 @@ class Agreement:
                 kind = "has ended, but the engine keeps it"
                 # An engine learns of a step back from a waiter's request, and only then counts the TTL anew.
                 expires_s = self.environment.plan.ttl_s * self._stepped_back(address)
+                expires_s += DEFAULT_TTL_S * self._may_be_undone_request(address)
                 yield Difference(kind, address, host.name, claim.id, self._settle_s, expires_s=expires_s)
+
+    def _may_be_undone_request(self, address: str) -> bool:
+        """Return whether a failover may have lost the release of an eviction's request, whose TTL is not the plan's."""
+        now, name = self.environment.scheduler.now, name_of(address)
+        failover = self.environment.breaches.covering((Assumption.ONE_PRIMARY,), name, now, since=now - DEFAULT_TTL_S)
+        return name == EVICTIONS.name and failover is not None
 
 
 def differs(mine: ClaimState, theirs: ClaimView | None, queue: Snapshot | None) -> str:

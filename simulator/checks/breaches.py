@@ -121,6 +121,13 @@ class Breach:
     """The only host whose claims are affected, if there is one."""
 
 
+def add_revived(breaches: Sequence[Breach], backend: Target) -> None:
+    """After a step back, add the names of the claims that it has revived. Redis stores expired ones for a while."""
+    for breach in breaches:
+        if breach.assumption is Assumption.NO_STEP_BACK and backend.leases:
+            breach.names |= {name_of(address) for address, _, _ in backend.status()}
+
+
 class Breaches:
     """The breaches of one run, in ``all``. The run goes on adding to ``events`` and ``hosts``."""
 

@@ -19,8 +19,9 @@ An excuse that no seed needs is deleted. A fault records a *breach* of these ass
 
 No breach excuses a token that comes twice, a write past a fence, an orphan or a lack of progress. The bounds of
 ``agreement``, ``grants``, barriers and worker ids count from the last breach. A delay and a step back of the engine's
-clock also cover the names of the last two TTLs, since a step back revives a claim that Redis still stores. On SQLite, a
-pause within a transaction counts for all hosts, and a deleted file counts again when a client notices it.
+clock also cover the names of the last two TTLs, since a step back revives a claim that Redis still stores. It also
+covers the names of older claims that it has revived. On SQLite, a pause within a transaction counts for all hosts, and
+a deleted file counts again when a client notices it.
 
 The following belong to the promises themselves, so the checks accept them without a fault. The reason is in brackets.
 
@@ -61,6 +62,9 @@ The following belong to the promises themselves, so the checks accept them witho
 - the API's promises: ``Misuse`` after a close, and after a failed second acquire in a block (the API says so).
 - ``agreement``: a claim that its client gave up, for a fifth of the longest TTL; a detached one until it expires (a
   client ends a lease earlier than the engine does).
+- ``agreement``: an eviction's request until it expires, after a failover on its queue (the simulated link reports no
+  new primary, so its client does not repeat a lost release; other claims expire within the check's bound).
+- ``evictions``: a removal by force, if the evictor was paused while it waited (its time ran out on an old look).
 - ``agreement``: the marks ``loss`` and ``loss-ended`` (they tell later clients of a pause, so they outlive their own).
 - ``agreement``: after a step back, such a claim while no live client waits in its queue (a lease that the step made
   longer is cut when it is next touched).

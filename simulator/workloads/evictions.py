@@ -72,6 +72,7 @@ class Evictions(Workload):
                 if (
                     timeout_s == enough_s
                     and environment.breaches.disturbed_until(turnstile.address) + settle_s(plan) < began
+                    and not _was_paused(host, began)
                 ):
                     host.note("ignored", key=turnstile.address, claim=claim.id)
                 await self._force(host, turnstile, claim.id)
@@ -105,3 +106,11 @@ class Evictions(Workload):
             elif event["what"] == "ignored":
                 verdict.add("ignored", f"{event['claim']} was removed by force, though it looked for requests", event)
         return [verdict, *super().judge(plan, events)]
+
+
+def _was_paused(host: Host, since: float) -> bool:
+    """Return whether a host has stood still since then. An evictor's time may then have run out on an old look."""
+    return any(
+        event["what"] == "resumed" and event["who"] == host.name and event["at"] >= since
+        for event in host.environment.events
+    )

@@ -159,3 +159,21 @@ def test_a_holder_that_a_crash_made_a_waiter_again_may_be_evicted_but_not_acquir
     assert evicted.check(without_crash).counts["told"] == 2  # two operators evict that claim
     with_later_grant = [*outcome.events, {**own, "at": outcome.events[-1]["at"]}]
     assert evicted.check(with_later_grant).counts["told"] == 2
+
+
+@pytest.mark.parametrize(
+    ("seed", "excuse", "violation"),
+    [
+        (5833975, "checks.agreement.Agreement._may_be_undone_request", "h1.1~.1 of h1 has ended, but the engine keeps"),
+        (1858, "nemesis.add_revived", "h0.1~.10000000001 of h0 has ended, but the engine keeps"),
+        (1330, "workloads.evictions._was_paused", "was removed by force"),
+    ],
+    ids=["a failover loses a request's release", "a step back revives an old claim", "the evictor is paused"],
+)
+def test_a_run_of_evictions_needs_only_its_own_excuse(seed, excuse, violation, monkeypatch) -> None:
+    plan = saved_plan("evictions@redis", seed)
+    assert run(plan).violations == []
+
+    monkeypatch.setattr(f"simulator.{excuse}", lambda *_: False)
+    (found,) = run(plan).violations
+    assert violation in found
