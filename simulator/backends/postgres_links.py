@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from holdfast.engines.postgres.engine import PostgresEngine
 from holdfast.lab.checkers import Verdict
@@ -37,6 +37,8 @@ class ThreadedClient:
         self._system = system
         # A renewal may open one more, and so may a listener that leases are tied to.
         self._most = engine.target.max_connections + 1 + engine.target.ends_with_connection
+        self._is_probing = False
+        cast(Any, self._link)._signals._probe = self._probe
         self._threads = system.threads
         self.inbox = self._link.inbox
         for name in _METHODS:
@@ -49,9 +51,17 @@ class ThreadedClient:
             self._link.reading.begin(None)
         outcome = self._link.call(request, timeout_s)
         self._verdict.checked += 1
-        if self._system.connections > self._most:
+        if self._system.connections > self._most + self._is_probing:
             self._report_excess()
         return outcome
+
+    def _probe(self, channel: str | None, timeout_s: float) -> bool:
+        """Note while the test notification for ``listen_url`` is sent. That opens a connection if none is idle."""
+        self._is_probing = channel is not None
+        try:
+            return bool(self._link._probe(channel, timeout_s))
+        finally:
+            self._is_probing = False
 
     def _report_excess(self) -> None:
         """Record a violation. One too many is a kind of its own if a handshake or a cancellation outlasts its call."""

@@ -64,6 +64,8 @@ The following belong to the promises themselves, so the checks accept them witho
   client ends a lease earlier than the engine does).
 - ``agreement``: an eviction's request until it expires, after a failover on its queue (the simulated link reports no
   new primary, so its client does not repeat a lost release; other claims expire within the check's bound).
+- ``connections``: one more while a client with ``listen_url`` sends its test notification (that waits for no other
+  call, since it may work for a signal handler that has interrupted one).
 - ``evictions``: a removal by force, if the evictor was paused while it waited (its time ran out on an old look).
 - ``agreement``: the marks ``loss`` and ``loss-ended`` (they tell later clients of a pause, so they outlive their own).
 - ``agreement``: after a step back, such a claim while no live client waits in its queue (a lease that the step made

@@ -144,6 +144,16 @@ def test_a_client_may_have_one_more_connection_while_it_cancels_an_unanswered_ca
     assert "connections: cancellation" in [excused.check for excused in outcome.excused]
 
 
+def test_a_client_may_have_one_more_connection_while_it_tests_its_listener(monkeypatch: pytest.MonkeyPatch) -> None:
+    plan = saved_plan("crowd@postgres", 836387)
+    KINDS[plan.protocol].backend.require()
+    assert run(plan).violations == []
+
+    uncounted = "simulator.backends.postgres_links.ThreadedClient._probe"
+    monkeypatch.setattr(uncounted, lambda client, *args: client._link._probe(*args))
+    assert set(run(plan).violations) == {"connections: h0.1 has 4 connections", "connections: h2.1 has 4 connections"}
+
+
 def test_only_the_network_of_its_own_host_excuses_a_cancellation() -> None:
     def is_excused(assumption: Assumption, who: str = "h0") -> bool:
         event = {"at": 11.5, "what": "connections", "who": who}
