@@ -66,7 +66,8 @@ The following belong to the promises themselves, so the checks accept them witho
   new primary, so its client does not repeat a lost release; other claims expire within the check's bound).
 - ``connections``: one more while a client with ``listen_url`` sends its test notification (that waits for no other
   call, since it may work for a signal handler that has interrupted one).
-- ``evictions``: a removal by force, if the evictor was paused while it waited (its time ran out on an old look).
+- ``evictions``: a removal by force, if the evictor was paused while it waited (its timeout ended before it could see
+  that the holder had left).
 - ``agreement``: the marks ``loss`` and ``loss-ended`` (they tell later clients of a pause, so they outlive their own).
 - ``agreement``: after a step back, such a claim while no live client waits in its queue (a lease that the step made
   longer is cut when it is next touched).

@@ -109,7 +109,7 @@ class Evictions(Workload):
 
 
 def _was_paused(host: Host, since: float) -> bool:
-    """Return whether a host has stood still since then. An evictor's time may then have run out on an old look."""
+    """Return whether a host was paused at any time after ``since``, which can use up an evictor's timeout."""
     return any(
         event["what"] == "resumed" and event["who"] == host.name and event["at"] >= since
         for event in host.environment.events
