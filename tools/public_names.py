@@ -161,7 +161,7 @@ PAGES: dict[Page, list[Names]] = {
         within("integrations.sqlalchemy", "Fenced execute_fenced"),
     ],
     Page("hooks", "Hooks"): [
-        within("hooks", "log_events prometheus opentelemetry Hook Event* EventKind WithHeldBack HeldBackEvent"),
+        within("hooks", "log_events prometheus opentelemetry Hook Event* EventKind HeldBackEvent"),
         within("hooks", "KINDS ENDS NOT_HELD"),
         top("model", "Turnstile* Claim*"),
     ],

@@ -1,4 +1,4 @@
-"""Hooks and metrics learn that a claim is held back, and a hook that has not asked for this hears nothing new."""
+"""Hooks and metrics learn that a claim is held back."""
 
 from __future__ import annotations
 
@@ -15,20 +15,15 @@ from tests.support.lease_lives import Observed, ended
 UNTIL = "holdfast_held_back_until_timestamp_seconds"
 
 
-def test_only_a_hook_that_asks_hears_of_it_and_only_once(caplog: pytest.LogCaptureFixture) -> None:
-    plain: list[hooks.Event] = []
-    asking: list[hooks.Event] = []
-    with (
-        caplog.at_level(logging.WARNING),
-        testing.client(hooks=[plain.append, hooks.WithHeldBack(asking.append)]) as hf,
-    ):
+def test_every_hook_hears_of_it_once(caplog: pytest.LogCaptureFixture) -> None:
+    events: list[hooks.Event] = []
+    with caplog.at_level(logging.WARNING), testing.client(hooks=[events.append]) as hf:
         watched(hf)
         forget(hf)
         with hf.lock("x", ttl_s=3, timeout_s=60):
             pass
-    assert ended(plain) == ["waiting held released"]
-    assert ended(asking) == ["held_back waiting held released"]
-    event = asking[0]
+    assert ended(events) == ["held_back waiting held released"]
+    event = events[0]
     assert isinstance(event, hooks.HeldBackEvent)
     assert (event.why, event.left_s) == ("it was restarted, restored or replaced", pytest.approx(3.06, abs=0.05))
     assert re.search(r"held back .*until \d\d:\d\d:\d\d UTC", caplog.text)

@@ -57,7 +57,7 @@ class Observed:
         meters = MeterProvider([self.reader])
         self.opentelemetry: Any = hooks.opentelemetry(self.tracing, meters, label=label)
         self.hooks = [
-            hooks.WithHeldBack(self.events.append),
+            self.events.append,
             hooks.log_events,
             hooks.prometheus(self.registry, label=label),
             self.opentelemetry,

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from .._util import forks
 from ..errors import Misuse, needing
-from .event import ENDS, KINDS, NOT_HELD, Event, EventKind, HeldBackEvent, Hook, WithHeldBack
+from .event import ENDS, KINDS, NOT_HELD, Event, EventKind, HeldBackEvent, Hook
 from .logs import log_events
 from .route_event import RouteEvent, RouteEventKind
 
@@ -34,7 +34,6 @@ __all__ = [
     "Hook",
     "RouteEvent",
     "RouteEventKind",
-    "WithHeldBack",
     "log_events",
     "opentelemetry",
     "prometheus",

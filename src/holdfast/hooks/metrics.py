@@ -13,7 +13,7 @@ from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histo
 
 from .._util import forks
 from ..errors import Misuse
-from .event import ENDS, KINDS, CountsInside, Event, HearsHeldBack, as_monitored
+from .event import ENDS, KINDS, CountsInside, Event, as_monitored
 from .route_event import AVOIDS, ROUTE_KINDS, RouteEvent
 from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
@@ -76,7 +76,7 @@ class PrometheusSeries(NamedTuple):
     delay: DelayEnd
 
 
-class Prometheus(HearsHeldBack, CountsInside):
+class Prometheus(CountsInside):
     """A hook that records metrics in one registry."""
 
     def __init__(self, registry: CollectorRegistry, label: Label | None) -> None:

@@ -17,7 +17,7 @@ from opentelemetry.trace import Span, Status, StatusCode, TracerProvider, get_tr
 
 from .._util import clock, forks
 from .._version import __version__
-from .event import ENDS, KINDS, NOT_HELD, CountsInside, Event, HearsHeldBack, as_monitored
+from .event import ENDS, KINDS, NOT_HELD, CountsInside, Event, as_monitored
 from .route_event import AVOIDS, RouteEvent
 from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
@@ -38,7 +38,7 @@ class OpenTelemetrySeries:
         self.delay = HeldBackUntil()
 
 
-class OpenTelemetry(HearsHeldBack, CountsInside):
+class OpenTelemetry(CountsInside):
     """A hook that records spans and metrics."""
 
     def __init__(
