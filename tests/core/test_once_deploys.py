@@ -9,7 +9,7 @@ from types import ModuleType
 import pytest
 
 from holdfast import KeyReused, Misuse, NoResult, connect
-from tests.support.releases import since, unpack
+from tests.support.releases import PREVIOUS, since, unpack
 
 IMPORTS = """
 import collections, datetime, enum, ipaddress, pathlib, re, uuid
@@ -235,7 +235,7 @@ def test_a_committed_row_of_sqlmodel_comes_back_and_is_not_inserted_again(hf, de
 
 EARLIER_PROCESS = """
 import json, sys, types
-code, url, imports, requests, results = json.load(sys.stdin)
+code, url, imports, prefixes, requests, results = json.load(sys.stdin)
 sys.path.insert(0, code)
 import holdfast
 assert holdfast.__file__.startswith(code)
@@ -243,7 +243,7 @@ with holdfast.connect(url) as hf:
     for key, source in (requests | results).items():
         app = sys.modules["deployed"] = types.ModuleType("deployed")
         exec(imports + source, vars(app))
-        for name in (key, "new:" + key):
+        for name in [prefix + key for prefix in prefixes]:
             if key in requests:
                 hf.once(name, same_arguments=True).call(app.pay, app.value)
             else:
@@ -267,7 +267,8 @@ def test_records_are_shared_with_an_earlier_release(deploy, tmp_path, release):
         for key, (before, _) in results.items():
             hf.once(f"new:{key}").call(lambda source: deploy(source).value, before)
         sources = [{key: before for key, (before, _) in cases.items()} for cases in (requests, results)]
-        orders = json.dumps([unpack(release), url, IMPORTS, *sources])
+        prefixes = ["", "new:"] if release == PREVIOUS else [""]  # only that release has to read today's records
+        orders = json.dumps([unpack(release), url, IMPORTS, prefixes, *sources])
         subprocess.run([sys.executable, "-c", EARLIER_PROCESS], input=orders, text=True, check=True)
         assert {key for key, (_, after) in requests.items() if is_accepted(hf, key, deploy(after))} == set(SAME)
         returned = {key for key, (_, after) in results.items() if comes_back(hf, key, deploy(after))}

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import pytest
 
 from holdfast.lab.servers import eventually
-from tests.support.releases import launcher, since
+from tests.support.releases import PREVIOUS, launcher, since
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 
@@ -48,31 +48,30 @@ class Each:
                 reader.kill()
 
 
-@pytest.fixture(params=since("0.5.0"))
-def release(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
-
-
-@pytest.fixture(params=["cut by the release", "cut by this one"])
-def first_and_second(request: pytest.FixtureRequest, release: str, redis_url: str) -> tuple[Each, Each]:
-    older = Each(launcher(release), redis_url)
+@pytest.fixture(params=[*since("0.5.0"), "this release"])
+def first_and_second(request: pytest.FixtureRequest, redis_url: str) -> tuple[Each, Each]:
+    """The release that leaves a job, and the one that finds it: after an upgrade, or after a roll-back."""
     ours = Each((), redis_url)
-    return (older, ours) if request.param == "cut by the release" else (ours, older)
+    if request.param == "this release":
+        return ours, Each(launcher(PREVIOUS), redis_url)
+    return Each(launcher(request.param), redis_url), ours
 
 
 def test_only_the_same_list_completes_a_job_that_the_other_release_left(first_and_second: tuple[Each, Each]) -> None:
     first, second = first_and_second
     first.die_after_the_item_a()
     assert second.status(items="unrelated\n") == "incomplete"
-    assert first.status() == "incomplete"
+    assert second.status() == "incomplete"
     assert second.status(items="a\nb\n") == "finished"
-    assert first.status() == "finished before"
-    assert first.done() == ["a", "b", "unrelated"]
+    assert second.status() == "finished before"
+    assert second.done() == ["a", "b", "unrelated"]
 
 
-def test_a_job_that_one_release_accepts_as_incomplete_is_finished_for_both(first_and_second: tuple[Each, Each]) -> None:
+def test_a_job_that_one_release_accepts_as_incomplete_is_finished_for_both(
+    first_and_second: tuple[Each, Each], redis_url: str
+) -> None:
     first, second = first_and_second
     first.die_after_the_item_a()
     assert second.status() == "incomplete"
     assert second.status("--accept-incomplete") == "finished before"
-    assert first.status() == "finished before"
+    assert Each(launcher(PREVIOUS), redis_url).status() == "finished before"

@@ -18,7 +18,7 @@ from holdfast import ShardedStore, StoreAdmin
 from holdfast.errors import Misuse, Unavailable
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
-from tests.support.releases import unpack
+from tests.support.releases import PREVIOUS, unpack
 
 pytestmark = pytest.mark.live
 
@@ -151,20 +151,21 @@ def test_the_asyncio_cache_follows_an_edit(files: list[str]) -> None:
     assert asyncio.run(read()) == VALUES
 
 
-@pytest.mark.parametrize("founder", ["0.4.0", "this release"])
-def test_an_earlier_release_shares_a_cache_before_and_after_a_server_is_added(urls: list[str], founder: str) -> None:
-    def count_on_release() -> int:
+@pytest.mark.parametrize("founder", ["0.4.0", PREVIOUS, "this release"])
+def test_the_previous_release_shares_a_cache_before_and_after_a_server_is_added(urls: list[str], founder: str) -> None:
+    def count_on(release: str) -> int:
         program = "import holdfast, sys; print(holdfast.ShardedStore.cache(sys.argv[1:], within_s=20).incr('n'))"
         command = [sys.executable, "-c", program, *urls[:3]]
-        return int(subprocess.check_output(command, env={"PYTHONPATH": unpack("0.4.0")}))
+        return int(subprocess.check_output(command, env={"PYTHONPATH": unpack(release)}))
 
     if founder == "this release":
         with cache(urls[:3]) as first:
-            first.set("n", b"0")
-    assert count_on_release() == 1
+            first.set("n", b"1")
+    else:
+        assert count_on(founder) == 1
     with cache(urls) as grown:
         assert grown.incr("n") == 2
-        assert count_on_release() == 3
+        assert count_on(PREVIOUS) == 3
 
 
 @pytest.mark.slow

@@ -53,7 +53,7 @@ def local_field(default: V) -> V:
 def by_name(kind: T) -> T:
     """Have a dataclass pickled as a call with keywords, so that it can gain fields: at its end, and with defaults.
 
-    Defaults are left out. So an earlier release loads the pickle unless a field is set that it could not heed.
+    Defaults are left out. So the previous release loads the pickle unless a field is set that it could not heed.
     """
 
     def as_call(self: Any) -> tuple[Any, ...]:

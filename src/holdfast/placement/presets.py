@@ -127,7 +127,7 @@ class Ketama(_Circle):
         return tuple(option for option in self.options if getattr(self, option))
 
     def to_dict(self) -> dict[str, Any]:
-        # Unused options are left out, so that releases without them can read the data.
+        # Unused options are left out, so that a placement saves the same data as before it had them.
         return {field: value for field, value in super().to_dict().items() if value or field not in self.options}
 
     @classmethod

@@ -147,11 +147,11 @@ def test_a_decline_that_the_assignment_has_lost_counts_until_it_can_be_restored(
         await share.owned[0].decline()
         await hf.clock.advance(5)
 
-        def as_an_older_release(known: Any) -> Any:
+        def drop_preferences(known: Any) -> Any:
             hold_the_lock(hf)  # next in its queue
             return replace(known, preferences=())
 
-        after = await reassign(hf.session, Turnstile("partitions", "p", 4, announces=True), 15, as_an_older_release, "")
+        after = await reassign(hf.session, Turnstile("partitions", "p", 4, announces=True), 15, drop_preferences, "")
         await hf.clock.advance(10)
         assert 0 in after.of(share.member_id)
         assert 0 not in share.owned

@@ -75,10 +75,10 @@ def test_the_next_member_costs_in_proportion_to_their_number_and_not_to_its_squa
 
 
 @pytest.mark.usefixtures("juniors")
-def test_a_junior_follows_what_a_member_of_an_earlier_release_assigns(
+def test_a_junior_follows_an_assignment_that_was_stored_without_shares(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Which writes no shares beside the assignment, and leaves those that stand there."""
+    """Earlier releases stored no shares beside the assignment, and left those that stood there."""
     written, head = stored_shares.written, stored_shares.head
     for number in range(9):
         is_earlier = number % 3 == 1

@@ -165,12 +165,12 @@ def test_a_lock_leaves_no_key_unless_it_is_reused_within_its_ttl(both: Both) -> 
     [
         ("1799999999000000 1799999999000000 ", None),
         ("1799999999000000 1800000009000000 0", None),  # another lock has reserved tokens
-        ("1799999999000000 1799999999000000 1799999999500000", None),  # the mark has ended
-        ("1799999999000000 1799999999000000 1800000009000000", None),  # the mark is in force
+        ("1799999999000000 1799999999000000 1799999999500000", None),  # 0.6.1 keeps the end of a flag
+        ("1799999999000000 1799999999000000 1800000009000000", None),
         ("1800000001000000 1800000001000000 ", None),  # a token was issued in this microsecond
         ("1800000005000000 1800000009000000 ", None),  # the clock was set back
         ("1799999999000000 1800000009000000 ", "1800000009000000 "),
-        ("1799999999000000 1799999999000000 ", "1799999999000000"),  # a trace of the first release
+        ("1799999999000000 1799999999000000 ", "1799999999000000"),  # as the first release stored it
         (None, None),
     ],
 )

@@ -1,4 +1,4 @@
-"""A hint is small, and does no harm if an earlier release writes it to the node as it is."""
+"""A hint is small, and does no harm if it is written to the node as it is."""
 
 from __future__ import annotations
 

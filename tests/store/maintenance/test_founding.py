@@ -115,12 +115,12 @@ def test_a_new_list_on_servers_that_have_just_been_started_waits_until_others_ha
 def test_a_store_that_a_newcomer_founded_on_forgetful_nodes_is_taken_back(
     nodes: Nodes, new_keeper: Callable[..., StoreMaintainer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As a client of an earlier release does."""
+    """A client does that if the servers hide how long they have been up."""
     maintainer = new_keeper()
     drive(maintainer.begin())
     nodes.lose_memory(*"abc")
-    with monkeypatch.context() as earlier:
-        earlier.setattr(diagnosis, "young_ms", lambda map, replies: 0)
+    with monkeypatch.context() as hidden:
+        hidden.setattr(diagnosis, "young_ms", lambda map, replies: 0)
         drive(new_keeper().begin())
     assert states(nodes) == {SERVING}
     nodes.now_s += 1.0

@@ -27,11 +27,7 @@ ARGUMENT_BYTES = 9
 """What an argument adds to a command line beside its text: a pointer and a NUL."""
 
 NEWER_BLOCK = b"upgrade-this-holdfast:-the-job-has-names-with-line-ends"
-"""Begins a block in which an item contains a newline.
-
-Old releases cannot read that format. They fail to parse the marker as a number before they run any of its items, and
-their error quotes it.
-"""
+"""Begins a block in which an item contains a newline. Stored jobs have this text, so it must not change."""
 
 
 class JobItem(NamedTuple):

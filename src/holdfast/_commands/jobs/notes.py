@@ -1,4 +1,4 @@
-"""What a job notes beside its state: its command, and which failed items not to retry. Old releases ignore this."""
+"""What a job notes beside its state: its command, and which failed items not to retry."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class JobNotes(NamedTuple):
 
     generation: int
     command: str = ""
-    """The digest of the command that began the generation; empty if an old release did."""
+    """The digest of the command that began the generation; empty in the stored jobs of releases without notes."""
     failed: Mapping[str, int] = {}
     """The exit codes of the items that stopped the job, by id."""
     session: int = 0
@@ -28,10 +28,7 @@ class JobNotes(NamedTuple):
     unlisted: Sequence[str] | None = None
     """The failed items that are no longer in the input; None until that is known."""
     failed_in_lists: Sequence[Sequence[str]] = ()
-    """Pairs of the key of a list that was cut short, and the id of a failed item of that list.
-
-    Release 0.5.0 and earlier ones drop this field when they write the notes.
-    """
+    """Pairs of the key of a list that was cut short, and the id of a failed item of that list."""
 
     @staticmethod
     def load(data: bytes | None, state: JobState) -> JobNotes:

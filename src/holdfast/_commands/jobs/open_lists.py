@@ -1,4 +1,4 @@
-"""What a job notes of the lists that are not published to their end. Old releases neither read nor write this.
+"""What a job notes of the lists that are not published to their end.
 
 A process notes its list when it joins, and deletes the note after it has published the last item. So a note that is
 left when nobody publishes means that a list was cut short, however its process has ended.

@@ -1,4 +1,4 @@
-"""The two digests of a call's arguments that earlier releases write and compare. Their texts must never change.
+"""The two digests of a call's arguments that stored records have. Their texts must never change.
 
 The *plain* digest sees a pydantic model as ``model_dump()`` shows it, and no names of classes. The *whole* digest sees
 the rest. Both change when a field is added, so `match_earlier_version` tries the arguments without optional fields.
@@ -94,7 +94,7 @@ def _plain(value: Any) -> object:
 def _plain_or_type(value: Any) -> object:
     try:
         return _plain(value)
-    except TypeError:  # an added field may have a type that earlier releases refuse
+    except TypeError:  # an added field may have a type that the digests refuse
         return repr(value.__class__)
 
 

@@ -102,7 +102,6 @@ class LoadReporter:
 
     def _has_changed(self, loads: Mapping[int, float | None]) -> bool:
         pairs = [(load, self._assigner.known.load_of(partition)) for partition, load in loads.items()]
-        # Older releases can drop stored loads.
         if any((new is None) != (old is None) for new, old in pairs):
             return True
         difference = sum(abs((new or 0) - (old or 0)) for new, old in pairs)

@@ -93,7 +93,7 @@ class PreferenceWriter:
         await self._write(lambda preference: preference._replace(weight=weight), f"has weight {weight}", waits=True)
 
     async def restore(self) -> None:
-        """Write the preference again if it was lost: the lease expired, or an older release made the assignment."""
+        """Write the preference again if the assignment has lost it, as when the lease has expired."""
         assigner = self._assigner
         member_id = self._membership.id
         if self._is_lost:

@@ -3,7 +3,7 @@
 One cell has the assignment. If every member read all of it after every change, the cost would grow with the square of
 their number. So the cell also has entries, each with the partitions of a few members.
 
-Older releases update the value but not these entries, so the entries can be outdated. Readers detect that from the
+In a cell that an older release has stored, these entries can be missing or outdated. Readers detect that from the
 cell's version, which rises by one whenever it is written or opened.
 
 A writer saves the version that its write produces, say 8, in the entry `HEAD`. Version 9 only means that the next

@@ -9,12 +9,12 @@ behind it to ask then.
 
 Proxies count wrongly, so a client must never learn of an admission while the lease is cut. It has three ways to learn:
 
-- A signal. The cut replaces the claim's channel, so not even the scripts of earlier releases reach the client.
+- A signal. The cut replaces the claim's channel, so no script reaches the client.
 - A renewal. That restores the lease and the channel.
-- A repeated enter. That replies WAITING, and asks for a renewal. Earlier releases would reply ADMITTED, so only claims
-  with a mark in their id are cut.
+- A repeated enter. That replies WAITING, and asks for a renewal.
 
-A client that receives the signal ABSENT has proof that the count is wrong. It renews, and marks no further ids.
+Only claims with a mark in their id are cut. A client that receives the signal ABSENT has proof that the count is wrong.
+It renews, and marks no further ids.
 """
 
 from __future__ import annotations

@@ -167,8 +167,7 @@ class ClaimsTransaction:
                 dead.append(token)
                 continue
             if resizable:
-                # Older releases store no `size`. For their claims, the capacity must at least fit the weight.
-                capacity = size or max(capacity, weight)
+                capacity = size or capacity
             if load + weight > capacity:
                 blocked = inbox, claim_id, ends
                 break

@@ -82,8 +82,8 @@ CREATE TABLE entry (             -- the cell's value is the entry with an empty 
 MAY_BE_MARK = f"instr(turnstile, ':{MARK}:')"
 """The condition of the index ``claim_mark``, which a query must repeat. It also holds for a few names of locks."""
 
-# The capacity of each waiter of a semaphore, when a waiter was admitted, and when the last lease was renewed. Separate
-# tables keep the file compatible with older releases, for which the trigger works too.
+# The capacity of each waiter of a semaphore, when a waiter was admitted, and when the last lease was renewed. The
+# files of earlier releases lack these, so each client adds them.
 ADDITIONS = (
     """
 CREATE TABLE IF NOT EXISTS size (
@@ -216,8 +216,8 @@ def prepare_tables(
         stored = connection.execute("SELECT boot FROM meta").fetchone()
         if stored is None:
             connection.execute("INSERT INTO meta VALUES (?, 0)", (boot,))
-        # Another boot id proves nothing by itself, since containers may each have their own. While a client lives, the
-        # stored id stays too: an older release deletes all claims when it finds an id that is not its own.
+        # Another boot id proves nothing by itself, since containers may each have their own. While a client lives,
+        # there has been no reboot.
         elif stored[0] != boot and not is_in_use():
             # Only a reboot sets the clock back. Otherwise detached claims may still be relied on, so they stay. None
             # has more than its TTL left, because the clock is past its last renewal.

@@ -82,7 +82,7 @@ class FileLocks:
     """This process's locks on one SQLite file. They end with the last reference to this object.
 
     All connections of the process share them, since closing the descriptors of one would drop the POSIX locks of the
-    others. Those are all that keeps out a writer that does not know `TRANSACTION`, such as an older release.
+    others. Those are all that keeps out a writer that does not know `TRANSACTION`, such as the sqlite3 shell.
     """
 
     def __init__(self, path: Path) -> None:

@@ -3,7 +3,7 @@
 A hint makes the store notice the gap, and speeds up its repair. The comparison that follows each delivery brings
 whatever the hints lack. So a hint may be small, and with `MOST_HINTS` that bounds their memory.
 
-Earlier releases write a hint's record to the node as it is. So a record without its value must not keep its stamp:
+A delivery writes a hint's record to the node as it is. So a record without its value must not keep its stamp:
 the node would seem to have the write, and no repair would bring the value.
 """
 

@@ -46,8 +46,8 @@ MOST = 2**53 - 1
 """The limit for each number of a stamp, since Redis scripts calculate with doubles."""
 
 COPY_WRITERS = 2**16
-"""Writer IDs below this mark imported values. The range is small, because clients of the first release do not know of
-it, and may pick such an ID by chance.
+"""Writer IDs below this mark imported values. The range is small, because a record that the first release has
+stored may have such an ID by chance.
 """
 
 

@@ -75,7 +75,7 @@ class NodeLimit:
     MOST_HINTS = requests.MOST_HINTS
     MOST_TURNS = requests.MOST_TURNS
     SPARE_MS = 10_000
-    """The spare lives briefly, since earlier releases change the marker without it."""
+    """The spare lives briefly, so that it cannot bring back a marker long after the last probe."""
     FREED_BY_WRITE = 4
     """How many listed values a write may free when it lists one."""
     FREED_BY_PROBE = 1000
