@@ -329,7 +329,7 @@ def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
 def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
     """Start to read ``source`` or stdin. Return the items, and the default of ``--wait`` for that kind of input."""
     if source is not None:
-        return start_reading(source, say, null=null), 0.0
+        return start_reading(source, say, name=source.name, null=null), 0.0
     if not has_input():
         return JobInput(), math.inf
     with contextlib.suppress(OSError):  # sys.stdin may have been replaced by an object without a file descriptor

@@ -24,7 +24,8 @@ Columns = list[list[str]]
 def stdin_keys() -> Iterator[list[bytes]]:
     """Yield lists of the keys on stdin, unless it is a terminal. Skip empty lines, and warn of doubtful ones."""
     if has_input():
-        yield from checked_blocks(input_blocks(cast(BufferedReader, sys.stdin.buffer)), "key", say)
+        blocks = input_blocks(cast(BufferedReader, sys.stdin.buffer), "stdin", if_print0="use -print instead")
+        yield from checked_blocks(blocks, "key", say)
 
 
 def find_nodes(placement: Placement, keys: Sequence[Key], replicas: int, down: frozenset[str] = frozenset()) -> Columns:

@@ -15,7 +15,7 @@ import click
 from ..._transport.urls import scheme_of
 from ..._util.clock import monotonic
 from ..._util.secret_url import SecretUrl
-from ..._util.text_input import input_lines
+from ..._util.text_input import text_lines
 from ...engines import read_url
 from ...errors import Misuse, needing, shown
 from ...store.client import dump
@@ -203,7 +203,8 @@ def import_(
             "part of a store, export only that part"
         )
     with click.open_file(source, "rb") as stream:
-        items = dump.from_lines(input_lines(cast(BufferedIOBase, stream), dump.MOST_LINE_BYTES))
+        name = "stdin" if source == "-" else source
+        items = dump.from_lines(text_lines(cast(BufferedIOBase, stream), name, dump.MOST_LINE_BYTES))
         done = store.restore(items, replace=replace, dry_run=dry_run)
     say(_as_text(done, dry_run))
 

@@ -9,30 +9,32 @@ from collections.abc import Callable, Iterator
 from io import BufferedIOBase
 from typing import IO, cast
 
-from ..._util.text_input import BLOCK_BYTES, checked_blocks, input_blocks
+from ..._util.text_input import BLOCK_BYTES, checked_blocks, input_blocks, refuse_wide_bom
 from ...errors import HoldfastError, Misuse
 from .items import LINE_BYTES
 from .job_input import JobInput
 
 
-def start_reading(stream: IO[bytes], tell: Callable[[str], None], *, null: bool = False) -> JobInput:
+def start_reading(
+    stream: IO[bytes], tell: Callable[[str], None], *, name: str = "stdin", null: bool = False
+) -> JobInput:
     """Return a `JobInput` that fills up with the lines of ``stream``. ``tell`` gets warnings about doubtful ones.
 
-    With ``null``, items are separated by NUL bytes instead, and all other bytes are kept.
+    With ``null``, items are separated by NUL bytes instead, and all other bytes are kept. ``name`` is for messages.
     """
     given = JobInput(is_complete=False)
-    arguments = (given, _own_stream(stream), tell, null)
+    arguments = (given, _own_stream(stream), name, tell, null)
     threading.Thread(target=_read, args=arguments, name="holdfast-input", daemon=True).start()
     return given
 
 
-def _read(given: JobInput, stream: BufferedIOBase, tell: Callable[[str], None], null: bool) -> None:
+def _read(given: JobInput, stream: BufferedIOBase, name: str, tell: Callable[[str], None], null: bool) -> None:
     error: Exception | None = None
     try:
         with stream:
-            advice = "for the output of find -print0, use --null (-0)"
-            lines = checked_blocks(input_blocks(stream, LINE_BYTES, if_nul=advice), "item", tell, any_bytes=True)
-            for block in null_blocks(stream) if null else lines:
+            blocks = input_blocks(stream, name, LINE_BYTES, if_print0="use --null (-0)")
+            lines = checked_blocks(blocks, "item", tell, any_bytes=True)
+            for block in null_blocks(stream, name) if null else lines:
                 given.add(block)
     except OSError as trouble:
         error = HoldfastError(f"the input cannot be read: {trouble.strerror}")
@@ -49,7 +51,7 @@ def _own_stream(stream: IO[bytes]) -> BufferedIOBase:
         return cast(BufferedIOBase, stream)
 
 
-def null_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
+def null_blocks(stream: BufferedIOBase, name: str) -> Iterator[list[bytes]]:
     """Yield lists of the items that end with a NUL byte, as ``find -print0`` writes them.
 
     Raises `Misuse` if there are newlines but no NUL byte, because all lines would become one item. Stops reading at an
@@ -58,6 +60,8 @@ def null_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
     rest = b""
     has_null = False
     while len(rest) <= LINE_BYTES and (block := stream.read1(BLOCK_BYTES)):
+        if not has_null:
+            refuse_wide_bom(rest + block, name)  # else each character would become an item
         *items, rest = (rest + block).split(b"\0")
         if items:
             has_null = True

@@ -35,7 +35,7 @@ def to_lines(items: Iterable[StoredItem]) -> Iterator[str]:
     yield json.dumps({"keys": count})
 
 
-def from_lines(lines: Iterable[bytes]) -> Iterator[StoredItem]:
+def from_lines(lines: Iterable[str | bytes]) -> Iterator[StoredItem]:
     """Yield the items of an export. Raise `Misuse` if it is malformed or truncated."""
     count = 0
     total: int | None = None

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from ....._util import forks
-from ....._util.text_input import read_small_file
+from ....._util.text_input import NotUtf8, read_small_file
 from ....._util.wrappers import unwrapped
 from .....errors import Misuse, Unavailable
 from ..http_client import HttpAccess
@@ -42,7 +42,7 @@ def token_in(file: Path) -> str:
     try:
         if token := read_small_file(file).strip():
             return token
-    except (OSError, UnicodeDecodeError) as error:
+    except (OSError, NotUtf8) as error:
         raise Unavailable(f"the token {file} cannot be read: {error}") from error
     raise Unavailable(f"the token {file} is empty")
 
