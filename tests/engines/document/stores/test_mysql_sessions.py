@@ -124,14 +124,23 @@ def test_a_table_of_the_application_is_refused(sql: Sql, account: Account) -> No
         hf.lock("x").acquire()
 
 
-@pytest.mark.parametrize(("password", "stored_in"), [("pä/ss", "utf8mb4"), ("密码", "utf8mb4"), ("pä", "latin1")])
-def test_a_password_need_not_be_ascii(sql: Sql, account: Account, password: str, stored_in: str) -> None:
-    sql(f"SET NAMES {stored_in}")
-    sql(f"ALTER USER {account.user} IDENTIFIED BY '{password}'".encode(stored_in.removesuffix("mb4")))
+@pytest.mark.parametrize("password", ["pä/ss", "密码"])
+def test_a_password_need_not_be_ascii(sql: Sql, account: Account, password: str) -> None:
+    sql("SET NAMES utf8mb4")
+    sql(f"ALTER USER {account.user} IDENTIFIED BY '{password}'".encode())
     with holdfast.connect(account.url.replace("@", f":{quote(password, safe='')}@")) as hf, hf.lock("x") as lease:
         assert lease.is_held
     with holdfast.connect(account.url.replace("@", ":%C3%B6@")) as hf, pytest.raises(Misuse, match="Access denied"):
         hf.lock("x").acquire()
+
+
+def test_a_password_that_was_set_in_latin_1_must_be_given_as_bytes(sql: Sql, account: Account) -> None:
+    sql("SET NAMES latin1")
+    sql(f"ALTER USER {account.user} IDENTIFIED BY 'pä'".encode("latin-1"))
+    with holdfast.connect(account.url.replace("@", ":p%C3%A4@")) as hf, pytest.raises(Misuse, match="Access denied"):
+        hf.lock("x").acquire()
+    with contextlib.closing(MySqlStore(account.url, password=lambda: "pä".encode("latin-1"))) as store:
+        assert store.write("x", "1", None, 60) is not None
 
 
 @pytest.mark.parametrize("block", ["SELECT * FROM {} FOR UPDATE", "LOCK TABLES {} WRITE"])
