@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import sys
 import weakref
 
 import pytest
@@ -314,6 +315,21 @@ def test_clients_with_clocks_of_their_own_stand_for_two_processes_and_do_not_giv
 
 
 # -- Errors
+
+
+@pytest.mark.parametrize("is_cycle", [False, True])
+def test_a_job_starts_again_after_an_error_with_more_contexts_than_the_recursion_limit(stage, caplog, is_cycle):
+    error = first = Broken()
+    for _ in range(sys.getrecursionlimit()):
+        context = error
+        error = Broken()
+        error.__context__ = context
+    if is_cycle:
+        first.__context__ = error
+    job = running(stage, (0, error))
+    stage.until(5)
+    assert len(job.began) == 2
+    assert take_failures(caplog) == [error]
 
 
 @pytest.mark.parametrize("error", [Broken(), Misuse("the job's own"), SystemExit(1)], ids=repr)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import sys
 import threading
 from typing import Any
 
@@ -381,3 +382,12 @@ def test_a_cancellation_while_a_reply_is_closed_ends_the_call() -> None:
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(router.call(1, lambda _: asyncio.sleep(0, Stream(503))))
     assert not router._routes._load
+
+
+def test_a_refusal_is_found_behind_more_causes_than_the_recursion_limit(fleet: Fleet) -> None:
+    error: Exception = ConnectionRefusedError()
+    for _ in range(sys.getrecursionlimit()):
+        error = caused(OSError(), cause=error)
+    fleet.open(repeatable=False, unsent_on=ConnectionRefusedError)
+    fleet.errors["a"] = error
+    assert fleet.call(fleet.key_of("a")) in FIVE[1:]

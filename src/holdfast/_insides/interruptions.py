@@ -43,21 +43,34 @@ def raise_interruption(error: BaseException) -> None:
         raise interruption from None
 
 
-def raise_handlers_exit(error: BaseException | None) -> None:
+def raise_handlers_exit(error: BaseException) -> None:
     """Raise the `SystemExit` of a signal handler, if ``error`` is one, contains one, or was raised in its place."""
-    if isinstance(error, SystemExit):
-        # Ordinary code may call a handler's function too. But only a signal gives it the frame of its caller.
-        for caller, called in pairwise(_frames_of(error)):
-            names, rest, _, values = inspect.getargvalues(called)
-            further: Any = values.get(rest or "")
-            arguments: list[object] = [*map(values.get, names), *(further if type(further) is tuple else ())]
-            if any(argument is caller for argument in arguments):
-                raise error
-    elif isinstance(error, BaseExceptionGroup):
-        for part in cast("BaseExceptionGroup[BaseException]", error).exceptions:
-            raise_handlers_exit(part)
-    elif error is not None:
-        raise_handlers_exit(error.__context__)
+    # A chain of contexts can be longer than the recursion limit, and one that was set by hand can be a cycle.
+    pending = [error]
+    seen_ids: set[int] = set()
+    while pending:
+        link = pending.pop()
+        if id(link) in seen_ids:
+            continue
+        seen_ids.add(id(link))
+        if isinstance(link, SystemExit):
+            if _is_from_handler(link):
+                raise link
+        elif isinstance(link, BaseExceptionGroup):
+            pending.extend(reversed(cast("BaseExceptionGroup[BaseException]", link).exceptions))
+        elif link.__context__ is not None:
+            pending.append(link.__context__)
+
+
+def _is_from_handler(error: SystemExit) -> bool:
+    # Ordinary code may call a handler's function too. But only a signal gives it the frame of its caller.
+    for caller, called in pairwise(_frames_of(error)):
+        names, rest, _, values = inspect.getargvalues(called)
+        further: Any = values.get(rest or "")
+        arguments: list[object] = [*map(values.get, names), *(further if type(further) is tuple else ())]
+        if any(argument is caller for argument in arguments):
+            return True
+    return False
 
 
 def handlers_traceback(error: BaseException) -> TracebackType | None:
