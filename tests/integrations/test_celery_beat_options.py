@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import copy
 import itertools
+import json
+import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from zoneinfo import ZoneInfo
@@ -86,6 +88,9 @@ class Shop(Celery):
     def now(self) -> datetime:
         return self.time.astimezone(self.timezone)
 
+    def utcnow(self) -> datetime:
+        return self.time.replace(tzinfo=None)
+
     def schedule_for(self, choices: tuple[str, ...]) -> Any:
         if "seconds" in choices:
             return 7 * 3600.0
@@ -93,6 +98,10 @@ class Shop(Celery):
             return crontab(minute=30, hour="1,12")
         if "crontab in its own time zone" in choices:
             return crontab(minute=30, hour=11, nowfun=lambda: self.time.astimezone(ZoneInfo("Asia/Tokyo")))
+        if "naive crontab" in choices:
+            return crontab(minute=30, hour="1,12", nowfun=self.utcnow, app=self)
+        if "naive interval" in choices:
+            return schedule(timedelta(hours=7), nowfun=self.utcnow, app=self)
         if "custom class" in choices:
             return Weekends(timedelta(hours=7))
         return timedelta(days=1)
@@ -156,3 +165,58 @@ def test_a_leader_continues_a_schedule_in_the_time_zone_of_its_nowfun() -> None:
             beat.tick()
             beat.close()
         assert beat.schedule["report"].last_run_at.tzinfo == ZoneInfo("Asia/Tokyo")
+
+
+EAST, WEST = "JST-9", "EST+5"
+
+
+@pytest.fixture
+def set_local_zone() -> Iterator[Callable[[str], None]]:
+    """A function that sets the machine's time zone."""
+    if not hasattr(time, "tzset"):
+        pytest.skip("Windows cannot change the time zone of a process")
+    with pytest.MonkeyPatch.context() as patch:
+
+        def set_zone(zone: str) -> None:
+            patch.setenv("TZ", zone)
+            time.tzset()
+
+        yield set_zone
+    time.tzset()
+
+
+@pytest.mark.parametrize("zones", [(EAST,), (WEST,), (EAST, WEST)], ids=" and ".join)
+@pytest.mark.parametrize("choices", list(itertools.product(("naive crontab", "naive interval"), ("", "timezone"))))
+def test_changing_leaders_keep_to_a_naive_nowfun_in_any_local_time_zone(
+    set_local_zone: Callable[[str], None], zones: tuple[str, ...], choices: tuple[str, ...]
+) -> None:
+    def in_turning_zones(beats: Iterator[LeaderScheduler]) -> Iterator[LeaderScheduler]:
+        for zone in itertools.cycle(zones):
+            set_local_zone(zone)
+            yield next(beats)
+
+    url = f"memory://{uuid.uuid4().hex}"
+    with holdfast.connect(url) as hf, Shop(hf, url, choices) as plain, Shop(hf, url, choices) as app:
+        expected = sent_by(plain, itertools.repeat(Scheduler(plain)))
+        sent = sent_by(app, in_turning_zones(leaders(app)))
+    assert expected
+    assert [message for _, message in sent] == [message for _, message in expected]
+
+
+@pytest.mark.parametrize(
+    ("zone", "stored"),
+    [(EAST, "2027-03-26T11:00:00+00:00"), (WEST, "2027-03-27T01:00:00+00:00"), ("UTC0", "2027-03-26T20:00:00+00:00")],
+)
+def test_a_leader_continues_from_a_naive_time_that_0_6_1_has_stored_as_local_time(
+    set_local_zone: Callable[[str], None], zone: str, stored: str
+) -> None:
+    set_local_zone(zone)
+    url = f"memory://{uuid.uuid4().hex}"
+    with holdfast.connect(url) as hf, Shop(hf, url, ("naive interval",)) as app:
+        with hf.election("celery-beat:shop").campaign() as leadership:
+            hf.cell("celery-beat:shop/schedule").open(leadership).put(json.dumps({"report": [4, stored]}).encode())
+        beat = LeaderScheduler(app)
+        beat.tick()
+        beat.close()
+        entry = beat.schedule["report"]
+        assert (entry.total_run_count, entry.last_run_at.isoformat()) == (4, "2027-03-26T20:00:00")
