@@ -8,9 +8,10 @@ from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
-from sqlalchemy import ClauseElement, Engine, ForeignKey, create_engine, delete, insert, select, text, update
+from sqlalchemy import CTE, ClauseElement, Engine, ForeignKey, create_engine, delete, insert, select, text, update
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import (
@@ -159,6 +160,29 @@ def test_a_write_is_refused_also_if_sqlalchemy_renames_a_private_name(
             UNCHECKED[write](session)
         session.commit()
     assert stored(engine) == [(100, 7), (100, 7)]
+
+
+def chain_of_ctes(first: Any, length: int) -> Any:
+    """Return a query of the last of ``length`` CTEs, each of which refers several times to the one before."""
+    step = first.cte()
+    for number in range(length - 1):
+        step = select(step).where(step.c.id > -number).cte()
+    return select(step.c.id)
+
+
+def test_the_search_for_writes_takes_linear_work_in_a_chain_of_ctes(engine: Engine) -> None:
+    def count_visits(length: int) -> int:
+        counting = mock.patch.object(CTE, "get_children", autospec=True, side_effect=CTE.get_children)
+        with Session(engine) as session, counting as get_children:
+            assert session.scalars(chain_of_ctes(select(Shop.id), length)).all() == [1]
+        return get_children.call_count
+
+    assert 0 < count_visits(12) <= 3 * count_visits(6)
+
+
+def test_a_write_at_the_start_of_a_chain_of_ctes_is_refused(engine: Engine) -> None:
+    with Session(engine) as session, pytest.raises(Misuse, match="execute_fenced"):
+        session.execute(chain_of_ctes(PAID.returning(Invoice.id), 15))
 
 
 def test_new_rows_tables_and_other_classes_need_no_check(engine: Engine) -> None:
