@@ -35,13 +35,37 @@ def with_condition(statement: Any, condition: Any) -> Any:
     return copy
 
 
+def sets_by_name(statement: Any, name: str) -> bool:
+    """Return whether the ``values`` of an UPDATE have the string ``name`` as a key, as opposed to a column."""
+    return name in (statement._values or ())
+
+
+def split_ordered_values(statement: Any) -> tuple[Any, list[tuple[Any, Any]]]:
+    """Return an UPDATE without its ``ordered_values``, and their columns and values. Most statements have none."""
+    copy = statement.where()
+    if hasattr(statement, "_ordered_values"):  # SQLAlchemy 2.0
+        copy._ordered_values = None
+        return copy, list(statement._ordered_values or ())
+    if not statement._maintain_values_ordering:
+        return statement, []
+    copy._maintain_values_ordering = False
+    copy._values = None
+    return copy, list(statement._values.items())
+
+
+def options_of(statement: Any) -> tuple[Any, ...]:
+    """Return what was passed to ``statement.options``."""
+    return tuple(statement._with_options)
+
+
 def executions(result: Any, statement: Any) -> Iterator[tuple[Any, Any, Any]]:
     """Yield, for each shard, the context in which ``statement`` ran, its options, and what listeners added to WHERE."""
     for part in getattr(result, "_results", [result]):
         cursor = getattr(part, "raw", None) or part  # the ORM wraps the result of a RETURNING
-        if (context := cursor.context) is not None:
+        # A listener's copy of a result has no context. In SQLAlchemy 2.0, it lacks even the attribute.
+        if (context := getattr(cursor, "context", None)) is not None:
             sent = context.invoked_statement
-            yield context, sent._with_options, sent._where_criteria[len(statement._where_criteria) :]
+            yield context, options_of(sent), sent._where_criteria[len(statement._where_criteria) :]
 
 
 def joined_by_options(statement: Any) -> Iterator[Any]:
