@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from django.db import transaction
 from django.test import TestCase
-from sqlalchemy import create_engine, event, text
+from sqlalchemy import create_engine, event, make_url, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -266,6 +266,20 @@ def test_a_record_is_removed_once_the_engine_is_back_if_that_was_down_at_the_out
         joined.bind.rollback()
     hf.clock.advance(1)
     assert shop.duplicate() == "ran"
+
+
+@pytest.mark.parametrize(("isolation", "duplicate"), [("READ COMMITTED", "ran"), ("AUTOCOMMIT", 1)])
+def test_the_outer_rollback_removes_a_record_on_mysql_unless_it_autocommits(
+    hf: Any, mysql_url: str, isolation: str, duplicate: object
+) -> None:
+    engine = create_engine(make_url(mysql_url).set(drivername="mysql+pymysql", query={}), isolation_level=isolation)
+    with engine.connect() as connection:
+        connection.begin()
+        with Session(connection) as joined, joined.begin():
+            shop = Shop(hf, joined)
+            shop.book()
+    engine.dispose()
+    assert shop.duplicate() == duplicate
 
 
 def test_a_retry_finds_no_record_that_its_client_has_yet_to_remove(hf: Any, joined: Session) -> None:

@@ -6,6 +6,8 @@ test suite never commits.
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import sys
 import weakref
 from collections.abc import Callable, Coroutine
@@ -47,11 +49,9 @@ def _has_autocommitted(session: Any, connection: Any) -> bool:
     """Return whether the database has the session's writes for good, although SQLAlchemy shows a transaction."""
     if connection.invalidated:
         return False
-    pooled = connection.connection
-    is_idle = has_committed(pooled.driver_connection)
-    try:
-        autocommits: bool = connection.dialect.detect_autocommit_setting(pooled.dbapi_connection)
-    except (AttributeError, NotImplementedError):  # older versions of SQLAlchemy, and some dialects
+    is_idle = has_committed(connection.connection.driver_connection)
+    autocommits = _autocommit_setting(connection)
+    if autocommits is None:
         return is_idle
     if connection.dialect.name != "sqlite":
         return autocommits
@@ -59,6 +59,21 @@ def _has_autocommitted(session: Any, connection: Any) -> bool:
     # BEGIN put the driver into autocommit mode.
     return is_idle and (autocommits or session.join_transaction_mode == "create_savepoint")
 
+
+def _autocommit_setting(connection: Any) -> bool | None:
+    """Return whether the driver of a connection is in autocommit mode, or None if it does not say."""
+    pooled = connection.connection
+    with contextlib.suppress(AttributeError, NotImplementedError):  # before SQLAlchemy 2.0.43, and some dialects
+        return bool(connection.dialect.detect_autocommit_setting(pooled.dbapi_connection))
+    if connection.dialect.name == "sqlite":
+        return pooled.dbapi_connection.isolation_level is None
+    if hasattr(pooled.driver_connection, "get_autocommit"):  # MySQL's drivers, whose `autocommit` is a method
+        return bool(pooled.driver_connection.get_autocommit())
+    setting = getattr(pooled.dbapi_connection, "autocommit", None)
+    return setting if isinstance(setting, bool) else None
+
+
+_FOLLOWER_ATTRIBUTE = "holdfast_follower"
 
 _followers: weakref.WeakValueDictionary[int, _Follower] = weakref.WeakValueDictionary()
 """By the id of the connection, whose listeners keep the follower alive."""
@@ -75,16 +90,26 @@ class _Follower:
         self._innermost: list[SessionCommit] = []
         # The earlier commits, by the savepoint that they are in, or by None outside all savepoints.
         self._around: dict[object, list[SessionCommit]] = {}
+        self.listeners: dict[str, Callable[..., None]] = {
+            "begin": self._on_begin,
+            "begin_twophase": self._on_begin,
+            "savepoint": self._on_savepoint,
+            "release_savepoint": self._on_release,
+            "rollback_savepoint": self._on_savepoint_rollback,
+            "commit": self._on_commit,
+            "commit_twophase": self._on_commit,
+            "rollback": self._on_rollback,
+            "rollback_twophase": self._on_rollback,
+        }
         event = sys.modules["sqlalchemy.event"]
-        event.listen(connection, "begin", self._on_begin)
-        event.listen(connection, "begin_twophase", self._on_begin)
-        event.listen(connection, "savepoint", self._on_savepoint)
-        event.listen(connection, "release_savepoint", self._on_release)
-        event.listen(connection, "rollback_savepoint", self._on_savepoint_rollback)
-        event.listen(connection, "commit", self._on_commit)
-        event.listen(connection, "commit_twophase", self._on_commit)
-        event.listen(connection, "rollback", self._on_rollback)
-        event.listen(connection, "rollback_twophase", self._on_rollback)
+        try:
+            for name in self.listeners:
+                event.listen(connection, name, self.listeners[name])
+        except sys.modules["sqlalchemy.exc"].InvalidRequestError:
+            # Early versions of SQLAlchemy 2.0 refuse all listeners on a connection of `engine.execution_options()`.
+            setattr(connection, _FOLLOWER_ATTRIBUTE, self)
+            for name in self.listeners:
+                _forward_from_all_engines(name)
         if not event.contains(connection.dialect, "handle_error", _on_error):  # a connection lacks this event
             event.listen(connection.dialect, "handle_error", _on_error)
         _followers[id(connection)] = self
@@ -154,6 +179,17 @@ class _Follower:
             # After an interruption here SQLAlchemy sends no ROLLBACK, and the next commit would save the rows.
             self._connection.invalidate()
             raise
+
+
+@functools.cache  # once for each event
+def _forward_from_all_engines(name: str) -> None:
+    """Pass the event ``name`` on to the followers that cannot listen on their own connections."""
+
+    def forward(connection: Any, *_: object) -> None:
+        if follower := getattr(connection, _FOLLOWER_ATTRIBUTE, None):
+            follower.listeners[name]()
+
+    sys.modules["sqlalchemy.event"].listen(sys.modules["sqlalchemy.engine"].Engine, name, forward)
 
 
 def _on_error(context: Any) -> None:
