@@ -140,14 +140,14 @@ def test_expiry_times_are_as_precise_as_in_django_redis(urls: list[str]) -> None
 def test_every_attribute_and_argument_of_django_redis_is_there_or_has_advice(urls: list[str]) -> None:
     cache = ours(urls)
     names = {name for name in vars(RedisCache) if not name.startswith("_")}
-    assert {name for name in names if not hasattr(cache, name)} == ADVICE.keys()
+    assert {name for name in names if not hasattr(cache, name)} == ADVICE.keys() & names  # old versions have fewer
     for name in ADVICE:
         with pytest.raises(AttributeError, match=f"django-redis's '{name}'.*redis.Redis.from_url"):
             getattr(cache, name)
     for name in names - ADVICE.keys() - {"clear", "close"}:
         lacking = inspect.signature(getattr(DefaultClient, name)).parameters.keys() - {"self"}
         lacking -= inspect.signature(getattr(cache, name)).parameters.keys()
-        assert lacking == ({"blocking", "thread_local"} if name == "lock" else set()), name
+        assert lacking <= ({"blocking", "thread_local"} if name == "lock" else set()), name
         required = inspect.signature(getattr(cache, name)).parameters.values()
         args = [1 for parameter in required if parameter.default is parameter.empty and parameter.name != "options"]
         with pytest.raises(holdfast.Misuse, match="leave out django-redis's argument client="):

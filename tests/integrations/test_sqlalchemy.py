@@ -114,7 +114,7 @@ UNCHECKED: dict[str, Callable[[Session], Any]] = {
     "query, update": lambda session: session.query(Invoice).update({"paid": 0, "fence": 6}),
     "query, delete": lambda session: session.query(Invoice).filter_by(id=1).delete(),
     "bulk_update_mappings": lambda session: session.bulk_update_mappings(Invoice, [{"id": 1, "paid": 0}]),  # type: ignore[arg-type]
-    "bulk_save_objects": lambda session: session.bulk_save_objects(iter([session.get_one(Invoice, 1)])),
+    "bulk_save_objects": lambda session: session.bulk_save_objects(iter([session.get(Invoice, 1)])),
     "upsert": lambda session: session.execute(UPSERT.on_conflict_do_update(set_={"paid": 0})),
     "upsert in a select": lambda session: session.scalars(
         select(Invoice).from_statement(UPSERT.on_conflict_do_update(set_={"paid": 0}).returning(Invoice))
@@ -241,23 +241,23 @@ def late_merge(session: Session) -> None:
 
 
 def late_orphan(session: Session) -> None:
-    session.get_one(Shop, 1).invoices.clear()
+    session.get(Shop, 1).invoices.clear()
 
 
 def late_cascade(session: Session) -> None:
-    session.delete(session.get_one(Shop, 1))
+    session.delete(session.get(Shop, 1))
 
 
 def late_removal(session: Session) -> None:
-    session.get_one(Shop, 1).visits.clear()
+    session.get(Shop, 1).visits.clear()
 
 
 def late_parcel(session: Session) -> None:
-    session.get_one(Shop, 1).parcels.append(session.get_one(Parcel, 2))
+    session.get(Shop, 1).parcels.append(session.get(Parcel, 2))
 
 
 def late_removal_of_parcels(session: Session) -> None:
-    session.get_one(Shop, 1).parcels.clear()
+    session.get(Shop, 1).parcels.clear()
 
 
 WRITES = (late_merge, late_orphan, late_cascade, late_removal, late_parcel, late_removal_of_parcels)
@@ -267,7 +267,7 @@ WRITES = (late_merge, late_orphan, late_cascade, late_removal, late_parcel, late
 def test_merged_objects_and_cascades_are_checked(engine: Engine, write: Callable[[Session], None]) -> None:
     with Session(engine) as session, Session(engine) as newer:
         session.expire_on_commit = False
-        shop, parcel = session.get_one(Shop, 1), session.get_one(Parcel, 2)
+        shop, parcel = session.get(Shop, 1), session.get(Parcel, 2)
         assert {one.fence for one in (*shop.invoices, *shop.visits, *shop.parcels, parcel)} == {7}
         session.commit()  # SQLite lets one transaction write at a time
         execute_fenced(newer, update(Invoice).values(paid=1), 9)
@@ -287,9 +287,9 @@ def test_a_new_object_in_the_place_of_a_deleted_one_is_checked(engine: Engine, o
         with Session(engine) as session, session.begin():
             new = Invoice(id=1, paid=0, fence=token)
             if orphan:
-                session.get_one(Shop, 1).invoices = [new]
+                session.get(Shop, 1).invoices = [new]
             else:
-                session.delete(session.get_one(Invoice, 1))
+                session.delete(session.get(Invoice, 1))
                 session.add(new)
 
     with pytest.raises(StaleToken, match="token 6 is older than token 7"):
@@ -318,7 +318,7 @@ def test_a_session_with_a_database_for_each_class_is_checked(engine: Engine) -> 
 
 def test_the_check_does_not_count_as_a_change_of_the_row(engine: Engine) -> None:
     with Session(engine) as session:
-        visit = session.get_one(Visit, 1)
+        visit = session.get(Visit, 1)
         visit.fence = 8
         session.commit()
         assert visit.changes == 1
@@ -326,14 +326,14 @@ def test_the_check_does_not_count_as_a_change_of_the_row(engine: Engine) -> None
 
 def test_a_fence_that_is_no_token_is_refused(engine: Engine) -> None:
     with Session(engine) as session:
-        session.get_one(Invoice, 1).fence = None  # type: ignore[assignment]
+        session.get(Invoice, 1).fence = None  # type: ignore[assignment]
         with pytest.raises(Misuse, match=r"must be the token of your lease \(lease.token\), not None"):
             session.commit()
 
 
 def test_an_object_is_checked_by_the_key_that_it_had(engine: Engine) -> None:
     with Session(engine) as session:
-        invoice, refund = session.get_one(Invoice, 1), session.get_one(Refund, 2)
+        invoice, refund = session.get(Invoice, 1), session.get(Refund, 2)
         invoice.id, invoice.fence, refund.reason, refund.fence = 5, 8, "broken", 8
         session.commit()
         refund.fence = 7
@@ -407,16 +407,16 @@ def test_a_model_of_sqlmodel_can_be_fenced(engine: Engine) -> None:
 def test_a_flush_is_checked_although_the_driver_counts_no_rows(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sqlalchemy.CursorResult.rowcount", -1)
     with Session(engine) as session:
-        session.get_one(Invoice, 1).fence = 6
+        session.get(Invoice, 1).fence = 6
         with pytest.raises(StaleToken):
             session.flush()
 
 
 def test_a_related_object_keeps_its_writers_token_in_a_merge(engine: Engine) -> None:
     with Session(engine) as session:
-        session.get_one(Invoice, 1).fence = 6
+        session.get(Invoice, 1).fence = 6
         session.rollback()
-        shop = session.get_one(Shop, 1)
+        shop = session.get(Shop, 1)
         shop.invoices[0].paid = 0
     with Session(engine) as session:
         session.merge(shop)
@@ -426,7 +426,7 @@ def test_a_related_object_keeps_its_writers_token_in_a_merge(engine: Engine) -> 
 
 def test_a_token_for_one_row_does_not_count_for_another(engine: Engine) -> None:
     with Session(engine) as session:
-        refund = session.get_one(Refund, 2)
+        refund = session.get(Refund, 2)
         refund.fence = 6
         session.rollback()
         execute_fenced(session, update(Invoice).where(Invoice.id == 1), 9)
@@ -439,7 +439,7 @@ def test_a_change_without_a_token_gets_one_warning(engine: Engine, caplog: pytes
     late_writes._warn_of_no_token.cache_clear()
     for paid, sets_token in enumerate([True, False, False]):
         with Session(engine) as session, session.begin():
-            invoice = session.get_one(Invoice, 1)
+            invoice = session.get(Invoice, 1)
             invoice.paid = paid
             session.flush()
             if sets_token:
@@ -469,7 +469,7 @@ def test_a_change_in_a_savepoint_is_judged_at_the_commit(
             session.add(invoice := Invoice(id=1, paid=100, fence=6))
             session.commit()
             with Session(engine) as other, other.begin():
-                other.get_one(Invoice, 1).fence = 7
+                other.get(Invoice, 1).fence = 7
             with nullcontext() if has_new_lease else pytest.raises(StaleToken), session.begin():
                 savepoint = session.begin_nested()
                 invoice.paid = 0
@@ -486,7 +486,7 @@ def test_a_change_in_a_savepoint_is_judged_at_the_commit(
 @pytest.mark.parametrize("is_flushed", [True, False])
 def test_a_savepoint_of_sqlite_commits_no_late_write(engine: Engine, is_flushed: bool) -> None:
     with Session(engine) as session:
-        invoice = session.get_one(Invoice, 1)
+        invoice = session.get(Invoice, 1)
         invoice.fence = 6
         session.rollback()
         savepoint = session.begin_nested()
