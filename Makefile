@@ -40,12 +40,13 @@ IN_CI    = $(filter-out 0 false,$(CI))
 # In CI, a skipped test is an error. Elsewhere, pytest only reports which tests were skipped and why.
 NO_SKIPS = $(if $(IN_CI),-p tools.no_skips)
 # Five workers suit two cores, because most tests spend their time waiting.
-PYTEST   = $(BIN)/python -m pytest -n 5 $(NO_SKIPS) $(if $(IN_CI),--processor-time=0)
+PYTEST_OPTIONS = -n 5 $(NO_SKIPS) $(if $(IN_CI),--processor-time=0)
+PYTEST   = $(BIN)/python -m pytest $(PYTEST_OPTIONS)
 
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
+.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-old-libraries test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
 .NOTPARALLEL:
 
 help:
@@ -106,7 +107,7 @@ pictures: $(VENV)/.ready-test ## retake the console's screenshots for docs/statu
 	@HOLDFAST_PICTURES=docs/pictures $(BIN)/python -m pytest -q tests/commands/console/test_browser.py
 
 clean: ## remove the virtual environments, build output and caches
-	rm -rf $(VENV) $(VENV)-lowest $(VENV)-traced $(VENV)*-hiredis build dist src/*.egg-info src/holdfast/placement/_kernel*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) $(VENV)-lowest $(VENV)-oldest $(VENV)-traced $(VENV)*-hiredis build dist src/*.egg-info src/holdfast/placement/_kernel*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 ## More tests
@@ -130,6 +131,9 @@ test-servers: $(VENV)/.ready-test ## install the newest and oldest servers in bu
 	  echo "$$servers"; sh tools/with_servers.sh "$$servers" $(PYTEST) tests/contract \
 	    --junitxml="build/results/$$(basename "$$servers")-servers.xml" $(PYTEST_ARGS) || exit 1; \
 	done
+
+test-old-libraries: $(VENV)-oldest/.ready ## the integrations' tests with the oldest Django, Celery, SQLAlchemy and so on; needs Python 3.11
+	@$(BIN)/python -m tools.old_libraries test '$(VENV)-oldest' $(PYTEST_OPTIONS) -m "not slow" $(PYTEST_ARGS)
 
 test-clusters: $(VENV)/.ready-test ## put clusters of the newest and oldest servers through failovers, restarts and cuts; about an hour
 	@sh tools/server_versions.sh build/servers
@@ -226,8 +230,13 @@ $(VENV)/.ready-%: pyproject.toml setup.py tools/venv.sh $(wildcard src/holdfast/
 	@PYTHON='$(PYTHON)' sh tools/venv.sh '$(VENV)' '$(EXTRAS_$*)'
 	@touch '$@' $(WITHIN_$*:%='$(VENV)/.ready-%')
 
-$(VENV)-traced/.ready: $(VENV)/.ready-test tests/traced/requirements.txt tools/traced_venv.sh
-	@sh tools/traced_venv.sh '$(VENV)'
+# The monitoring tools stay out of the main environment, because they bring pytest plugins and import hooks.
+$(VENV)-traced/.ready: $(VENV)/.ready-test tests/traced/requirements.txt tools/layered_venv.sh
+	@sh tools/layered_venv.sh '$(VENV)' '$(VENV)-traced' --requirement tests/traced/requirements.txt
+	@touch '$@'
+
+$(VENV)-oldest/.ready: $(VENV)/.ready-test tools/old_libraries.py tools/layered_venv.sh
+	@$(BIN)/python -m tools.old_libraries install '$(VENV)-oldest'
 	@touch '$@'
 
 build/python/.ready: tools/newest_python.sh tests/programs/requirements.txt

@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.13"]
+        python: ["3.11", "3.13"] # only 3.11 can run the oldest libraries
     container:
       image: python:${{ matrix.python }}-bookworm
       options: --privileged # tests/network makes network and mount namespaces
