@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -15,8 +16,8 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 import holdfast
 from holdfast import aio
-from holdfast.engines.postgres.engine import Postgres
-from holdfast.errors import LeaseLost, Misuse, Unsupported
+from holdfast.engines.postgres.engine import Postgres, PostgresEngine
+from holdfast.errors import LeaseLost, Misuse, Unavailable, Unsupported
 from holdfast.lab.proxy import TcpProxy, listening
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PgBouncer, PostgresServer
@@ -195,6 +196,44 @@ def test_a_listen_url_that_leads_elsewhere_is_misuse(pooler: PgBouncer) -> None:
     holder.close()
     client.close()
     pooler.server.sql("DROP SCHEMA holdfast CASCADE", database="template1")
+
+
+def test_a_listen_url_through_a_pooler_in_transaction_mode_is_misuse(pooler: PgBouncer) -> None:
+    client = holdfast.connect(Postgres(pooler.server.url, listen_url=pooler.bare_url), patience_s=4.0)
+    with (
+        holdfast.connect(pooler.url) as holder,
+        client,
+        holder.lock("x"),
+        pytest.raises(Misuse, match="transaction mode"),
+    ):
+        client.lock("x").acquire(timeout_s=60)
+
+
+@pytest.mark.parametrize("fault", ["silence", "cut"])
+def test_a_late_or_lost_test_notification_is_no_proof_of_a_wrong_listen_url(
+    postgres_session: PostgresServer, postgres_url: str, fault: str
+) -> None:
+    proxy = TcpProxy(postgres_session.port)
+    listen_url = postgres_url.replace(f":{postgres_session.port}/", f":{proxy.port}/")
+    link: Any = PostgresEngine(Postgres(postgres_url, listen_url=listen_url)).blocking_link()
+    probe = link._signals._probe
+
+    def probe_during_fault(channel: str | None, timeout_s: float) -> bool:
+        link._signals._probe = probe
+        proxy.silence(listening, "down")
+        is_pooled = probe(channel, 60.0)
+        if fault == "cut":
+            proxy.cut(listening)
+        return is_pooled
+
+    link._signals._probe = probe_during_fault
+    with contextlib.closing(proxy), contextlib.closing(link):
+        for timeout_s in (1.0, 5.0, 25.0):  # on a busy machine, an attempt may end before its probe
+            if link._signals._probe is probe_during_fault:
+                with pytest.raises(Unavailable):
+                    link.listen(print, print, timeout_s)
+        proxy.heal()
+        assert link.listen(print, print, 60.0)
 
 
 # -- claims that end with their client's connection
