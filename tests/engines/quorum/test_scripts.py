@@ -115,6 +115,28 @@ def fail_an_attempt(quorum: Quorum, id: str) -> list[Any]:
     return quorum.undelivered[:2]
 
 
+def test_a_waiter_is_not_shown_as_the_holder_when_its_failed_attempts_arrive_late(quorum: Quorum) -> None:
+    takes, undos = {}, {}
+    for node in (0, 1):
+        quorum.silent = [node]
+        quorum.undelivered.clear()
+        assert quorum.enter("waiter") is State.WAITING
+        takes[node], undos[node] = quorum.undelivered
+    quorum.silent = ()
+    quorum.leave("holder")
+
+    # Node 0 grants the lock, takes it back and grants it again, so its token is ahead of node 1's.
+    for body in (takes[0], undos[0]):
+        quorum.execute(0, body)
+    grants = [quorum.execute(node, take) for node, take in takes.items()]
+    assert [grant[:1] for grant in grants] == [b"G", b"G"]
+    assert grants[0].split()[1] != grants[1].split()[1]
+    assert not quorum.call(quorum.engine.look(LOCK)).admitted
+
+    assert quorum.renew("waiter") is State.ADMITTED
+    assert [claim.id for claim in quorum.call(quorum.engine.look(LOCK)).admitted] == ["waiter"]
+
+
 @pytest.mark.parametrize("early", [1, 0], ids=["granted by that attempt", "restored by a renewal"])
 def test_a_delayed_undo_leaves_a_lease_that_a_renewal_has_counted_on(quorum: Quorum, early: int) -> None:
     delayed = fail_an_attempt(quorum, "mine")

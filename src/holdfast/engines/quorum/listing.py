@@ -75,13 +75,30 @@ def look(size: int, turnstile: Turnstile, keys: bytes) -> Operation[Snapshot]:
         for row in parts(reply):
             claim_id, _, holds = row[:3]
             seen.setdefault((claim_id, holds), []).append(row)
-    views = [_view(rows) for rows in seen.values() if len(rows) >= majority(size)]
+    unheard = size - count_answers(replies)
+    views = [_view(rows) for rows in seen.values() if _is_listed(rows, size, unheard)]
     views.sort(key=lambda view: (not view.admitted, -view.age_s))
     return Snapshot(turnstile.kind, turnstile.name, 1 if views else 0, tuple(views))
 
 
+def _is_listed(rows: Sequence[Sequence[Any]], size: int, unheard: int) -> bool:
+    """Return whether to list the claim with these ``rows``, if ``unheard`` nodes gave no answer."""
+    # Grants alone make no holder: they may stem from several failed attempts, whose undos are on their way. A holder
+    # has one token on a majority. The nodes without an answer may be part of that, and a client can give up its lease
+    # if it is not listed, so they count in the claim's favour. All rows of a waiter have the token 0.
+    _, agreeing = _likeliest_token(rows)
+    return len(rows) >= majority(size) and agreeing + unheard >= majority(size)
+
+
+def _likeliest_token(rows: Sequence[Sequence[Any]]) -> tuple[int, int]:
+    """Return the token that most ``rows`` have, and their count. In a tie it is the highest, as in `protocol.take`."""
+    counts = Counter(int(row[1]) for row in rows)
+    token = max(counts, key=lambda token: (counts[token], token))
+    return token, counts[token]
+
+
 def _view(rows: Sequence[Sequence[Any]]) -> ClaimView:
-    number = Counter(int(row[1]) for row in rows).most_common(1)[0][0]
+    number, _ = _likeliest_token(rows)
     times_s = (max(0.0, *map(float, column)) / 1000 for column in zip(*(row[5:] for row in rows), strict=True))
     id, _, admitted, owner, payload = rows[0][:5]
     return ClaimView(id.decode(), number, 1, admitted == QuorumAck.YES, owner.decode(), payload, *times_s)

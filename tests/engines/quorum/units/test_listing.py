@@ -46,6 +46,17 @@ def test_a_look_waits_until_no_further_reply_can_change_it(replies: str, claims:
     assert all(view.remaining_s == 0 for view in found.claims)
 
 
+@pytest.mark.parametrize("replies", ["[A3] [A7] [a0]", "[A3] [A7] []", "[A3] [A7] [A8]", "[A3] [A7] [A8] [] down"])
+def test_grants_whose_token_no_majority_can_have_make_no_holder(replies: str) -> None:
+    assert play(look(len(replies.split()), LOCK, b""), f"look {replies}", decode).claims == ()
+
+
+@pytest.mark.parametrize("replies", ["[A6] [A7] down", "[A7] [A6] ?", "[A6] [A7] Q", "[A8] [A7] [A7] down down"])
+def test_a_holder_stays_listed_while_a_node_that_may_have_its_token_is_away(replies: str) -> None:
+    found = play(look(len(replies.split()), LOCK, b""), f"look {replies}", decode)
+    assert [(view.id, view.token) for view in found.admitted] == [("a", 7)]
+
+
 def test_a_listing_scans_a_majority_to_its_end_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listing, "PAGE", 2)
     group = QuorumNodes([Mock()] * 3)
