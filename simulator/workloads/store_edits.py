@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from random import Random
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from holdfast.lab.checkers import Verdict, progress
 from holdfast.lab.history import Event
@@ -12,6 +12,7 @@ from holdfast.store.data.marker import SERVING
 from holdfast.store.data.record import Record, RecordKey
 from holdfast.store.data.requests import DropRecords, ReadHints, ReadRecords, RecordsReply
 
+from ..backends.store_client import StoreClient
 from ..backends.store_nodes import NAME, CacheNodes
 from ..host import Host
 from ..plan import Plan
@@ -25,6 +26,20 @@ REPAIR_S = 30.0
 DEPLOY_S = ROLLING_S + REPAIR_S + 5
 KEYS_OF_HOST = 10
 FAULTS = ("refuse", "part", "halt")
+TIES_US = 1000
+"""By how much a stamp may be ahead of its clock: each write adds a microsecond until the clock has caught up."""
+UNCORRECTED_S = 0.5
+"""By how much the manual lets a client's time differ from its nodes' before the client corrects it."""
+
+
+class _Write(NamedTuple):
+    """Who wrote a value, and what the clocks showed."""
+
+    client: StoreClient
+    ended_at: float
+    """The simulation's time."""
+    latest_us: int
+    """The latest time that this client or an earlier one of its host had seen by then."""
 
 
 class EditedNodes(CacheNodes):
@@ -70,15 +85,16 @@ class StoreEdits(Store):
         scheduler = host.environment.scheduler
         keys = [f"{host.index}-{number}" for number in range(KEYS_OF_HOST)]
         allowed: dict[str, list[int | None]] = {key: [] for key in keys}
+        writes: dict[int | None, _Write] = {}
         for deploy, map in enumerate(cast(EditedNodes, host.backend).maps):
             began = deploy * DEPLOY_S
             if deploy:
                 restart_s = host.random.uniform(0, ROLLING_S)
-                await _use(host, allowed, map, until=began + restart_s)
+                await _use(host, allowed, writes, map, until=began + restart_s)
                 for key, value in _left_unnoticed(host, keys, map):
                     allowed[key] = [*allowed[key], value]
             await _restart(host, map)
-            await _use(host, allowed, map, until=began + ROLLING_S)
+            await _use(host, allowed, writes, map, until=began + ROLLING_S)
             await host.runtime.sleep(began + ROLLING_S + REPAIR_S - scheduler.now)
             for key in keys:
                 _inspect(host, key, allowed[key])
@@ -104,17 +120,26 @@ async def _restart(host: Host, map: StoreMap) -> None:
     host.runtime.spawn(client.maintainer.run(), "maintainer")
 
 
-async def _use(host: Host, allowed: dict[str, list[int | None]], deployed: StoreMap, *, until: float) -> None:
-    """Read and write, and keep track of the values that each key is ``allowed`` to have."""
-    own_values: set[int | None] = set()
+async def _use(
+    host: Host,
+    allowed: dict[str, list[int | None]],
+    writes: dict[int | None, _Write],
+    deployed: StoreMap,
+    *,
+    until: float,
+) -> None:
+    """Read and write, and keep track of the values that each key is ``allowed`` to have, and of their ``writes``."""
+    client = client_of(host)
     while host.environment.scheduler.now < until:
         key = host.random.choice(list(allowed))
         value = new_value(host) if host.random.random() < 0.6 else None
         await read(host, key)
         before = [_stored(host, name, key) for name in deployed.nodes]
-        ahead = [record for record in _ahead_and_lacking(host, key) if _number(record) not in own_values]
-        own_values.add(value)
+        ahead = [record for record in _ahead_and_lacking(host, key) if _is_from_clock_ahead(host, record, writes)]
+        began_us = client.registers.wall_us()
         is_done = await write(host, key, value)
+        latest_us = max(began_us, client.registers.wall_us(), *(earlier.latest_us for earlier in writes.values()))
+        writes[value] = _Write(client, host.environment.scheduler.now, latest_us)
         await host.runtime.sleep(0.5 + host.random.random())
         # A write that has reached only servers which are being removed may be lost.
         after = [_stored(host, name, key) for name in deployed.nodes]
@@ -129,14 +154,32 @@ async def _use(host: Host, allowed: dict[str, list[int | None]], deployed: Store
 def _ahead_and_lacking(host: Host, key: str) -> list[Record]:
     """Return the key's records whose stamps are ahead of the client's clock, and which one of the key's nodes lacks.
 
-    If another client wrote such a record, the next write may be lost: the node that lacks the record acknowledges
-    the lower stamp, and a cache waits for no second node. That is the manual's exception for clocks that differ.
+    The next write may then be lost: the node that lacks the record acknowledges the lower stamp, and a cache waits for
+    no second node.
     """
     client = client_of(host)
     stored = {name: _stored(host, name, key) for name in client.map.nodes}
     replicas = [stored[name] for name in client.map.sets(client.map.partition(key))[0]]
     ahead = [record for record in stored.values() if record and record.stamp.counter > client.registers.wall_us()]
     return [record for record in ahead if any(not replica or replica.stamp < record.stamp for replica in replicas)]
+
+
+def _is_from_clock_ahead(host: Host, record: Record, writes: dict[int | None, _Write]) -> bool:
+    """Return whether clocks that differ explain why ``record`` is ahead. Only then does the manual allow a lost write.
+
+    The stamp must be a time that an earlier client has seen. That time is the product's own estimate, so the
+    machines' true clocks must also allow two clients to differ by more than the time since the write.
+    """
+    if record.value is None:  # the check accepts a miss anyway
+        return False
+    earlier = writes[_number(record)]
+    clocks = [host.clock, *(server.clock for server in nodes_of(host).servers.values())]
+    times_s = [clock.wall() for clock in clocks]
+    skew_s = max(times_s) - min(times_s) + 2 * UNCORRECTED_S
+    is_of_earlier_client = earlier.client is not client_of(host)
+    is_from_its_clock = record.stamp.counter <= earlier.latest_us + TIES_US
+    is_within_skew = host.environment.scheduler.now - earlier.ended_at < skew_s
+    return is_of_earlier_client and is_from_its_clock and is_within_skew
 
 
 def _left_unnoticed(host: Host, keys: list[str], deployed: StoreMap) -> list[tuple[str, int | None]]:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 
+from holdfast.store.data.map import StoreMap
 from holdfast.store.protocol.register import RegisterProtocol
 from holdfast.store.transport.node_health import NodeHealth
+from simulator.backends.store_client import StoreClient
 from simulator.simulation import Outcome, run
 from simulator.workloads import store_edits
 from tests.support.planting import rewrite
@@ -18,6 +22,8 @@ PLAN = saved_plan("store-edits", 9150003)
 # Node c is cut off for 0.6 s, so briefly that no request times out. It misses only the deletion of 0-2, at 54.5 s.
 SHORT_CUT = saved_plan("store-edits", 880018)
 LEFT_ON_C = ["repaired: node c has an outdated value of 0-2"]
+
+HOUR_US = 3600 * 1_000_000
 
 
 def keys_with_two_allowed_values(outcome: Outcome) -> set[str]:
@@ -36,6 +42,38 @@ def test_a_write_may_be_lost_to_one_from_a_clock_ahead_that_a_node_lacks(monkeyp
 
 def test_the_loss_is_not_accepted_if_the_clock_had_passed_the_earlier_stamp(monkeypatch: pytest.MonkeyPatch) -> None:
     rewrite(monkeypatch, RegisterProtocol, "_clock_stamp", "self.wall_us()", "self.wall_us() - 300_000")
+    assert "repaired: node c has an outdated value of 1-0" in run(PLAN).violations
+
+
+def stamp_ahead_of_the_clock(registers: RegisterProtocol) -> None:
+    registers._last_counter = registers.wall_us() + HOUR_US
+
+
+def misread_the_clocks(registers: RegisterProtocol) -> None:
+    wall_us = registers.wall_us
+    registers.wall_us = lambda: wall_us() + HOUR_US
+
+
+@pytest.mark.parametrize("bug", [stamp_ahead_of_the_clock, misread_the_clocks])
+def test_the_loss_is_not_accepted_if_a_bug_has_put_the_stamp_into_the_future(
+    monkeypatch: pytest.MonkeyPatch, bug: Callable[[RegisterProtocol], None]
+) -> None:
+    restarted = StoreClient.restarted
+
+    def with_bug_in_first_deploy(self: StoreClient, map: StoreMap) -> StoreClient:
+        client = restarted(self, map)
+        if client._scheduler.now < store_edits.DEPLOY_S:
+            bug(client.registers)
+        return client
+
+    monkeypatch.setattr(StoreClient, "restarted", with_bug_in_first_deploy)
+    assert {verdict.name for verdict in run(PLAN).verdicts if not verdict.ok} == {"repaired"}
+
+
+def test_clocks_that_differ_excuse_no_stamp_that_its_writers_clock_had_not_reached(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    rewrite(monkeypatch, RegisterProtocol, "_clock_stamp", "self.wall_us()", "self.wall_us() + 300_000")
     assert "repaired: node c has an outdated value of 1-0" in run(PLAN).violations
 
 
