@@ -16,7 +16,7 @@ from ..._util.clock import monotonic
 from ..._util.messages import get_logger
 from ..._util.pauses import GrowingPause
 from ...continuity import LONGEST_RECOVERY_DELAY_S, Continuity
-from ...contract import LAYOUT
+from ...contract import LAYOUT, LongLeasesLost, UnfitServer
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
 from ...model import NEVER_S, CellReply
 from . import readmission, scripts
@@ -262,8 +262,16 @@ class QuorumNodes(NodeGroup[int]):
         else:
             self._losses.served()
             return outcome
-        yield from self.readmit()
-        outcome = yield from start(self)
+        try:
+            yield from self.readmit()
+            outcome = yield from start(self)
+        except (LongLeasesLost, UnfitServer):  # callers act on these types
+            raise
+        except Unavailable as error:
+            if may_be_done:
+                # `Unavailable` would tell the caller that nothing has changed, but the first try may have succeeded.
+                raise OutcomeUnknown(str(error)) from error
+            raise
         if may_be_done and isinstance(outcome, CellReply) and not outcome.accepted:
             # The retry was refused, but the first try may have succeeded.
             return cast(T, outcome._replace(unsure=True))

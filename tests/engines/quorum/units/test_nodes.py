@@ -12,6 +12,7 @@ from holdfast._runtime.threads import drive
 from holdfast._transport.redis.connections import SERVER_FULL
 from holdfast._transport.redis.nodes.group import ServerIdentity
 from holdfast.continuity import DRIFT
+from holdfast.contract import LongLeasesLost, UnfitServer
 from holdfast.engines.quorum.async_calls import AsyncQuorumCalls
 from holdfast.engines.quorum.nodes import (
     FIRST_GRACE_S,
@@ -101,6 +102,10 @@ def test_readmission_is_tried_in_intervals_while_a_node_sits_out() -> None:
         (Unavailable, b"Q", False, CellReply(False), CellReply(False)),
         (OutcomeUnknown, b"Q", False, CellReply(True), CellReply(True)),
         (OutcomeUnknown, b"Q", False, True, True),
+        (OutcomeUnknown, b"Q", False, Unavailable("down"), OutcomeUnknown),
+        (Unavailable, b"Q", False, Unavailable("down"), Unavailable),
+        (OutcomeUnknown, b"Q", False, LongLeasesLost("lost"), LongLeasesLost),
+        (OutcomeUnknown, b"Q", False, UnfitServer("unfit"), UnfitServer),
         (Unavailable, b"Q", True, None, Unavailable),
         (Unavailable, 1, False, None, Unavailable),
     ],
