@@ -45,6 +45,24 @@ def test_the_loss_is_not_accepted_if_the_clock_had_passed_the_earlier_stamp(monk
     assert "repaired: node c has an outdated value of 1-0" in run(PLAN).violations
 
 
+def test_clients_may_differ_by_more_than_the_machines_clocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    # No fault: the clocks are within 0.6 s, but the first client's estimate has drifted, to 0.75 s ahead of the next's.
+    plan = PLAN.but(
+        seed=299,
+        hosts=3,
+        nodes=4,
+        base_s=0.0002,
+        has_slow_messages=True,
+        rates=(1.0049, 1.0049, 0.9983571797614899, 1.0013455850168755, 0.997014700371, 1.0, 0.9951),
+        faults=(),
+        constants=(),
+    )
+    assert run(plan).violations == []
+
+    monkeypatch.setattr(store_edits, "UNCORRECTED_S", 0.0)
+    assert "repaired: node a has an outdated value of 1-5" in run(plan).violations
+
+
 def stamp_ahead_of_the_clock(registers: RegisterProtocol) -> None:
     registers._last_counter = registers.wall_us() + HOUR_US
 
