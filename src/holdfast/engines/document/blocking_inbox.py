@@ -73,4 +73,4 @@ def sweep(own: str, timeout_s: float, wall: float) -> Steps[None]:
 
 def _date(inbox: Document) -> float:
     date = inbox.text.partition("\n")[0].partition(" ")[2]
-    return float(date) if date.isdecimal() else 0.0  # an inbox that an earlier release has left has none
+    return float(date) if date.isdecimal() else 0.0  # an earlier release's inbox has no date

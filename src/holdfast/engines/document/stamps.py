@@ -96,7 +96,7 @@ def lacks_stamps(state: QueueState, reading: Reading, now: float) -> bool:
 def stamped(state: QueueState, reading: Reading, now: float) -> QueueState:
     """Return ``state`` as it is to be written: without expired tombstones, and with a usable stamp on every claim.
 
-    Besides new renewals, those lack one that an earlier release wrote, and those from before a step back of the clock.
+    A claim lacks one if it was just renewed, an earlier release has stored it, or the clock was set back since.
     """
     queue = state.queue
     latest = reading.latest(now)

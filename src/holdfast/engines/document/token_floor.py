@@ -71,7 +71,7 @@ class TokenFloor:
             raise other_layout("this store", found.text.partition('"layout":')[2].partition(",")[0] or "?", LAYOUT)
         fields: dict[str, Any] = {} if found is None else json.loads(found.text)
         floor: int = fields.get("floor", 0)
-        created: float = fields.get("created", 0)  # the floor that an older release has stored has none
+        created: float = fields.get("created", 0)  # missing if an older release has stored the floor
         if created:
             self.server.check(created)
         # Nobody deletes the document, and each write to it raises the floor.
