@@ -104,6 +104,35 @@ def test_a_busy_client_makes_an_idle_clients_mark_binding_and_keeps_its_time(sta
     assert pause_ends_at(stage) == 12
 
 
+@pytest.mark.parametrize(("binds", "ending"), [(False, b" why"), (True, b"+3000! why")])
+def test_an_earlier_loss_does_not_take_the_time_of_a_later_one_from_its_mark(stage, binds, ending):
+    stage.continuity.heard_at = START_S - 1
+    stage.continuity.lost("earlier", life="former life", binds=binds)
+    stage.continuity.heard_at = START_S
+    stage.until(2)
+    stage.rival(recovery.LOSS, ttl_s=recovery.LOSS_KEPT_S, payload=LIFE + b" why")
+    stage.until(5)
+    stage.continuity.lost("why", life="life")
+    stage.run(recovery.share(stage.renewer))
+    assert [view.payload for view in stage.queue(recovery.LOSS)] == [LIFE + ending]
+    assert pause_ends_at(stage) == 17
+    assert not stage.continuity.undated()
+
+
+def test_a_loss_that_another_task_has_dated_meanwhile_replaces_no_mark(stage):
+    stage.continuity.lost("earlier", life="former life")
+    (earlier,) = stage.continuity.undated()
+
+    def date_and_answer(look):
+        stage.continuity.date(earlier, 0.0)
+        return look()
+
+    stage.rival(recovery.LOSS, ttl_s=recovery.LOSS_KEPT_S, payload=LIFE + b" why")
+    stage.answers["look"] = [done, date_and_answer]
+    stage.run(recovery.share(stage.renewer))
+    assert [view.id for view in stage.queue(recovery.LOSS)] == ["rival"]
+
+
 @AGES
 @pytest.mark.parametrize(("lost_s", "ends_at"), [(4.25, None), (3.75, 11.25)])
 def test_an_operator_ends_only_the_losses_that_certainly_came_before(stage, ages, lost_s, ends_at):

@@ -11,6 +11,7 @@ from holdfast.core.renewal.losses import LossWatch
 from simulator.backends.memory_lives import MemoryWithLives
 from simulator.protocols import plan_of
 from simulator.simulation import run
+from tests.support.saved_plans import saved_plan
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
@@ -59,3 +60,12 @@ def test_a_planted_bug_is_found(plant: Plant, check: str, monkeypatch: pytest.Mo
         seed = next((seed for seed in range(1, 200) if check in failed_checks(seed)), None)
     assert seed is not None
     assert failed_checks(seed) == set()
+
+
+def test_a_client_that_shares_two_losses_at_once_prolongs_no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    plan = saved_plan("pauses", 124)  # h2 notices the first loss in a refused try, which starts no background work
+    assert run(plan).violations == []
+
+    monkeypatch.setattr(Continuity, "undated_after", lambda self, loss: [])
+    (found,) = run(plan).violations
+    assert "was withheld from h0" in found

@@ -66,9 +66,11 @@ class ZooKeeperLossBoard:
         for loss in continuity.undated():
             if posted is not None and _is_about(posted, loss, sent - _age_s(posted, server_ms)):
                 continuity.date(loss, _age_s(posted, server_ms))
-            else:
+                continue
+            # There is one notice, for the last loss. All clients would take that of an earlier one for a new loss.
+            if not continuity.undated_after(loss):
                 yield from _post(state, "loss", b"%b %b" % (_digest(loss), loss.why.encode()[:200]))
-                continuity.date(loss, 0.0)
+            continuity.date(loss, 0.0)
         _heed(continuity, posted, ended, server_ms)
         self._heeded = notices
 

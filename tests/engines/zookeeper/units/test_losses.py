@@ -50,6 +50,19 @@ def test_a_loss_counts_from_its_first_notice(me: Keeper, life: str, heard_at: fl
         assert bystander.sent.count("SetData") == writes
 
 
+@pytest.mark.parametrize(("is_posted", "lost_at"), [(True, 102), (False, 105)])
+def test_only_the_later_of_two_losses_is_posted(me: Keeper, is_posted: bool, lost_at: float) -> None:
+    first, second, bystander = (Reporter(me.server) for _ in range(3))
+    second.continuity.lost("it was restored", life="older")
+    me.server.now = 102
+    if is_posted:
+        first.notice()
+    me.server.now = 105
+    assert second.notice(heard_at=100) == lost_at
+    assert not second.continuity.undated()
+    assert bystander.share() == lost_at
+
+
 @pytest.mark.parametrize(
     ("after_s", "heard_at", "is_ended"),
     [(5, 100, True), (5, 100.5, False), (ENDED_KEPT_S - 1, 0, True), (ENDED_KEPT_S, 0, False)],
