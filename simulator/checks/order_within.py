@@ -1,13 +1,17 @@
 """Checks that the callers of one process get a lock in their order, also if they wait inside the process.
 
-One exception is allowed. Under overload, a caller may be passed if its ``timeout_s`` is too near its end: it has used a
-tenth of its time, and has less left than three times the longest wait of its process in the engine's queue.
+Two exceptions are allowed:
 
-The check reads five events besides the usual ones:
+- Under overload, a caller may be passed if its ``timeout_s`` is too near its end: it has used a tenth of its time, and
+  has less left than three times the longest wait of its process in the engine's queue.
+- An evicted waiter has lost its place. It is ahead only of those who call after it has queued again.
+
+The check reads six events besides the usual ones:
 
 - ``calls`` follows the ``ask`` of each caller that is willing to wait, and excludes its like. It has the ``timeout_s``.
 - ``waits`` says that hooks were told of the caller's wait.
-- ``sends`` says that a caller first sends its claim, and whether the lock ``is_overloaded`` then.
+- ``sends`` says that a caller first sends its ``claim``, and whether the lock ``is_overloaded`` then.
+- ``entered`` ends each request that sends the caller's ``claim``, which has a new id after an eviction.
 - ``races`` lists the claims that were sent while the caller's own was on its way to the engine. They may arrive first.
 - ``expired`` says that the caller sends its claim again, since the lease of its place has run out. It has the ``token``
   of that place. A later caller that passes it only for this reason is a violation of the kind "expired", which has an
@@ -37,6 +41,8 @@ def check(events: Sequence[Event]) -> Verdict:
     sent_at: dict[str, float] = {}
     first_expired_token: dict[str, int] = {}
     longest_turn_s: dict[str, float] = defaultdict(float)  # by host
+    callers = {event["claim"]: event["id"] for event in events if event["what"] in ("sends", "entered")}
+    evicted: dict[str, str] = {}  # the claim of each evicted caller that has not queued again
     for event in events:
         what = event["what"]
         id = event.get("id", "")
@@ -44,7 +50,12 @@ def check(events: Sequence[Event]) -> Verdict:
             longest_turn_s[event["who"]] = max(longest_turn_s[event["who"]], event["at"] - sent_at.pop(id))
         if what == "calls":
             calls[id] = event
-            ahead_of[id] = [other for other in waiting if calls[other]["who"] == event["who"]]
+            ahead_of[id] = [other for other in waiting - evicted.keys() if calls[other]["who"] == event["who"]]
+        elif what == "fault":
+            evicted |= {callers[claim]: claim for claim in event.get("waited", ()) if claim in callers}
+            ahead_of = {one: [other for other in ahead if other not in evicted] for one, ahead in ahead_of.items()}
+        elif what == "entered" and id in evicted and event["claim"] != evicted[id]:
+            del evicted[id]
         elif what == "waits" and id in calls:
             waiting.add(id)
         elif what == "sends":
