@@ -7,8 +7,6 @@ from collections.abc import Iterator, Sequence
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
 
-from .breaches import Assumption, Breaches, name_of
-
 
 def check(events: Sequence[Event]) -> Verdict:
     """Check that a waiting claim is never admitted after it was evicted."""
@@ -33,20 +31,24 @@ def _is_undone(own: Event, eviction: Event, events: Sequence[Event]) -> bool:
     )
 
 
-def with_wrong_clocks(events: Sequence[Event], breaches: Breaches, ttl_s: float) -> Iterator[Event]:
-    """Yield a "lost" at the start of its eviction for each holder whose clock failed within the next TTL.
-
-    Any other holder has that TTL to notice. But it counts the time on its own clock.
-    """
+def with_slow_clocks(events: Sequence[Event], ttl_s: float) -> Iterator[Event]:
+    """Yield a "lost" at the start of its eviction for each holder that noticed within a TTL on its own, slow clock."""
     for eviction in (event for event in events if event["what"] == "fault" and event["kind"] == "evict"):
-        since, until = eviction["at"], eviction["until"] + ttl_s
         for own in (event for event in events if event["what"] == "own" and event.get("claim") in eviction["claims"]):
-            if breaches.covering((Assumption.HOST_CLOCK,), name_of(own["key"]), until, since=since, host=own["who"]):
-                yield {
-                    "at": since,
-                    "what": "lost",
-                    "who": own["who"],
-                    "key": own["key"],
-                    "id": own["id"],
-                    "why": "evicted",
-                }
+            lost = next((event for event in events if event["what"] == "lost" and event["id"] == own["id"]), None)
+            if lost is None:
+                continue
+            lag_s = _lag_s(events, own["who"], eviction["until"], lost["at"])
+            if lag_s and lost["at"] - lag_s <= eviction["until"] + ttl_s:
+                yield {**lost, "at": eviction["at"], "why": "evicted"}
+
+
+def _lag_s(events: Sequence[Event], host: str, since: float, until: float) -> float:
+    """Return by how much faults have made a host's clock fall behind during this time."""
+    lag_s = 0.0
+    for fault in events:
+        if fault["what"] == "fault" and fault["of"] == host and fault["kind"] in ("suspend", "drift"):
+            rate = fault["size"] if fault["kind"] == "drift" else 0.0
+            lasted_s = min(until, fault["until"]) - max(since, fault["at"])
+            lag_s += max(0.0, lasted_s) * max(0.0, 1 - rate)
+    return lag_s
