@@ -88,6 +88,10 @@ class Backend:
         """Return the server that ``host`` reaches now. Without failovers, that is always the same."""
         return Primary(0, is_deposed=False)
 
+    def knows_primary(self, inbox: str) -> bool:
+        """Return whether a client's link has told it of the last failover, if there was one."""
+        return True
+
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
         """Return the engine and the link of a new client process on the machine with the index ``host``."""
         raise NotImplementedError

@@ -7,6 +7,7 @@ from functools import partial
 from random import Random
 from typing import Any, ClassVar, TypeVar, cast
 
+from holdfast.continuity import Continuity
 from holdfast.contract import Request
 from holdfast.engines.common.queue_change import QueueChange, QueueTime
 from holdfast.engines.memory import CAPABILITIES, MemoryEngine
@@ -37,7 +38,11 @@ class Memory(SingleServer):
         self._copies = {0: (engine.queues, engine.tombstones, engine.last_token)}
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
-        return self._engine, MemoryLink(self, host, clock, process, inbox)
+        if not self.environment.plan.has("failover"):
+            return self._engine, MemoryLink(self, host, clock, process, inbox)
+        # The engine as it ships cannot fail over, so it has no `Continuity`. Without one, a client repeats no release.
+        continuity = Continuity(clock.now)
+        return ClientsEngine(self._engine, continuity), MemoryLink(self, host, clock, process, inbox, continuity)
 
     def execute(self, host: int, do: Callable[[], Any]) -> Any:
         self._switch_to(self.copy_of(host))
@@ -70,6 +75,17 @@ class Memory(SingleServer):
     def cell(self, name: str) -> bytes | None:
         value: bytes | None = _function_of(self._engine.read(name, ()))().value
         return value
+
+
+class ClientsEngine:
+    """The one engine to which all requests are bound, with the `Continuity` of one client."""
+
+    def __init__(self, engine: MemoryEngine, continuity: Continuity) -> None:
+        self._engine = engine
+        self.continuity = continuity
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._engine, name)
 
 
 class MemoryLink(Wire):

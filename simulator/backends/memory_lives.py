@@ -9,13 +9,12 @@ from typing import Any
 
 from holdfast.continuity import Continuity
 from holdfast.contract import Deliver
-from holdfast.engines.memory import MemoryEngine
 from holdfast.model import Signal
 
 from ..clocks import Clock
 from ..environment import Environment
 from ..scheduler import Process
-from .memory import Memory, MemoryLink
+from .memory import ClientsEngine, Memory, MemoryLink
 
 
 class MemoryWithLives(Memory):
@@ -44,18 +43,7 @@ class MemoryWithLives(Memory):
         continuity = Continuity(clock.now)
         continuity.saw(0)
         continuity.heard_at = self._parents_heard_at[host]
-        return _ClientsEngine(self._engine, continuity), _NoticingLink(self, continuity, host, clock, process, inbox)
-
-
-class _ClientsEngine:
-    """The one engine to which all requests are bound, with the `Continuity` of one client."""
-
-    def __init__(self, engine: MemoryEngine, continuity: Continuity) -> None:
-        self._engine = engine
-        self.continuity = continuity
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._engine, name)
+        return ClientsEngine(self._engine, continuity), _NoticingLink(self, continuity, host, clock, process, inbox)
 
 
 class _NoticingLink(MemoryLink):

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from holdfast.continuity import Continuity
 from holdfast.contract import Deliver
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
 from holdfast.model import CHANGED, Signal, Turnstile
@@ -64,6 +65,8 @@ class SingleServer(Backend):
         self.inboxes: dict[str, Deliver] = {}
         self.watchers: dict[str, set[str]] = {}
         """The inboxes that watch each turnstile, by its address."""
+        self.known_copies: dict[str, int] = {}
+        """The copy that has last answered each `Wire`, by its inbox."""
         self.primary = 0
         self.serving = 0
         """The copy on which the present request is executed."""
@@ -91,6 +94,9 @@ class SingleServer(Backend):
     def primary_of(self, host: int) -> Primary:
         copy = self.copy_of(host)
         return Primary(copy, is_deposed=copy != self.primary)
+
+    def knows_primary(self, inbox: str) -> bool:
+        return self.known_copies.get(inbox, 0) == self.primary
 
     def execute(self, host: int, do: Callable[[], Any]) -> Any:
         """Execute the request of a host."""
@@ -165,9 +171,20 @@ class SingleServer(Backend):
 
 
 class Wire:
-    """The connections of one client process to a `SingleServer`, for requests and for signals."""
+    """The connections of one client process to a `SingleServer`, for requests and for signals.
 
-    def __init__(self, server: SingleServer, host: int, clock: Clock, process: Process, inbox: str) -> None:
+    Each new primary is reported to ``continuity``.
+    """
+
+    def __init__(
+        self,
+        server: SingleServer,
+        host: int,
+        clock: Clock,
+        process: Process,
+        inbox: str,
+        continuity: Continuity | None = None,
+    ) -> None:
         environment = server.environment
         self.host = host
         self.inbox = inbox
@@ -182,6 +199,7 @@ class Wire:
         self._resync: Callable[[], None] = lambda: None
         self._watched: dict[str, Turnstile] = {}
         self._reconnecting = False
+        self._continuity = continuity
 
     async def send(self, op: str, do: Callable[[], Any], timeout_s: float) -> Any:
         """Send a request to the simulated server, which executes it by calling ``do``. Return the result.
@@ -191,11 +209,12 @@ class Wire:
         scheduler, process, request_route, server = self._scheduler, self._process, self.request_route, self._server
         wake = Wake(scheduler.task)
         serving = server.process
+        served_by: list[int] = []
         if serving is None:
             scheduler.at(scheduler.now + REFUSED_S, process, wake, Failure(Unavailable("connection refused")))
         else:
             self._clock.at(self._clock.now() + timeout_s, process, wake, _LATE)
-            call = (partial(server.execute, self.host, do), self.reply_route, process, wake)
+            call = (partial(self._execute, do, served_by), self.reply_route, process, wake)
             if request_route.is_doubled():
                 for delay_s in (request_route.delay_s(), timeout_s * 2 * self._random()):
                     scheduler.at(scheduler.now + delay_s, serving, server.serve_without_reply, call)
@@ -206,7 +225,23 @@ class Wire:
             raise outcome.error
         if outcome is _LATE:
             raise OutcomeUnknown(f"no answer to {op} within {timeout_s:.3f} s")
+        self._note_answer_of(served_by[0])
         return outcome
+
+    def _execute(self, do: Callable[[], Any], served_by: list[int]) -> Any:
+        served_by.append(self._server.copy_of(self.host))
+        return self._server.execute(self.host, do)
+
+    def _note_answer_of(self, copy: int) -> None:
+        """Report a new primary before its first reply is handed on, as a real link does on a new connection.
+
+        No loss is reported, so a simulated failover starts no recovery delay.
+        """
+        known_copies = self._server.known_copies
+        has_changed = known_copies.get(self.inbox, copy) != copy
+        known_copies[self.inbox] = copy
+        if has_changed and self._continuity is not None:
+            self._continuity.primary_changed()
 
     # -- notifications from the server to this client
 

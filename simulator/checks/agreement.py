@@ -153,14 +153,18 @@ class Agreement:
                 kind = "has ended, but the engine keeps it"
                 # An engine learns of a step back from a waiter's request, and only then counts the TTL anew.
                 expires_s = self.environment.plan.ttl_s * self._stepped_back(address)
-                expires_s += DEFAULT_TTL_S * self._may_be_undone_request(address)
+                expires_s += DEFAULT_TTL_S * self._is_unrepeated_request(host, address)
                 yield Difference(kind, address, host.name, claim.id, self._settle_s, expires_s=expires_s)
 
-    def _may_be_undone_request(self, address: str) -> bool:
-        """Return whether a failover may have lost the release of an eviction's request, whose TTL is not the plan's."""
-        now, name = self.environment.scheduler.now, name_of(address)
-        failover = self.environment.breaches.covering((Assumption.ONE_PRIMARY,), name, now, since=now - DEFAULT_TTL_S)
-        return name == EVICTIONS.name and failover is not None
+    def _is_unrepeated_request(self, host: Host, address: str) -> bool:
+        """Return whether a failover that ``host`` has not heard of may have lost its release of an eviction's request.
+
+        Only these requests have a TTL that is not the plan's, and so outlast the bound of the check.
+        """
+        if name_of(address) != EVICTIONS.name or self._backend.knows_primary(host.runtime.inbox):
+            return False
+        now, breaches = self.environment.scheduler.now, self.environment.breaches
+        return breaches.covering((Assumption.ONE_PRIMARY,), EVICTIONS.name, now, since=now - DEFAULT_TTL_S) is not None
 
 
 def differs(mine: ClaimState, theirs: ClaimView | None, queue: Snapshot | None) -> str:

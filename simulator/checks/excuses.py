@@ -34,6 +34,7 @@ The following belong to the promises themselves, so the checks accept them witho
 - an evicted waiter never acquires: a waiter whose rival ahead has another token after the eviction (that rival expired
   and entered again, so the waiter may have been admitted in between); a waiter that had held the lock before a crash of
   PostgreSQL undid its admission (it acquired before the eviction, and not after).
+- ``order within``: that an evicted waiter is served after those who called before it queued again (it lost its place).
 - a leader does not become a candidate again: a candidate that entered during the look (a claim that expired before its
   client learned of the admission enters anew, with the same id); a look during which its host reached another primary
   (a failover loses the old primary's last writes).
@@ -62,12 +63,13 @@ The following belong to the promises themselves, so the checks accept them witho
 - the API's promises: ``Misuse`` after a close, and after a failed second acquire in a block (the API says so).
 - ``agreement``: a claim that its client gave up, for a fifth of the longest TTL; a detached one until it expires (a
   client ends a lease earlier than the engine does).
-- ``agreement``: an eviction's request until it expires, after a failover on its queue (the simulated link reports no
-  new primary, so its client does not repeat a lost release; other claims expire within the check's bound).
+- ``agreement``: an eviction's request until it expires, after a failover that its client has not heard of (only a
+  reply of the new primary makes a client repeat a lost release, and the simulated PostgreSQL shows no new primary;
+  other claims expire within the check's bound).
 - ``connections``: one more while a client with ``listen_url`` sends its test notification (that waits for no other
   call, since it may work for a signal handler that has interrupted one).
-- ``evictions``: a removal by force, if the evictor was paused while it waited (its timeout ended before it could see
-  that the holder had left).
+- ``evictions``: the removal by force of a claim that is gone, if a pause took the evictor's last 0.2 s (its timeout
+  ended before it could see that the holder had left).
 - ``agreement``: the marks ``loss`` and ``loss-ended`` (they tell later clients of a pause, so they outlive their own).
 - ``agreement``: after a step back, such a claim while no live client waits in its queue (a lease that the step made
   longer is cut when it is next touched).
@@ -102,7 +104,7 @@ The checks also allow for the following:
 
 - A paused holder cannot end its lease at ``max_hold_s`` or the end of ``extend()``. An evicted waiter's time counts
   anew.
-- An evicted holder has one TTL to notice, on its own clock. If that clock fails meanwhile, it may take longer.
+- An evicted holder has one TTL to notice, on its own clock. It gets as much longer as that clock falls behind.
 - A holder counts ``max_hold_s`` on its own clock. While that clock is slow or stands still, the lease lasts longer in
   true time.
 - Steps back of one clock add up. A record of ``once`` outlasts them, goes with its eviction, and may return with a

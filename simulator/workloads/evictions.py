@@ -11,7 +11,7 @@ from holdfast.core.locks.options import QUEUE
 from holdfast.errors import HoldfastError
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
-from holdfast.model import Turnstile
+from holdfast.model import NEVER_S, Turnstile
 
 from ..checks.agreement import prompt_s, settle_s
 from ..checks.breaches import Assumption
@@ -21,6 +21,9 @@ from .base import Workload, acquire_lease, release_lease
 
 POLLS = 4
 """How many times in a TTL a holder looks for requests."""
+
+SPARE_S = 2 * eviction.POLL_S
+"""How much longer a patient evictor waits than a holder needs to leave."""
 
 
 class Evictions(Workload):
@@ -65,14 +68,14 @@ class Evictions(Workload):
         for claim in (await session.call(session.engine.look(turnstile))).admitted:
             if not eviction.is_supervised(claim.id):
                 continue
-            enough_s = plan.ttl_s / POLLS + 3 * prompt_s(plan, host.backend) + 2 * eviction.POLL_S
+            enough_s = plan.ttl_s / POLLS + 3 * prompt_s(plan, host.backend) + SPARE_S
             timeout_s, began = host.random.choice((0.0, enough_s / 4, enough_s, enough_s)), environment.scheduler.now
             host.note("evicts", claim=claim.id, owner=claim.owner)
             if await eviction.ask_to_leave(session, {claim.id: turnstile}, timeout_s):
                 if (
                     timeout_s == enough_s
                     and environment.breaches.disturbed_until(turnstile.address) + settle_s(plan) < began
-                    and not _was_paused(host, began)
+                    and not _has_missed_leave(host, claim.id, began + timeout_s)
                 ):
                     host.note("ignored", key=turnstile.address, claim=claim.id)
                 await self._force(host, turnstile, claim.id)
@@ -108,9 +111,19 @@ class Evictions(Workload):
         return [verdict, *super().judge(plan, events)]
 
 
-def _was_paused(host: Host, since: float) -> bool:
-    """Return whether a host was paused at any time after ``since``, which can use up an evictor's timeout."""
-    return any(
-        event["what"] == "resumed" and event["who"] == host.name and event["at"] >= since
-        for event in host.environment.events
-    )
+def _has_missed_leave(host: Host, claim_id: str, timeout_at: float) -> bool:
+    """Return whether a holder has left, but a pause has kept its evictor from seeing that before ``timeout_at``.
+
+    The evictor looks again after a pause, unless its time is up. So the pause must take all its spare time.
+    """
+    if any(stored_id == claim_id for _, stored_id, _ in host.backend.status()):
+        return False
+    own_events = [event for event in host.environment.events if event.get("who") == host.name]
+    last_look_at = timeout_at - prompt_s(host.plan, host.backend)
+    paused_at = NEVER_S
+    for event in own_events:
+        if event["what"] == "paused":
+            paused_at = event["at"]
+        elif event["what"] == "resumed" and event["at"] >= max(last_look_at, paused_at + SPARE_S):
+            return True
+    return False

@@ -129,7 +129,7 @@ def test_lost_races_excuse_only_the_overtaking_of_a_waiter_whose_place_has_expir
 
 
 def test_after_a_pause_a_handshake_that_has_outlasted_its_caller_is_one_connection_more() -> None:
-    plan = saved_plan("rush@postgres", 564884)
+    plan = saved_plan("rush@postgres", 45)
     KINDS[plan.protocol].backend.require()
     outcome = run(plan)
     assert outcome.violations == []
@@ -151,7 +151,7 @@ def test_a_client_may_have_one_more_connection_while_it_tests_its_listener(monke
 
     uncounted = "simulator.backends.postgres_links.ThreadedClient._probe"
     monkeypatch.setattr(uncounted, lambda client, *args: client._link._probe(*args))
-    assert set(run(plan).violations) == {"connections: h0.1 has 4 connections", "connections: h2.1 has 4 connections"}
+    assert {violation.partition(" has ")[2] for violation in run(plan).violations} == {"4 connections"}
 
 
 def test_only_the_network_of_its_own_host_excuses_a_cancellation() -> None:

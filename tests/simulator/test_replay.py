@@ -164,7 +164,7 @@ def test_a_leader_that_stops_when_unsure_may_be_lost_to_one_slow_renewal() -> No
 
 
 def test_a_host_that_was_paused_past_its_lease_does_not_begin_the_work() -> None:
-    outcome = run(saved_plan("once-per@postgres", 197))
+    outcome = run(saved_plan("once-per@postgres", 212))
     assert [event["who"] for event in outcome.events if event["what"] == "ran" and event["tick"] == 1] == ["h1"]
     assert outcome.violations == []
 
@@ -173,9 +173,14 @@ def test_a_client_notices_a_restart_between_its_subscription_and_the_reply() -> 
     assert not run(saved_plan("extend", 100033)).violations
 
 
-def test_the_mark_of_a_run_that_did_not_begin_stays_only_if_a_failover_loses_its_removal() -> None:
-    """The former primary confirms the removal, so the client cannot know. The work is skipped, never repeated."""
+def test_the_mark_of_a_run_that_did_not_begin_is_removed_again_after_a_failover(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The former primary confirms the removal. Unless the client repeats it, the work is skipped."""
     plan = saved_plan("once", 5350)
+    assert run(plan).violations == []
+
+    monkeypatch.setattr("holdfast.core.renewal.recent_releases.RecentReleases.add", lambda *_: None)
     outcome = run(plan)
     (violation,) = outcome.violations
     assert "has ended, but the engine keeps it" in violation
