@@ -50,7 +50,8 @@ The following belong to the promises themselves, so the checks accept them witho
   (a paused host may resume its work before its renewer; the engine drops such a claim).
 - ``store-edits``: the value from before a client's restart, if a later write got a lower stamp because the new client's
   clock had not reached the value's stamp, while one of the key's nodes lacked the value (a cache may lose a write that
-  follows another within the difference of the clients' clocks).
+  follows another within the difference of the clients' clocks). The stamp must be a time that an earlier client has
+  seen, and the machines' clocks must explain the difference.
 - ``store-edits``: the value on a node whose next write a cut has dropped, if the writer ended before a probe of its own
   got through, and no marker or hint showed the gap (only the routine repair finds it).
 - ``suspicions``: on a document store, a dead member that counts as alive until its lease has ended, if the store has no
