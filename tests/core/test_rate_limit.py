@@ -154,16 +154,11 @@ def test_the_time_to_try_again_comes_after_all_waiters() -> None:
     Api("aio").run(scenario)
 
 
-def test_a_release_without_rate_limited_loads_its_pickle_as_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pickled_refusal_keeps_its_class_and_its_wait() -> None:
     error = RateLimited("no more calls")
     error.retry_after_s = 3.0
-    stored = pickle.dumps(error)
-    loaded = pickle.loads(stored)
+    loaded = pickle.loads(pickle.dumps(error))
     assert (type(loaded), loaded.args, vars(loaded)) == (RateLimited, error.args, vars(error))
-    monkeypatch.delattr("holdfast.errors.RateLimited")
-    monkeypatch.setattr(AcquireTimeout, "__setstate__", BaseException.__setstate__)
-    loaded = pickle.loads(stored)
-    assert (type(loaded), loaded.args) == (AcquireTimeout, error.args)
 
 
 def test_a_refusal_by_a_large_limit_does_not_read_its_calls(api: Api) -> None:

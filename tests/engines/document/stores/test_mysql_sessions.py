@@ -137,7 +137,10 @@ def test_a_password_need_not_be_ascii(sql: Sql, account: Account, password: str)
 def test_a_password_that_was_set_in_latin_1_must_be_given_as_bytes(sql: Sql, account: Account) -> None:
     sql("SET NAMES latin1")
     sql(f"ALTER USER {account.user} IDENTIFIED BY 'pä'".encode("latin-1"))
-    with holdfast.connect(account.url.replace("@", ":p%C3%A4@")) as hf, pytest.raises(Misuse, match="Access denied.*SET NAMES utf8mb4"):
+    with (
+        holdfast.connect(account.url.replace("@", ":p%C3%A4@")) as hf,
+        pytest.raises(Misuse, match=r"Access denied.*SET NAMES utf8mb4"),
+    ):
         hf.lock("x").acquire()
     with contextlib.closing(MySqlStore(account.url, password=lambda: "pä".encode("latin-1"))) as store:
         assert store.write("x", "1", None, 60) is not None
