@@ -20,7 +20,7 @@ FOREVER_S = 1e6
 def options(doc: str | None, **defaults: float) -> argparse.Namespace:
     """The command line: ``--engine URL``, and a number for each of these."""
     parser = argparse.ArgumentParser(description=(doc or "").partition("\n")[0])
-    named = os.environ.get("HOLDFAST_URL") or "sqlite://"  # said here, or each process warns that nobody named one
+    named = os.environ.get("HOLDFAST_URL") or "sqlite://"
     parser.add_argument(
         "--engine", metavar="URL", default=named, help="HOLDFAST_URL by default, or else the embedded engine"
     )

@@ -112,16 +112,14 @@ def test_a_job_is_found_with_the_option_that_the_message_names(redis_url: str, t
 
 
 def test_a_program_shares_locks_with_the_command_in_the_namespace_that_is_advised(
-    redis_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    redis_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from holdfast._clients.common_client import _warn_once_of_namespace
-
-    _warn_once_of_namespace.cache_clear()
     commands = Commands(tmp_path, redis_url)
     commands.environment["HOLDFAST_NAMESPACE"] = "billing"
     monkeypatch.setenv("HOLDFAST_NAMESPACE", "billing")
-    lock(redis_url)
-    option = part(r"give connect\((\w+)=", caplog.text)
+    with pytest.raises(holdfast.Misuse) as refusal:
+        holdfast.connect(redis_url)
+    option = part(r"pass (\w+)= to connect", str(refusal.value))
     with holdfast.connect(redis_url, **{option: "billing"}) as client, client.lock("x"):
         assert commands.run("run", "x", "--timeout", "0", "--", "true").code == 75
 

@@ -509,15 +509,12 @@ except Unsupported as error:
     assert "pip install 'redis>=5" in subprocess.check_output([sys.executable, "-c", program], text=True)
 
 
-def test_the_environment_names_the_engine_and_the_default_is_said(
+def test_the_environment_names_the_engine(
     api: Api, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setenv("HOLDFAST_URL", "memory://")
     assert api.connect().capabilities.engine == "memory"
     assert not caplog.records
-    monkeypatch.delenv("HOLDFAST_URL")
-    assert api.connect().capabilities.engine == "sqlite"
-    assert [(record.name, record.levelname) for record in caplog.records] == [("holdfast.engine", "WARNING")]
 
 
 def test_members_of_one_name_with_different_numbers_of_partitions_are_told(api: Api) -> None:

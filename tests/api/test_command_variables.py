@@ -1,12 +1,14 @@
-"""A program is warned of the environment variables that only the command obeys."""
+"""A program never ignores in silence the environment variables that only the command obeys."""
 
 import os
+import pickle
 import subprocess
 import sys
 
 import pytest
 
 import holdfast
+import holdfast.aio
 
 VARIABLES = {"HOLDFAST_NAMESPACE": "shop", "HOLDFAST_PATIENCE": "1m"}
 
@@ -23,11 +25,10 @@ def python(sqlite_url):
 @pytest.mark.parametrize(
     ("call", "warned"),
     [
-        ("connect()", VARIABLES),
-        ("aio.connect()", VARIABLES),
         ("DistributedLock('x', 'env:HOLDFAST_URL')", VARIABLES),
         ("connect(namespace='shop')", ["HOLDFAST_PATIENCE"]),
-        ("connect(patience_s=60)", ["HOLDFAST_NAMESPACE"]),
+        ("aio.connect(namespace='')", ["HOLDFAST_PATIENCE"]),
+        ("connect(namespace='', patience_s=60)", []),
         ("connect('memory://')", []),
     ],
 )
@@ -40,6 +41,23 @@ def test_the_command_does_not_warn_of_its_own_variables(python):
     assert "HOLDFAST_" not in python("-m", "holdfast", "status", "--namespace", "").stderr
 
 
-def test_a_program_shares_its_locks_with_one_that_lacks_the_variable(python, sqlite_url):
+@pytest.mark.parametrize("connect", [holdfast.connect, holdfast.aio.connect])
+def test_a_namespace_is_required_where_the_command_has_one(connect, sqlite_url, monkeypatch):
+    monkeypatch.setenv("HOLDFAST_NAMESPACE", "shop")
+    with pytest.raises(holdfast.Misuse, match=r'namespace="" keeps the locks and records .* finished keys'):
+        connect(sqlite_url)
+
+
+def test_the_empty_namespace_shares_its_locks_with_a_program_that_lacks_the_variable(python, sqlite_url):
+    program = "import holdfast; print(holdfast.connect(namespace='').lock('x').try_acquire())"
     with holdfast.connect(sqlite_url) as hf, hf.lock("x"):
-        assert python("-c", "import holdfast; print(holdfast.connect().lock('x').try_acquire())").stdout == "None\n"
+        assert python("-c", program).stdout == "None\n"
+
+
+def test_a_pickled_client_keeps_its_namespace_where_the_variable_is_set(sqlite_url, monkeypatch):
+    with holdfast.connect(sqlite_url) as hf, hf.lock("x"):
+        pickled = pickle.dumps(hf)
+        monkeypatch.setenv("HOLDFAST_NAMESPACE", "shop")
+        with pickle.loads(pickled) as copy:
+            assert copy is not hf
+            assert copy.lock("x").try_acquire() is None

@@ -32,6 +32,8 @@ def run_page(page: Path, url: str, folder: Path) -> None:
             env={
                 **os.environ,
                 "HOLDFAST_URL": url,
+                "HOME": str(folder),  # for the pages that use sqlite://
+                "XDG_STATE_HOME": str(folder / "state"),
                 "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
                 "PYTEST_ADDOPTS": "",
                 "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",

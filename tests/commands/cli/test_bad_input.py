@@ -212,7 +212,7 @@ def test_a_file_that_is_no_good_is_one_clear_line(tmp_path: Path, spoil: Callabl
 
 def test_a_state_folder_that_cannot_be_made_is_one_clear_line(tmp_path: Path) -> None:
     (tmp_path / "state").touch()
-    commands = Commands(tmp_path, None)
+    commands = Commands(tmp_path, "sqlite://")
     commands.environment |= {"XDG_STATE_HOME": str(tmp_path / "state")}
     done = commands.run("run", "x", *CMD)
     assert done.code == 2

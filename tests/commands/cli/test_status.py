@@ -89,8 +89,8 @@ def test_an_engine_on_the_command_line_comes_before_the_environments(on_sqlite: 
 
 
 @pytest.mark.skipif(sys.platform in ("darwin", "win32"), reason="the system has no XDG_STATE_HOME")
-def test_without_a_name_it_is_the_embedded_engine_in_the_users_state_folder(tmp_path: Path) -> None:
-    commands = Commands(tmp_path, None)
+def test_the_embedded_engine_is_in_the_users_state_folder(tmp_path: Path) -> None:
+    commands = Commands(tmp_path, "sqlite://")
     commands.environment |= {"XDG_STATE_HOME": str(tmp_path / "state"), "HOME": str(tmp_path)}
     state = f"sqlite://{tmp_path}/state/holdfast/holdfast.db"
     done = commands.run("run", "x", "--", "true")

@@ -14,12 +14,12 @@ from ..._util.secret_url import SecretUrl
 from ...contract import Engine
 from ...doctor import TIMEOUT_S, WATCH_S, examine, recovery_delay
 from ...doctor.findings import Finding, Findings, by_severity, called, fine, note, run, unsafe
-from ...engines import engine_for, target_or_default
+from ...engines import engine_for
 from ...engines.common.facts import EngineFacts
 from ...errors import HoldfastError, Misuse
 from ..core_access import current_delay, drive
 from .doctor_output import as_document, print_report
-from .engine_options import lacks_file, look_only, name_engine
+from .engine_options import engine_url, lacks_file, look_only, name_engine
 from .output import UNSAFE
 from .parameters import URL, DurationType, as_duration, flag_option, list_option, time_option
 from .verbs import Verb
@@ -116,7 +116,7 @@ def command(
     as_json: bool,
     **times: Any,
 ) -> None:
-    target: SecretUrl = target_or_default(url)
+    target = engine_url(url, "creates" if try_lock else "reads")
     engine = engine_for(target, namespace)
     name_engine(target, engine.capabilities.scope)
     look_only(engine)

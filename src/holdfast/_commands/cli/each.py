@@ -45,7 +45,7 @@ from .each_output import (
     warn_of_cut_lists,
     warn_of_pending_items,
 )
-from .engine_options import Options, engine_options, ttl_option
+from .engine_options import Access, Options, engine_options, ttl_option
 from .output import say
 from .parameters import CMD, DurationType, flag_option, number_option, time_option
 from .streams import has_input, is_terminal
@@ -113,9 +113,12 @@ class EachVerb(Verb):
         return rest
 
 
-def only_looks(options: Options) -> bool:
-    """Return whether ``options`` ask to inspect or delete a job, rather than to run it."""
-    return options["dry_run"] or options["delete"] or (not options["cmd"] and (options["results"] or options["dead"]))
+def access_of(options: Options) -> Access:
+    """Return whether ``options`` ask to inspect, delete or run a job."""
+    if options["delete"]:
+        return "edits"
+    prints_records = not options["cmd"] and (options["results"] or options["dead"])
+    return "reads" if options["dry_run"] or prints_records else "creates"
 
 
 @click.command("each", cls=EachVerb, help=HELP)
@@ -202,7 +205,7 @@ def only_looks(options: Options) -> bool:
 @flag_option("--dead", help="Print a line of JSON for each item that has failed for good (the dead-letter list).")
 @flag_option("--delete", help="Delete the job with all its records, to free their space.")
 @flag_option("--json", "as_json", help="Print the summary as JSON on stdout.")
-@partial(engine_options, only_looks=only_looks)
+@partial(engine_options, access_of=access_of)
 def command(
     client: Client,
     job: str,

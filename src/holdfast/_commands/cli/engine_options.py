@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import functools
 import math
+import os
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, Literal
 
 import click
 from click.core import ParameterSource
@@ -16,7 +17,8 @@ from .parameters import URL, DurationType, time_option
 
 ENGINE_HELP = (
     "The URL of the engine, such as redis://host or sqlite:///path. Write file:PATH or env:NAME to "
-    "read the URL from a file or an environment variable.  [default: HOLDFAST_URL, or a local SQLite file]"
+    "read the URL from a file or an environment variable. sqlite:// is a local file, for one machine.  "
+    "[default: HOLDFAST_URL]"
 )
 NAMESPACE_HELP = (
     "Keep locks and jobs in this namespace, apart from other applications on the same engine.  [default: "
@@ -38,14 +40,14 @@ ttl_option = time_option("--ttl", help=TTL_HELP)
 Options = Mapping[str, Any]
 """The values of a command's options, and of its arguments, by their names in Python."""
 
+Access = Literal["reads", "edits", "creates"]
+"""What a command does to the engine's data. Only one that creates data makes a missing SQLite file."""
+
 
 def engine_options(
-    command: Callable[..., Any], *, only_looks: Callable[[Options], bool] = lambda options: False
+    command: Callable[..., Any], *, access_of: Callable[[Options], Access] = lambda options: "creates"
 ) -> Callable[..., Any]:
-    """Add the engine's options to a command, and pass it a connected ``client``.
-
-    If ``only_looks`` is true of the command's options, a missing SQLite file is not created.
-    """
+    """Add the engine's options to a command, and pass it a connected ``client``."""
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)
     @click.option("--namespace", default="", envvar="HOLDFAST_NAMESPACE", metavar="NAME", help=NAMESPACE_HELP)
@@ -61,14 +63,15 @@ def engine_options(
             return command(*args, client=None, **options)
         # Subcommands that need no engine start faster without these imports.
         from ... import sync
-        from ...engines import resolve, target_or_default
+        from ...engines import resolve
 
-        url = target_or_default(engine)
+        access = access_of(options)
+        url = engine_url(engine, access)
         # An engine in memory is refused, since its locks would hold within this process only.
         found: Any = resolve(url, namespace, "machine")
         if not options.get("quiet"):
             click.get_current_context().meta["holdfast.engine"] = name_engine(url, found.capabilities.scope)
-        if only_looks(options):
+        if access != "creates":
             look_only(found)
         # The flag outranks HOLDFAST_FAIL_FAST_S, which may be exported for the services of the same machine.
         has_flag = click.get_current_context().get_parameter_source("patience") is ParameterSource.COMMANDLINE
@@ -81,7 +84,23 @@ def engine_options(
 def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Like `engine_options`, for a command that only reads."""
     # `holdfast console --probe` acquires a lock to measure latency, so it needs to write to the database.
-    return engine_options(command, only_looks=lambda options: not options.get("probe"))
+    return engine_options(command, access_of=lambda options: "creates" if options.get("probe") else "reads")
+
+
+def editing_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Like `engine_options`, for a command that changes what others have stored."""
+    return engine_options(command, access_of=lambda options: "edits")
+
+
+def engine_url(given: SecretUrl | None, access: Access) -> SecretUrl:
+    """Return the URL that is given, or that of HOLDFAST_URL. Without either, only a reader gets the local file."""
+    from ...engines import named_target
+
+    is_named = given is not None or "HOLDFAST_URL" in os.environ
+    if not is_named and access == "reads":
+        return SecretUrl("sqlite://")
+    url: SecretUrl = named_target(given)
+    return url
 
 
 def look_only(engine: Any) -> None:

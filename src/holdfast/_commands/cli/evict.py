@@ -15,7 +15,7 @@ from ...sync.eviction import TIMEOUT_S, evict
 from .. import core_access
 from ..core_access import drive
 from ..status.listing import shown_owner
-from .engine_options import looking_options
+from .engine_options import editing_options
 from .formatting import span
 from .output import printable, say
 from .parameters import flag_option, time_option
@@ -80,7 +80,7 @@ def needs_name(context: click.Context, parameter: click.Parameter, name: str | N
     help="Wait at most TIME for the holder to stop its commands. With 0, evict it at once.",
 )
 @flag_option("--pause", help="End the recovery delay, in which free locks are held back. Takes no NAME.")
-@looking_options
+@editing_options
 def command(
     client: Client, name: str | None, kind: str, token: int | None, include_waiting: bool, timeout: float, pause: bool
 ) -> None:

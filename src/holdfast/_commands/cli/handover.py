@@ -6,7 +6,7 @@ import click
 
 from ...errors import OutcomeUnknown, Unavailable
 from ...sync import Client, Election
-from .engine_options import lacks_file, looking_options
+from .engine_options import editing_options, lacks_file
 from .output import NOT_ACQUIRED, printable, say
 from .parameters import time_option
 from .verbs import Verb
@@ -44,7 +44,7 @@ request is withdrawn then, but a leader that is stopping its command still hands
     "--for", "stay_out", default="0s", help="Keep the current leader from being elected again until TIME has passed."
 )
 @time_option("--timeout", default="1m", help="Wait at most TIME for the new leader to take over.")
-@looking_options
+@editing_options
 def command(client: Client, name: str, to: str | None, stay_out: float, timeout: float) -> None:
     if lacks_file(client.session.engine):
         raise Unavailable(

@@ -27,7 +27,7 @@ from ...store.data.map import StoreMap
 from ...store.data.marker import BEHIND, EMPTY, OF_ANOTHER_STORE, SERVING
 from ...store.maintenance.status import WITHOUT_MARKER
 from ...sync import Client
-from .engine_options import looking_options
+from .engine_options import editing_options, looking_options
 from .output import printable, say
 from .parameters import FILE, flag_option
 from .progress import PROGRESS_S, progress_lines
@@ -62,7 +62,8 @@ def _with_store(command: Callable[..., Any], *, creates: bool = False) -> Callab
         with _opened(client, name, map) as store:
             return command(store=store, **options)
 
-    return static_nodes(looking_options(open_store))
+    add_options = editing_options if creates else looking_options
+    return static_nodes(add_options(open_store))
 
 
 def _existing(map: StoreMap) -> StoreMap:

@@ -20,9 +20,9 @@ class HoldfastConfig(_apps.AppConfig):  # type: ignore[misc]
     label = "holdfast"
 
     def ready(self) -> None:
-        from . import checks
-        from . import hf as hf
+        from . import _client_if_named, checks  # pyright: ignore[reportPrivateUsage]
 
+        _client_if_named("hf")  # which checks the setting
         checks.register()
         _signals.request_started.connect(_begin_work)
         _signals.request_finished.connect(_end_work)

@@ -23,15 +23,20 @@ def register() -> None:
 
 def check_locks(app_configs: object, **_: object) -> list[Any]:
     """Return a Django system check warning if the configured locks work only within one process or machine."""
-    from . import hf
+    from . import _client_if_named  # pyright: ignore[reportPrivateUsage]
 
-    scope = hf.capabilities.scope
-    if scope == "fleet":
+    hf = _client_if_named("hf")
+    if hf is None:
+        limit = "No engine is named, so locks and migrate are refused, and each process runs get_or_set by itself."
+    elif hf.capabilities.scope == "process":
+        limit = "Locks exclude only other threads of the same process."
+    elif hf.capabilities.scope == "machine":
+        limit = "Locks exclude only other processes of the same machine."
+    else:
         return []
-    others = "threads of the same process" if scope == "process" else "processes of the same machine"
     return [
         _checks.Warning(
-            f"Locks exclude only other {others}.",
+            limit,
             hint=(
                 "If several machines run this project, point all of them at the same engine: set HOLDFAST = "
                 "{'URL': 'redis://…'}, or the environment variable HOLDFAST_URL."

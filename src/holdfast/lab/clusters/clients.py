@@ -56,11 +56,11 @@ class Side:
         self.asker = Asker(name, setup)
         self.recorder = self.asker.recorder
         self.sightings = self.asker.sightings
-        self.clients = [connect(url) for url in self.urls]
+        self.clients = [connect(url, namespace="") for url in self.urls]
         # A busy client finds a dead connection or a new server before its renewal does, so the leaders are idle.
-        self.idlers = [connect(url) for url in self.urls]
+        self.idlers = [connect(url, namespace="") for url in self.urls]
         # The renewal of a shorter lease would tell this client of a loss.
-        self.long_holder = connect(self.urls[0])
+        self.long_holder = connect(self.urls[0], namespace="")
         self.turned = threading.Event()
         self.wrote = threading.Event()
         self.holds = threading.Semaphore(0)
@@ -146,7 +146,7 @@ class Side:
     def arrive(self) -> None:
         who = f"{self.name}-{NEWCOMER}"
         self.asker.note_arrival(who)
-        with connect(self.urls[next(self._arrivals) % CLIENTS]) as client:
+        with connect(self.urls[next(self._arrivals) % CLIENTS], namespace="") as client:
             self.asker.intrude(who, client, self.other)
 
     def steps(self) -> Generator[str]:

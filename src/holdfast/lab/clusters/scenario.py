@@ -183,7 +183,7 @@ def _play(servers: StormCluster[Any], kind: ClusterEvent, found: ClusterFindings
         member.kill()
     servers.retire_former_primaries()
     try:
-        with connect(urls[0], patience_s=30) as reader:
+        with connect(urls[0], namespace="", patience_s=30) as reader:
             for name in CELLS:
                 write("final", key=name, of="set", value=list(reader.cell(name).read().entries))
     except HoldfastError as error:

@@ -43,7 +43,7 @@ class Parent:
         self._has_visitors = False
         self._visitor: int | None = None
         # A client connects with its first call. For commands, this one only imports the engine.
-        self._client = connect(setup.urls[0])
+        self._client = connect(setup.urls[0], namespace="")
 
     def step(self, name: str) -> None:
         """Do this process's part of the step ``name``."""
@@ -94,7 +94,7 @@ class Parent:
                 urls = self._setup.urls
                 who = f"{self._kind}-{NEWCOMER}"
                 asker.note_arrival(who)
-                self._run(visit, asker, who, connect(urls[number % len(urls)]))
+                self._run(visit, asker, who, connect(urls[number % len(urls)], namespace=""))
         finally:
             os._exit(0)
 
