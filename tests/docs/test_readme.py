@@ -23,7 +23,7 @@ print(hf.cell("sales").read().value, holdfast.HashRing(["a", "b"]).get_node("use
 @pytest.mark.parametrize("readme", READMES, ids=lambda readme: readme.name)
 def test_the_write_is_stored_and_the_key_of_the_dead_node_is_served(readme: Path, tmp_path: Path) -> None:
     program = "".join(block.text for block in blocks(readme) if block.kind == "python")
-    environment = {**os.environ, "HOLDFAST_URL": f"sqlite:///{tmp_path / 'locks.db'}"}
+    environment = {**os.environ, "HOME": str(tmp_path), "XDG_STATE_HOME": str(tmp_path)}
     command = [sys.executable, "-c", program + CHECKS]
     output = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True, timeout=60)
     assert output == "answered by b\nb'1' a\n"
