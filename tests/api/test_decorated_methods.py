@@ -141,14 +141,20 @@ def test_a_name_that_does_not_fit_the_argument_is_refused(api: Api, name: str) -
     api.run(scenario)
 
 
-def test_a_name_with_a_memory_address_is_warned_of_once(api: Api, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_name_with_a_memory_address_is_refused(api: Api) -> None:
     async def scenario(hf: Any) -> None:
-        function = hf.lock("invoice:{invoice}")(api.function(lambda invoice: None))
+        calls = []
+        function = hf.lock("invoice:{invoice}")(api.function(lambda invoice: calls.append(str(invoice))))
         await go(function(42))
-        assert caplog.messages == []
-        await go(function(object()))
-        await go(function(object()))
-        assert ["each process gets a different lock" in message for message in caplog.messages] == [True]
+        await go(function("the byte at 0x1f"))
+        with pytest.raises(Misuse, match=r"memory address.*\{order\.id\}"):
+            await go(function(object()))
+        assert calls == ["42", "the byte at 0x1f"]
+
+        name = f"invoice:{object()}"
+        for make in (hf.lock, lambda name: hf.locks(["a", name]), lambda name: hf.semaphore(name, 2), hf.rwlock):
+            with pytest.raises(Misuse, match="memory address"):
+                make(name)
 
     api.run(scenario)
 

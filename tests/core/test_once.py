@@ -406,7 +406,7 @@ def test_a_missing_part_is_refused_where_two_calls_may_mean_different_work(hf: A
 
 
 def test_a_key_with_the_address_of_an_object_is_refused(hf: Any) -> None:
-    with pytest.raises(Misuse, match="with an address"):
+    with pytest.raises(Misuse, match="memory address"):
         hf.once("pay:{order}")(lambda order: "paid")(object())
 
 
