@@ -1,7 +1,8 @@
-"""Remembers which fencing token each thread or task was given.
+"""Remembers each thread's or task's own acquisition.
 
 redis-py keeps one token for all tasks that share a lock object, and with ``thread_local=False`` for all threads. A
-holder whose lock has expired would find its successor's fencing token there, and pass every fence with it.
+holder whose lock has expired would find its successor's tokens there. It would pass every fence, and release or extend
+the successor's lock.
 """
 
 from __future__ import annotations
@@ -20,6 +21,8 @@ class Grant:
         self.lock = weakref.ref(lock)
         self.fencing_token = fencing_token
         self.is_released = False
+        self.is_superseded = False
+        """Whether a later acquisition has taken its place in the lock object."""
 
 
 _grants = ContextVar[tuple[Grant, ...]]("holdfast_redis_lock_grants", default=())
