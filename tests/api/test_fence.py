@@ -220,7 +220,8 @@ def test_a_flush_is_refused_once_a_newer_holder_wrote_the_row(engine: Engine) ->
         with pytest.raises(StaleToken, match="token 0"):
             without.commit()
         without.rollback()
-        without.delete(unaware)  # it knows the row anew
+        unaware.fence = unaware.fence  # it knows the row anew, and needs no lock
+        without.delete(unaware)
         without.commit()
         assert new.get(Invoice, 1, populate_existing=True) is None
 

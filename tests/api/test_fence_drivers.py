@@ -70,8 +70,10 @@ def test_an_asyncio_driver_refuses_a_stale_token(driver: str, url: str, caplog: 
             await cursor.execute(CREATE)
             await cursor.execute(FILL)
             with pytest.raises(Misuse, match="outside a transaction"):
-                await check(1, 5)
+                await check(1, 9)  # if it stored this token, those below would be stale
+            made_before_begin = check(1, 6)
             await cursor.execute("BEGIN")
+            await made_before_begin
             async with cursor.connection.pipeline() if "pipeline" in driver else contextlib.nullcontext():
                 await check(1, 7)
                 await asyncio.create_task(check(1, 7))
@@ -122,15 +124,50 @@ def test_on_mysql_a_snapshot_with_the_own_token_admits_no_late_write(mysql_sessi
         cursor.execute("DROP TABLE snapshots")
 
 
-def test_a_blocking_check_outside_a_transaction_warns_once(
-    sqlite: sqlite3.Connection, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("driver", ["sqlite3", "psycopg", "pymysql"])
+def test_under_autocommit_a_check_needs_a_transaction_and_stores_nothing_without_one(
+    driver: str, request: pytest.FixtureRequest
 ) -> None:
-    fence.row(sqlite.cursor(), "stock", {"id": 1}, 5, mark="?")
-    sqlite.isolation_level = None
-    sqlite.execute("ALTER TABLE stock RENAME TO unguarded")
-    for token in (6, 7):
-        fence.row(sqlite.cursor(), "unguarded", {"id": 1}, token, mark="?")
-    assert caplog.text.count("outside a transaction") == caplog.text.count("on unguarded") == 1
+    connection: Any
+    if driver == "sqlite3":
+        connection = sqlite3.connect(":memory:", isolation_level=None)
+    elif driver == "psycopg":
+        connection = psycopg.connect(request.getfixturevalue("url"), autocommit=True)
+    else:
+        mysql = sqlalchemy.make_url(request.getfixturevalue("mysql_session").url)
+        connection = pymysql.connect(**mysql.translate_connect_args(username="user"), autocommit=True)
+    mark = "?" if driver == "sqlite3" else "%s"
+
+    def stored() -> int:
+        cursor.execute("SELECT fence FROM stock WHERE id = 1")
+        return cursor.fetchall()[0][0]
+
+    with contextlib.closing(connection):
+        cursor = connection.cursor()
+        cursor.execute(CREATE)
+        cursor.execute(FILL)
+        with pytest.raises(Misuse, match=r"outside a transaction.*BEGIN"):
+            fence.row(cursor, "stock", {"id": 1}, 7, mark=mark)
+        assert stored() == 5
+        cursor.execute("BEGIN")
+        fence.row(cursor, "stock", {"id": 1}, 6, mark=mark)
+        cursor.execute("COMMIT")
+        assert stored() == 6
+
+
+def test_a_transaction_that_begins_with_the_check_costs_no_second_statement(url: str) -> None:
+    statements = []
+
+    class Recording(psycopg.Cursor[Any]):
+        def execute(self, statement: Any, *args: Any, **options: Any) -> Any:
+            statements.append(statement)
+            return super().execute(statement, *args, **options)
+
+    with psycopg.connect(url) as connection:
+        connection.execute(CREATE).execute(FILL)
+        connection.commit()
+        fence.row(Recording(connection), "stock", {"id": 1}, 6)
+    assert len(statements) == 1
 
 
 def test_what_cannot_check_a_token_is_refused_by_name(sqlite: sqlite3.Connection) -> None:
@@ -169,22 +206,16 @@ def test_a_statement_does_not_skip_a_row_without_a_token(sqlite: sqlite3.Connect
         assert execute_fenced(connection, stock.update(), 7).rowcount == 2
 
 
-def test_a_redis_pipeline_reports_a_stale_token_when_it_is_executed(
-    redis_url: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    fence._warn_of_pipeline.cache_clear()
+def test_a_redis_pipeline_is_accepted_only_while_it_runs_commands_at_once(redis_url: str) -> None:
     with redis.Redis.from_url(redis_url) as client, client.pipeline() as pipeline:
         pipeline.watch("other")
         assert fence.redis(pipeline, 5, "SET", "piped", 1) == b"OK"
-        assert "queued in a pipeline" not in caplog.text
+        with pytest.raises(StaleToken):
+            fence.redis(pipeline, 4, "SET", "piped", 2)
         pipeline.multi()
-        fence.redis(pipeline, 6, "SET", "piped", 2)
-        fence.redis(pipeline, 6, "GET", "piped")
-        assert pipeline.execute() == [b"OK", b"2"]
-        with pytest.raises(redis.ResponseError, match="STALETOKEN token 5 is too old"):
-            fence.redis(pipeline, 5, "SET", "piped", 3).execute()
-        assert fence.redis(client, 6, "GET", "piped") == b"2"
-    assert caplog.text.count("queued in a pipeline") == 1
+        with pytest.raises(Misuse, match="pass the client itself"):
+            fence.redis(pipeline, 6, "SET", "piped", 3)
+        assert pipeline.execute() == []
 
 
 def test_an_asyncio_pipeline_of_redis_is_refused_before_anything_is_queued(redis_url: str) -> None:

@@ -233,10 +233,8 @@ def test_a_fence_takes_a_wrapped_client_and_knows_a_wrapped_pipeline(way: str, r
             fence.redis(wrapper, 5, "SET", "stock", 1)
             with pytest.raises(StaleToken):
                 fence.redis(wrapper, 4, "SET", "stock", 2)
-        with wrapped(way, client.pipeline()) as wrapper:
+        with wrapped(way, client.pipeline()) as wrapper, pytest.raises(Misuse, match="pass the client itself"):
             fence.redis(wrapper, 4, "SET", "stock", 3)
-            with pytest.raises(redis.ResponseError, match="STALETOKEN"):
-                wrapper.execute()
     with (
         wrapped(way, redis.asyncio.Redis.from_url(redis_url).pipeline()) as wrapper,
         pytest.raises(Misuse, match="pass the client itself"),

@@ -27,7 +27,7 @@ from sqlalchemy.orm import (
 )
 
 from holdfast import Misuse, StaleToken, Unsupported
-from holdfast.integrations.sqlalchemy import Fenced, execute_fenced, late_writes, own_tokens
+from holdfast.integrations.sqlalchemy import Fenced, execute_fenced, own_tokens
 
 
 class Base(DeclarativeBase):
@@ -435,16 +435,27 @@ def test_a_token_for_one_row_does_not_count_for_another(engine: Engine) -> None:
             session.commit()
 
 
-def test_a_change_without_a_token_gets_one_warning(engine: Engine, caplog: pytest.LogCaptureFixture) -> None:
-    late_writes._warn_of_no_token.cache_clear()
-    for paid, sets_token in enumerate([True, False, False]):
-        with Session(engine) as session, session.begin():
-            invoice = session.get(Invoice, 1)
-            invoice.paid = paid
-            session.flush()
-            if sets_token:
-                invoice.fence = invoice.fence
-        assert caplog.text.count("Invoice was changed without a fencing token") == (0 if sets_token else 1)
+def test_each_changed_row_needs_its_token_by_the_commit(engine: Engine) -> None:
+    with Session(engine) as session:
+        invoice = session.get(Invoice, 1)
+        refund = session.get(Refund, 2)
+        invoice.paid = refund.paid = 0
+        session.flush()
+        invoice.fence = 8
+        with pytest.raises(Misuse, match=r"Refund \(2,\) was changed without a fencing token"):
+            session.commit()
+        assert stored(engine) == [(100, 7), (100, 7)]
+        refund.fence = 8
+        session.commit()
+    assert stored(engine) == [(0, 8), (0, 8)]
+
+
+def test_a_statement_gives_its_token_to_a_change_although_another_locks_statement_follows(engine: Engine) -> None:
+    with Session(engine) as session, session.begin():
+        for key, token in [(1, 20), (2, 10)]:
+            execute_fenced(session, update(Invoice).where(Invoice.id == key), token)
+            session.get(Invoice, key).paid = 0
+    assert stored(engine) == [(0, 20), (0, 10)]
 
 
 def test_a_session_remembers_the_tokens_of_its_latest_rows(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,8 @@ from sqlalchemy.orm import InstanceState, Session
 MAX_ROWS = 10_000
 """For how many rows a session remembers tokens, so that a session that is never closed does not grow forever."""
 
-NO_TOKEN = 0
+NO_TOKEN = -(2**64)
+"""Lower than any stored fence. 0 counts as a token, since ``row.fence = row.fence`` sets it on a new row."""
 
 _INFO_KEY = "holdfast token"
 
@@ -28,6 +29,8 @@ class SessionTokens:
         """By the row's identity key, with the latest at the end."""
         self.of_statements: dict[object, int] = {}
         """For each table, the last token that `execute_fenced` has stored."""
+        self.new_rows: set[object] = set()
+        """The identity keys of the rows that the current transaction has inserted without a token."""
 
 
 _sessions: WeakKeyDictionary[object, SessionTokens] = WeakKeyDictionary()
@@ -47,7 +50,10 @@ def own_token(state: InstanceState[Any], session: Session) -> int:
 
 def remember(state: InstanceState[Any], token: object) -> None:
     """Note the writer's token for an object. An SQL expression counts as no token."""
-    state.info[_INFO_KEY] = token if isinstance(token, int) else NO_TOKEN
+    if isinstance(token, int) and token != NO_TOKEN:
+        state.info[_INFO_KEY] = token
+    else:
+        state.info.pop(_INFO_KEY, None)
     copy_to_session(state)
 
 
@@ -57,7 +63,7 @@ def copy_to_session(state: InstanceState[Any]) -> None:
         return
     tokens = tokens_of(state.session).of_rows
     tokens.pop(state.key, None)
-    if token := state.info.get(_INFO_KEY):
-        tokens[state.key] = token
+    if _INFO_KEY in state.info:
+        tokens[state.key] = state.info[_INFO_KEY]
     if len(tokens) > MAX_ROWS:
         tokens.popitem(last=False)

@@ -9,9 +9,9 @@ from typing import Any, cast
 
 import sqlalchemy
 from sqlalchemy import event
-from sqlalchemy.orm import InstanceState, Mapper, Session
+from sqlalchemy.orm import InstanceState, Mapper, Session, SessionTransaction
 
-from .own_tokens import copy_to_session, own_token, remember
+from .own_tokens import NO_TOKEN, copy_to_session, own_token, remember, tokens_of
 from .rows import Fenced
 
 
@@ -27,14 +27,24 @@ def _on_assignment(state: InstanceState[Any], token: object, *_: object) -> None
 
 @event.listens_for(Fenced, "load", propagate=True, raw=True)
 def _on_loaded(state: InstanceState[Any], *_: object) -> None:
-    if state.session is not None and (token := own_token(state, state.session)):
+    if state.session is not None and (token := own_token(state, state.session)) != NO_TOKEN:
         remember(state, token)
 
 
 @event.listens_for(Session, "pending_to_persistent", raw=True)
 def _on_inserted(session: Session, state: InstanceState[Any]) -> None:
-    if issubclass(state.class_, Fenced):
-        copy_to_session(state)
+    if not issubclass(state.class_, Fenced):
+        return
+    copy_to_session(state)
+    if own_token(state, session) <= 0:  # SQLModel's constructor assigns the default, 0, which no writer has chosen
+        remember(state, NO_TOKEN)
+        tokens_of(session).new_rows.add(state.key)
+
+
+@event.listens_for(Session, "after_transaction_end")
+def _forget_new_rows(session: Session, transaction: SessionTransaction) -> None:
+    if transaction.parent is None:
+        tokens_of(session).new_rows.clear()
 
 
 @event.listens_for(Session, "detached_to_persistent", raw=True)
