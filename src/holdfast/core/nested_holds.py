@@ -55,7 +55,8 @@ def _is_callers(held: HeldLeases, found: Acquisition) -> bool:
 
 def stuck(held: HeldLeases, key: str, *, for_ever: bool) -> list[Acquisition]:
     """Return the acquisitions that will not be released while the running code waits, perhaps ``for_ever``."""
-    near = [acquisition for acquisition in _near(held, key) if acquisition.is_held]
+    # The caller borrows what a block has left to its transaction, and does not wait for it.
+    near = [acquisition for acquisition in _near(held, key) if acquisition.is_held and acquisition.lent_by != "block"]
     # The statements around the caller cannot end while it waits.
     stuck = [acquisition for acquisition in near if acquisition.is_in_statement and _is_callers(held, acquisition)]
     caller = held.strand()
