@@ -2,14 +2,14 @@ from django.http import JsonResponse
 from django.shortcuts import get_object_or_404
 from django.views.decorators.http import require_POST
 
-from holdfast.integrations.django import lock_until_commit
+from holdfast.integrations.django import hf
 
 from .models import Invoice, fenced_invoice
 
 
 @require_POST
 def pay(request, number):
-    with lock_until_commit(f"invoice:{number}", timeout_s=2) as lease:
+    with hf.lock(f"invoice:{number}", timeout_s=2) as lease:
         get_object_or_404(Invoice, pk=number)
         invoice = fenced_invoice(number, lease)
         invoice.is_paid = True
