@@ -239,7 +239,8 @@ def eviction(node: NodeFacts) -> Finding:
         f"the server evicts keys when its memory is full (maxmemory-policy {policy}, maxmemory "
         f"{node.says['maxmemory']})",
         "a lock is a key, too. If it is evicted while it is held, a second client can acquire it, and nobody is "
-        "warned. Values of a strict store get lost in the same way",
+        "warned. So clients refuse locks here, unless they have allow_eviction=True. Values of a strict store get "
+        "lost in the same way",
         "set maxmemory-policy noeviction, and keep caches on another server",
     )
 

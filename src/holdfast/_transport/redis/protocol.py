@@ -361,6 +361,10 @@ def reply_or_error(reply: Any) -> Any:
     return exception_for(reply.text) if type(reply) is ErrorReply else reply
 
 
+REFUSED = "Redis refused the request"
+"""The start of the message for an error reply that holdfast does not know."""
+
+
 def exception_for(text: str) -> HoldfastError:
     """Return the exception for the text of an error reply."""
     code = error_code(text)
@@ -370,7 +374,7 @@ def exception_for(text: str) -> HoldfastError:
         or _cluster_error(code, text)
         or _setup_error(code, text)
         or _script_error(text)
-        or Unavailable(f"Redis refused the request: {text}")
+        or Unavailable(f"{REFUSED}: {text}")
     )
 
 

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
-from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk, pack_inbox, pack_milliseconds
+from ..._transport.redis.protocol import CHANNELS, ScriptCall, bulk, pack, pack_inbox, pack_milliseconds
 from ..._util import clock
 from ...continuity import Continuity
 from ...contract import TOMBSTONE_S, AsyncLink, BlockingLink, Capabilities, LongLeasesLost, Request
@@ -38,6 +38,7 @@ from ...model import (
     State,
     Turnstile,
 )
+from ..common.key_eviction import EvictionGuard
 from . import cell_openings, cell_reads, cells, listing, protocol, scripts
 from .async_links import AsyncQuorumLink
 from .board import QuorumBoard
@@ -48,7 +49,7 @@ from .node_layout import QuorumFlag
 from .nodes import NODE_KEYS, READMISSION, QuorumNodes, targets_at, warn_if_even
 from .nodes import QuorumOperation as QuorumOperation
 from .order import WaiterScore
-from .rounds import Operation, run_on_majority
+from .rounds import Operation, QuorumRound, answered_by, check_majority, everywhere, run_on_majority
 
 CAPABILITIES = Capabilities(
     engine="quorum",
@@ -75,6 +76,9 @@ MOST_TOKENS = 1 << 16
 
 SHARDS = 1 << 14
 """How many token counters a node keeps at most. Locks that share one have gaps in their tokens, which is harmless."""
+
+SLOW_NODE_S = 0.5
+"""How long a client's first lock waits for the last nodes to say whether they evict keys."""
 
 _SIX = bulk("6")
 _YES = bulk(QuorumFlag.YES)
@@ -104,6 +108,7 @@ class QuorumEngine:
         self._attempts = itertools.count(1)
         self._waiting: dict[str, WaiterScore] = {}  # by the ids of this client's claims that are still waiting
         self._tokens: OrderedDict[str, int] = OrderedDict()  # by the id of each admitted claim
+        self._eviction = EvictionGuard()
 
     def blocking_link(self) -> BlockingLink:
         return QuorumLink(self.targets, self._losses)
@@ -114,6 +119,20 @@ class QuorumEngine:
     def ping(self) -> Request[None]:
         return _request("ping", lambda nodes: run_on_majority("ping", nodes.size, READMISSION.state))
 
+    def refuse_eviction(self) -> None:
+        self._eviction.is_due = True
+
+    def check_eviction(self) -> Request[None] | None:
+        return _request("look", self._judge_servers) if self._eviction.is_due else None
+
+    def _judge_servers(self, nodes: QuorumNodes) -> Operation[None]:
+        """Ask all nodes whether they evict keys. One is too many, since a lock may have only a bare majority."""
+        bodies = everywhere(nodes.size, pack("INFO", "memory"))
+        replies = yield QuorumRound(bodies, answered_by(bodies), within_s=SLOW_NODE_S)
+        check_majority("enter", replies)
+        targets = zip(self.targets, replies, strict=True)
+        self._eviction.judge({target.where: reply for target, reply in targets if type(reply) is bytes})
+
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         if turnstile.capacity != 1 or claim.weight != 1:
             raise Unsupported(
@@ -122,6 +141,8 @@ class QuorumEngine:
         return _request("enter", lambda nodes: self._take(nodes, turnstile, claim, waits=not nowait), claim_id=claim.id)
 
     def _take(self, nodes: QuorumNodes, turnstile: Turnstile, claim: Claim, *, waits: bool) -> Operation[ClaimStatus]:
+        if self._eviction.is_due and self._eviction.applies_to(turnstile):
+            yield from self._judge_servers(nodes)
         # A claim that already waits stays in the nodes' queues, so a repetition with nowait must not call it BUSY.
         score = self._waiting.get(claim.id)
         if waits and score is None:

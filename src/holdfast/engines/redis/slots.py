@@ -53,6 +53,8 @@ class NodeCommand(NamedTuple):
 
     node: Address
     command: bytes
+    share: float = 1.0
+    """The part of the remaining time that the node gets to answer."""
 
 
 class MapQuestion(enum.Enum):
@@ -247,7 +249,7 @@ def route(slots: SlotMap, bodies: Sequence[RoutedBody]) -> Generator[list[NodeBa
                     routing.replies[index] = error
                 break
         groups = routing.group_by_node()
-        answers = yield [slots.batch(node, commands) for node, (commands, _) in groups.items()]
+        answers = yield [slots.batch(node, commands, routing.share) for node, (commands, _) in groups.items()]
         routing.receive(groups, answers)
     return [_explain(routing.bodies[index], reply) for index, reply in enumerate(routing.replies)]
 
@@ -259,12 +261,13 @@ _Group: TypeAlias = tuple[list[Command], list[tuple[int, int]]]
 class _Routing:
     """The requests of one call of `route`, and how far each has got. A request is known by its index in ``bodies``."""
 
-    __slots__ = ("_ask_at", "_resent", "_slots", "bodies", "pending", "replies")
+    __slots__ = ("_ask_at", "_resent", "_slots", "bodies", "pending", "replies", "share")
 
     def __init__(self, slots: SlotMap, bodies: Sequence[RoutedBody]) -> None:
         self.bodies = list(bodies)
         self.replies: list[Any] = [None] * len(bodies)
         self.pending: list[int] = list(range(len(bodies)))  # the requests of the next attempt
+        self.share = 1.0
         self._slots = slots
         self._ask_at: dict[int, Address] = {}  # by request, the node that an ASK has named for the next attempt
         self._resent: set[int] = set()  # the requests that were sent again because a node could not be reached
@@ -280,7 +283,7 @@ class _Routing:
                 self.replies[index] = self._answer(body)
                 continue
             if isinstance(body, NodeCommand):
-                node, body = body
+                node, body, self.share = body
             elif isinstance(body, ScriptCall):
                 try:
                     node = self._ask_at.get(index) or slots.owner(slot_of(body))

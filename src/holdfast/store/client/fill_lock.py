@@ -52,6 +52,7 @@ def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
 
 
 def _lock_name(store: str, key: Key) -> str:
+    # By this form, `key_eviction` knows that the lock may be taken on a Redis that evicts keys.
     return f"store:{store}:fill:{xxh64(key_of(key), 0):016x}"
 
 
