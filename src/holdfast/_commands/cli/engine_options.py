@@ -64,6 +64,7 @@ def engine_options(
         # Subcommands that need no engine start faster without these imports.
         from ... import sync
         from ...engines import resolve
+        from ...engines.common.key_eviction import guard_against_eviction
 
         access = access_of(options)
         url = engine_url(engine, access)
@@ -73,6 +74,8 @@ def engine_options(
             click.get_current_context().meta["holdfast.engine"] = name_engine(url, found.capabilities.scope)
         if access != "creates":
             look_only(found)
+        elif not options.get("probe"):  # the console's probe takes a lock that protects nothing
+            guard_against_eviction(found, None)
         # The flag outranks HOLDFAST_FAIL_FAST_S, which may be exported for the services of the same machine.
         has_flag = click.get_current_context().get_parameter_source("patience") is ParameterSource.COMMANDLINE
         with sync.Client(found, patience_s=patience, fail_fast_s=math.inf if has_flag else None) as client:
