@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from ..._runtime.threads import drive
 from ..._util.chance import chance
 from ..._util.clock import monotonic
 from ..._util.pauses import AROUND, GrowingPause
@@ -78,11 +79,12 @@ class LeaderRunner:
     def run(self) -> int:
         """Campaign and run the command until a signal arrives. Return 0 after SIGTERM, and 128 + n after signal n.
 
-        With ``once``, return the command's exit code. Raises `CannotStart`, or `Unavailable` if the engine cannot be
-        reached at the start.
+        With ``once``, return the command's exit code. Raises `CannotStart`. At the start, raises `Unavailable` if the
+        engine cannot be reached, and `Misuse` if it may evict keys.
         """
         with contextlib.closing(self._inbox):
             self._client.ping()
+            drive(self._client.session.refuse_evicting_server())  # before systemd hears that this service is ready
             return self._lead_until_stopped()
 
     def _lead_until_stopped(self) -> int:

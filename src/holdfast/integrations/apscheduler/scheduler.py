@@ -11,6 +11,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
+from ..._runtime.threads import drive
 from ..._util.clock import monotonic
 from ...errors import HoldfastError, Unsupported, install_command
 from ...sync import Client
@@ -75,6 +76,11 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         changes = events.EVENT_SCHEDULER_PAUSED | events.EVENT_SCHEDULER_RESUMED | events.EVENT_JOBSTORE_ADDED
         self.add_listener(self._on_change, changes)
         self.add_listener(self._on_job_added, events.EVENT_JOB_ADDED)
+
+    def start(self, *args: Any, **options: Any) -> None:
+        """Start the scheduler, also during an outage. Raises `Misuse` if the engine is a Redis that may evict keys."""
+        drive(self._client.session.refuse_evicting_server())
+        super().start(*args, **options)
 
     def remove_job(self, job_id: str, jobstore: str | None = None) -> None:
         """Remove a job, as APScheduler's own method does."""
