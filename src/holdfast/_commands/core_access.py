@@ -148,6 +148,11 @@ def own_claim_ids(client: ClientBase) -> Container[str]:
     return client.session.claim_states
 
 
+def refuse_evicting_server(client: ClientBase) -> None:
+    """Raise `Misuse` if the client's first lock would be refused because its Redis may evict keys."""
+    drive(client.session.refuse_evicting_server())
+
+
 def renewal_overdue_s(client: ClientBase) -> float:
     """Return for how long the most urgent renewal has been due. This is negative if none is due."""
     session = client.session

@@ -161,11 +161,12 @@ def test_all_that_excludes_or_records_is_refused(evicting: RedisServer, use: Cal
         use(hf)
 
 
-def test_a_strict_store_keeps_no_map_on_an_evicting_engine(evicting: RedisServer, tmp_path: Path) -> None:
+def test_only_a_cache_may_keep_its_map_on_an_evicting_engine(evicting: RedisServer, tmp_path: Path) -> None:
     with QuorumServers(tmp_path, count=3) as nodes, holdfast.connect(evicting.url) as hf:
         urls = {name: server.url for name, server in zip("abc", nodes.servers, strict=True)}
         with pytest.raises(holdfast.Misuse, match=REFUSAL):
             StoreAdmin.create(hf, "orders", urls)
+        assert StoreAdmin.create(hf, "pages", urls, replicas=2, write=1, read=1).map.is_cache
 
 
 def test_what_may_vanish_is_not_refused_and_lets_no_lock_through(evicting: RedisServer) -> None:
@@ -176,7 +177,6 @@ def test_what_may_vanish_is_not_refused_and_lets_no_lock_through(evicting: Redis
         assert hf.rate_limit("api", 1).take()
         with fill_lock(hf, "pages", "home", 5.0):
             assert client.keys("*:fill:*")
-        StoreAdmin.create(hf, "pages", {"a": evicting.url}, replicas=1, write=1, read=1)
         assert compat.RedisLock(client, "plain").acquire(blocking=False)
         assert compat.DistributedLock("old", evicting.url).acquire()
         with pytest.raises(holdfast.Misuse, match=REFUSAL):

@@ -9,13 +9,12 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from ..._runtime.threads import drive
 from ..._util.chance import chance
 from ..._util.clock import monotonic
 from ..._util.pauses import AROUND, GrowingPause
 from ...errors import LeaseLost, OutcomeUnknown, StaleToken, Unavailable, Unsupported
 from ...sync import Client
-from ..core_access import renewal_overdue_s, ttl_of
+from ..core_access import refuse_evicting_server, renewal_overdue_s, ttl_of
 from ..processes.supervisor import SUPERVISOR
 from .command import LeaderCommand
 from .policy import RestartPolicy
@@ -84,7 +83,7 @@ class LeaderRunner:
         """
         with contextlib.closing(self._inbox):
             self._client.ping()
-            drive(self._client.session.refuse_evicting_server())  # before systemd hears that this service is ready
+            refuse_evicting_server(self._client)  # before systemd hears that this service is ready
             return self._lead_until_stopped()
 
     def _lead_until_stopped(self) -> int:
