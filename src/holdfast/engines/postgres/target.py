@@ -36,6 +36,7 @@ MAX_CONNECTIONS = 9
 """The default limit. A client has more than one connection only under load: see growth.py."""
 
 _IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,62}")
+_COMMIT_OPTION = re.compile(r"(?:^|\s)(?:-c\s*|--)synchronous[_-]commit=(\S*)")
 
 
 class Postgres:
@@ -156,6 +157,16 @@ class Postgres:
     def runs_application_code(self) -> bool:
         """Whether connecting may call a function of the application. Only a URL is certain to bring none."""
         return self.credentials is None
+
+    @property
+    def commits_asynchronously(self) -> bool:
+        """Whether the URL turns ``synchronous_commit`` off.
+
+        The environment, a pool and a function do not count, since their settings are meant for the application.
+        """
+        options = self.credentials.current.get("options", "") if self.credentials else ""
+        levels = _COMMIT_OPTION.findall(options.lower())
+        return bool(levels) and levels[-1] in ("off", "false", "no", "0")
 
     @property
     def is_asynchronous(self) -> bool:
