@@ -105,6 +105,17 @@ def test_a_new_client_notices_a_restart_from_a_snapshot(server: LiveRedis) -> No
     assert client.recovery_delay().why == marker.RESTARTED
 
 
+def test_a_restart_is_noticed_although_the_marker_in_the_snapshot_was_long_unused(server: LiveRedis) -> None:
+    Checker().check(server)
+    age_marker(server, marker.KEPT_S, "seen", "checked")
+    server.client.mset({f"page {number}": "cached" for number in range(500)})  # for Redis before version 7
+    server.client.save()
+    server.restart()
+    client = Checker()
+    client.check(server)
+    assert client.recovery_delay().why == marker.RESTARTED
+
+
 def test_a_check_of_an_unchanged_server_takes_one_round_trip(server: LiveRedis) -> None:
     client = Checker()
     client.check(server)
@@ -137,6 +148,8 @@ def test_a_promotion_that_is_long_past_delays_nobody_but_counts_as_a_change(
     promote_copy(server, spare)
     age_marker(spare, marker.KEPT_S, "seen", "checked")
     monkeypatch.setattr(marker, "KEPT_S", 0)
+    # The spare has loaded its primary's keys. After so long it would be too old for that to count as a restart.
+    monkeypatch.setattr("holdfast.engines.redis.marker_sighting.has_loaded_keys", lambda info: False)
     for client in (nightly, idle):
         client.check(spare)
         assert client.recovery_delay() is None

@@ -69,5 +69,8 @@ def _sighting(stored: Mapping[str, bytes | None], info: Mapping[str, str], now: 
     born = fields[MarkerField.BORN] or now
     found = Sighting(**fields)._replace(now=now, uptime=uptime, born=born, sent=clock.now())
     run_id = info.get("run_id", "").encode()
-    is_restarted = bool(run_id and found.run) and run_id != found.run
+    if found.run:
+        is_restarted = run_id not in (b"", found.run)
+    else:
+        is_restarted = bool(run_id) and info.get("has_loaded_keys") == "yes"
     return found._replace(started=max(found.started, now - uptime)) if is_restarted else found

@@ -40,6 +40,8 @@ class ServerIdentity(NamedTuple):
     """For how long it has run at least."""
     history: Mapping[bytes, int] | None = None
     """The scores in `NodeGroup.history_key`, or None if there is no such key name or the server refuses to read it."""
+    has_loaded_keys: bool = False
+    """Whether the server has started with keys from its disk."""
 
 
 class NodeGroup(Generic[K]):

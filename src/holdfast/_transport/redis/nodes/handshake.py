@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from ....errors import Misuse, OutcomeUnknown, Unavailable, Unsupported
@@ -17,12 +18,38 @@ SYNCED = {b"appendonly": b"yes", b"appendfsync": b"always", b"no-appendfsync-on-
 
 GET_SYNCING = pack("CONFIG", "GET", "*append*")
 
+_NEVER = -1
+"""What INFO gives as the duration of something that has not happened."""
+
 
 def is_synced(config: Any) -> bool:
     """Return whether a reply to `GET_SYNCING` shows that a restart loses nothing. A refusal does not."""
     if isinstance(config, (ErrorReply, Exception)):
         return False
     return SYNCED.items() <= dict(zip(config[::2], config[1::2], strict=True)).items()
+
+
+def has_loaded_keys(info: bytes) -> bool:
+    """Return whether a reply to INFO shows that the server has started with keys from its disk.
+
+    ``lua/marker/_info.lua`` of the Redis engine reads the same signs.
+    """
+
+    def field(name: bytes) -> int | None:
+        match = re.search(name + rb":(-?\d+)", info)
+        return int(match[1]) if match else None
+
+    keys = sum(map(int, re.findall(rb":keys=(\d+)", info)))
+    # No field counts the keys from an append-only file. But only loading or rewriting one gives it a base size.
+    has_read_log = bool(field(b"aof_base_size")) and field(b"aof_last_rewrite_time_sec") == _NEVER
+    if has_read_log and keys:
+        return True
+    loaded = field(b"rdb_last_load_keys_loaded")
+    if loaded is not None:
+        return bool(loaded or field(b"rdb_last_load_keys_expired"))
+    # Redis 5 and 6 lack that field. Each key that a client has made counts as a change, but a loaded one does not.
+    changes = field(b"rdb_changes_since_last_save")
+    return changes is not None and keys > changes
 
 
 def greeting(group: NodeGroup[K]) -> tuple[bytes, int]:
@@ -81,4 +108,6 @@ def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
     was_replica = bool(fields.get(b"master_replid2", b"").strip(b"0"))
     # The uptime is a difference of whole seconds, so it can be nearly one too high.
     uptime_s = max(0, int(fields.get(b"uptime_in_seconds", 0)) - 1)
-    return ServerIdentity(fields[b"run_id"], is_synced(config), was_replica, uptime_s)
+    return ServerIdentity(
+        fields[b"run_id"], is_synced(config), was_replica, uptime_s, has_loaded_keys=has_loaded_keys(info)
+    )

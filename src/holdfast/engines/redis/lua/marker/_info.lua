@@ -16,7 +16,22 @@ local function count_flushes(command_stats)
   return flushes
 end
 
--- Return the fields of `ServerInfo`. `run` is '' if INFO is not asked, or is refused.
+-- Return whether the server has started with keys from its disk. `has_loaded_keys` in handshake.py explains the signs.
+local function has_loaded_keys()
+  local persistence = info_section('persistence')
+  local function field(name) return tonumber(persistence:match(name .. ':(%-?%d+)')) end
+
+  local keys = 0
+  for count in info_section('keyspace'):gmatch(':keys=(%d+)') do keys = keys + count end
+  local NEVER = -1
+  local has_read_log = (field('aof_base_size') or 0) > 0 and field('aof_last_rewrite_time_sec') == NEVER
+  if has_read_log and keys > 0 then return true end
+  local loaded = field('rdb_last_load_keys_loaded')
+  if loaded then return loaded + (field('rdb_last_load_keys_expired') or 0) > 0 end
+  return keys > (field('rdb_changes_since_last_save') or keys)
+end
+
+-- Return the fields of `ServerInfo` but `has_loaded_keys`. `run` is '' if INFO is not asked, or is refused.
 local function read_info(asks_info)
   local UNKNOWN = -1
   local server = asks_info and info_section('server') or ''
