@@ -140,6 +140,22 @@ def test_emptied_nodes_pause_a_client_that_knew_them(quorum: QuorumServers, new_
     assert client.is_paused()
 
 
+@pytest.mark.parametrize(("arguments", "restarts", "is_paused"), [((), 2, True), ((), 1, False), (SYNCED, 2, False)])
+def test_new_clients_pause_if_most_nodes_have_loaded_keys_from_before_the_first_use(
+    tmp_path: Path, new_client: NewClient, arguments: tuple[str, ...], restarts: int, is_paused: bool
+) -> None:
+    with QuorumServers(tmp_path, *arguments, count=3) as quorum:
+        for server in quorum.servers[:restarts]:
+            server.command("SET", "page", "cached")
+            server.command("SAVE")
+            server.restart()
+        for _ in range(2):  # the second client finds what the first has written
+            client = new_client(quorum.url)
+            client.use()
+            assert client.is_paused() is is_paused
+            client.call(client.engine._board.share())
+
+
 def test_a_lost_reply_of_a_handshake_is_asked_again(quorum: QuorumServers, new_client: NewClient) -> None:
     proxies = [TcpProxy(server.port) for server in quorum.servers]
     try:

@@ -107,7 +107,10 @@ class QuorumLosses:
         if self.continuity.recovery_s:  # it also covers a backup that is newer than this client's last stamp
             return True
         if known is None:
-            return False
+            # Files without the stamps of an earlier process may be from before the quorum's first use. They do not
+            # know the longest TTL, so the node would not sit out.
+            lacks_stamps = set(identity.history or ()) <= {identity.run_id}
+            return identity.has_loaded_keys and lacks_stamps and not identity.is_synced
         if not identity.is_synced or identity.was_replica:
             return True
         # Files that lack a stamp which this client has seen are older than the node's last writes.
@@ -139,8 +142,8 @@ class QuorumLosses:
             self.continuity.lost(WHY, now - at)
         else:
             self.continuity.lost(WHY)
-        # A client reports a first sight only because of its own ``recovery_s``, so that is no loss for the others.
-        if not is_first_sight:
+        # With ``recovery_s``, a client reports every first sight, so that is no loss for the others.
+        if not (is_first_sight and self.continuity.recovery_s):
             self.unposted = Unposted(at, at if moved_since is None else moved_since)
 
     def served(self) -> None:
