@@ -419,7 +419,9 @@ def test_what_is_unsafe_on_a_postgres_is_found_for_the_role_that_asks(
     with holdfast.connect(postgres_url) as client, client.lock("x"):  # the schema stands, and is another's
         report = look(as_role(synchronous_commit="off", statement_timeout="200"))
         found = bad(report)
-        assert found == {"fsync": "unsafe", "rights": "unsafe", "synchronous_commit": "risky", "timeouts": "risky"}
+        assert found == {"fsync": "unsafe", "rights": "unsafe", "timeouts": "risky"}
+        assert "holdfast turns it on" in of(report, "synchronous_commit").what
+        assert bad(look(f"{postgres_url}?options=-csynchronous_commit%3Doff"))["synchronous_commit"] == "risky"
         assert "USAGE on the schema" in of(report, "rights").what
         assert bad(look(as_role(default_transaction_read_only="on")))["primary"] == "unsafe"
         assert len(look(postgres_url).facts.nodes[0].pairs_s) > 0

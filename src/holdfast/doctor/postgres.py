@@ -95,16 +95,18 @@ def full_page_writes(node: NodeFacts) -> Finding | None:
 def synchronous_commit(node: NodeFacts) -> Finding:
     setting = node.says["synchronous_commit"]
     standby_names = node.says["synchronous_standby_names"]
+    if "turns_commits_on" in node.says:
+        return fine("synchronous_commit is off by default, but holdfast turns it on for its own commits")
     if setting == "off":
         window_s = 3 * number(node, "wal_writer_delay", 200) / 1000
         return risky(
-            "synchronous_commit is off",
+            "the URL turns synchronous_commit off",
             (
                 f"if the server crashes, locks acquired and values stored in the last {duration(window_s)} are "
                 "lost. Another client can then acquire a lock that is still in use; the first client finds out "
                 "at its next renewal"
             ),
-            "set synchronous_commit = on for the server or the role, or in the URL: ?options=-csynchronous_commit%3Don",
+            "remove synchronous_commit from the options in the URL",
         )
     if setting == "local" and standby_names:
         return risky(

@@ -178,7 +178,10 @@ def persistence(node: NodeFacts) -> Finding:
                 "the server has no append-only file, only snapshots (its 'save' setting: "
                 f"'{says.get('save', 'could not be read')}')"
             ),
-            (f"a restart loses all changes since the last snapshot, even confirmed writes to cells. So {restart}"),
+            (
+                "a restart loses all changes since the last snapshot, even confirmed writes to cells and the records "
+                "of finished work. It also loses held locks, so clients then wait for a recovery delay"
+            ),
             fix,
         )
     if says.get("aof_last_write_status", "ok") != "ok":

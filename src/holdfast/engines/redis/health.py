@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, cast
 
 from ..._transport.operations import run, unwrap
 from ..._transport.redis.connections import RedisConnection
+from ..._transport.redis.nodes.handshake import has_loaded_keys
 from ..._transport.redis.protocol import ErrorReply, ScriptCall, pack, pack_body, reply_or_error
 from ..._transport.redis.target import RedisTarget
 from ...errors import HoldfastError, Misuse, Unavailable
@@ -134,7 +135,10 @@ def read_connected(connection: RedisConnection, probe: ServerProbe) -> NodeFacts
     is_forbidden = type(pong) is ErrorReply and (pong.code == "NOPERM" or "unknown command" in pong.text)
     if not is_forbidden:  # locks need no PING
         _unwrap(pong)  # the login is wrong, or the server is not Redis
-    info = parse_fields(execute("INFO"), "INFO", unread)
+    info_reply = execute("INFO")
+    info = parse_fields(info_reply, "INFO", unread)
+    if type(info_reply) is bytes and has_loaded_keys(info_reply):
+        says["has_loaded_keys"] = "yes"
     if "server_mode" in info:  # only Valkey has this field
         info["redis_mode"] = info["server_mode"]
     says |= {name: info[name] for name in INFO if name in info}
