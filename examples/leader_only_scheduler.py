@@ -42,7 +42,7 @@ def scheduler(url: str | None, name: str, interval_s: float, runs: int, folder: 
             done += 1
             marks.put(b"%d %d" % (start, done), [holdfast.Change(f"{done} by {os.getpid()}", b"%.3f" % late_s)])
 
-    with holdfast.connect(url) as hf:
+    with holdfast.connect(url, handle_sigterm=True) as hf:  # at SIGTERM, a standby takes over at once
         election(hf, name).run(lead)
 
 

@@ -43,7 +43,7 @@ def has_feature(hf: holdfast.Client, feature: str) -> bool:
 def table() -> str:
     rows = [["engine", *FEATURES], ["---"] * (1 + len(FEATURES))]
     for title, url in ENGINES.items():
-        with holdfast.connect(url, handle_sigterm=False) as hf:
+        with holdfast.connect(url) as hf:
             rows.append([title, *("yes" if has_feature(hf, feature) else "**no**" for feature in FEATURES)])
     return "\n".join(f"| {' | '.join(row)} |" for row in rows)
 

@@ -1,4 +1,4 @@
-"""The handler of the guide to processes keeps a lock until its thread's work has ended."""
+"""The example of the guide to processes keeps a lock until its thread's work has ended."""
 
 import os
 import signal
@@ -11,17 +11,13 @@ import holdfast
 from tests.support.pages import ROOT, blocks
 
 SETUP = """
-import sys, time
-import holdfast
-
-hf = holdfast.connect(sys.argv[1])
+import signal, time
 
 def send_next_batch():
-    while signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-        time.sleep(0.01)
-    while not stopping:  # a signal that comes just before a wait does not end it
+    time.sleep(0.1)
+    signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+    if not stopping.wait(5):  # a signal that comes just before a wait does not end it
         signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
-        time.sleep(0.1)
     time.sleep(0.3)  # time for a wrong release
     print(len(hf.lock("outbox").holders()))
 """
@@ -29,10 +25,11 @@ def send_next_batch():
 
 @pytest.mark.live
 @pytest.mark.skipif(os.name == "nt", reason="the program uses SIGTERM")
-def test_a_handler_that_joins_the_threads_releases_after_their_work(redis_url):
-    [example] = [block.text for block in blocks(ROOT / "docs/processes.md") if "signal.SIGTERM" in block.text]
-    command = [sys.executable, "-c", SETUP + example, redis_url]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
+def test_a_program_that_joins_the_threads_releases_after_their_work(redis_url):
+    [example] = [block.text for block in blocks(ROOT / "docs/processes.md") if "handle_sigterm" in block.text]
+    command = [sys.executable, "-c", SETUP + example]
+    variables = {**os.environ, "HOLDFAST_URL": redis_url}
+    ended = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=50, check=False)
     assert (ended.returncode, ended.stdout, ended.stderr) == (128 + signal.SIGTERM, "1\n", "")
     with holdfast.connect(redis_url) as hf:
         assert not hf.lock("outbox").holders()

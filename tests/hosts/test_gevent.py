@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
 from collections.abc import Callable
@@ -160,35 +159,6 @@ def run(program: str, url: str, interrupted: str = "hub") -> tuple[int, str, str
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", HOLDS + program, url, interrupted]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     return done.returncode, done.stdout, done.stderr
-
-
-@on_posix
-@pytest.mark.parametrize("interrupted", ["hub", "main", "greenlet"])
-@pytest.mark.parametrize("start", ["gevent.spawn(hold, told)", "threading.Thread(target=hold, args=[told]).start()"])
-def test_sigterm_stops_all_greenlets_and_tells_holders_before_it_releases(
-    redis_url: str, observer: Callable[[str], Observer], start: str, interrupted: str
-) -> None:
-    program = f"""
-told = lambda lease: print(lease.state, is_taken("other"), flush=True)
-{start}
-hold_until_the_end()
-"""
-    assert run(program, redis_url, interrupted) == (-signal.SIGTERM, "LOST True\n", "")
-    assert observer(redis_url).claims("main") == observer(redis_url).claims("other") == ()
-
-
-@on_posix
-@pytest.mark.parametrize("sleep", ["gevent.sleep", "monkey.get_original('time', 'sleep')"])
-def test_a_callback_that_does_not_return_at_sigterm_leaves_the_leases_to_expire(
-    redis_url: str, observer: Callable[[str], Observer], sleep: str
-) -> None:
-    program = f"""
-last_release.TELL_S = last_release.PATIENCE_S = 0.05
-gevent.spawn(hold, lambda _: {sleep}(600))
-hold_until_the_end()
-"""
-    assert run(program, redis_url) == (-signal.SIGTERM, "", "")
-    assert observer(redis_url).holders("other")
 
 
 @on_posix

@@ -129,15 +129,15 @@ def test_a_signal_ends_a_script_and_frees_the_election(call, signum, redis_url, 
     # A shell may start the tests with SIGINT ignored.
     handle_sigint = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
     command = [sys.executable, "-c", f"{handle_sigint}\n{BLOCKING}\n{call}"]
-    environment = {**os.environ, "ENGINE": redis_url}
+    environment = {**os.environ, "ENGINE": redis_url, "HOLDFAST_HANDLE_SIGTERM": "1"}
     with holdfast.connect(redis_url) as hf, subprocess.Popen(command, cwd=tmp_path, env=environment) as script:
         try:
             eventually(lambda: hf.cell("progress").read().value)
             script.send_signal(signum)
-            assert script.wait(60) == -signum
+            assert script.wait(60) == (143 if signum == signal.SIGTERM else -signum)
         finally:
             script.kill()
         assert hf.election("e").leader() is None
         assert len(runs(tmp_path)) == 1
-        if "running" in call and signum == signal.SIGINT:
+        if "running" in call:
             assert hf.cell("progress").read().value == b"stopped"

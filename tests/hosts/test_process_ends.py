@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
 from collections.abc import Callable
@@ -92,7 +91,7 @@ holdfast.connect(url, hooks=[holdfast.hooks.opentelemetry(tracer_provider=provid
 
 HOLDS_IN_A_THREAD = """
 from holdfast._clients import last_release
-holdfast.connect(url)
+holdfast.connect(url, handle_sigterm=True)
 inside = threading.Event()
 
 def told(lease):
@@ -127,7 +126,7 @@ def test_a_thread_that_still_runs_is_told_before_its_lock_is_released(
     run: Run, redis_url: str, observer: Callable[[str], Observer], kind: str, end: str
 ) -> None:
     done = run(HOLDS_IN_A_THREAD, redis_url, kind, end, "60")
-    assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGTERM * (end == "sigterm"), "LOST True\n", "")
+    assert (done.returncode, done.stdout, done.stderr) == (143 * (end == "sigterm"), "LOST True\n", "")
     assert observer(redis_url).claims("x") == ()
 
 
@@ -137,7 +136,7 @@ def test_a_thread_that_was_given_a_lease_is_told_by_the_main_threads_callback(
 ) -> None:
     program = """
 holdfast._clients.last_release.TELL_S = 60
-hf = holdfast.connect(url)
+hf = holdfast.connect(url, handle_sigterm=True)
 lease, kept = hf.lock("x", ttl_s=600).acquire(), hf.lock("y").acquire()
 lease.on_lost(lambda: say(lease.state, is_taken()))
 kept.on_lost(lambda: os._exit(9))
@@ -161,7 +160,7 @@ if sys.argv[2] == "sigterm":
     signal.raise_signal(signal.SIGTERM)
 """
     done = run("import holdfast._clients.last_release" + program, redis_url, end, way)
-    assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGTERM * (end == "sigterm"), "LOST True\n", "")
+    assert (done.returncode, done.stdout, done.stderr) == (143 * (end == "sigterm"), "LOST True\n", "")
     assert observer(redis_url).claims("x") == ()
 
 
@@ -195,24 +194,8 @@ multiprocessing.get_context("fork").Process(target=lambda: threading.Thread(targ
 def test_the_lock_of_a_thread_that_does_not_stop_is_left_to_expire(
     run: Run, redis_url: str, observer: Callable[[str], Observer]
 ) -> None:
-    assert run(HOLDS_IN_A_THREAD, redis_url, "sync", "sigterm", "0.01").returncode == -signal.SIGTERM
+    assert run(HOLDS_IN_A_THREAD, redis_url, "sync", "sigterm", "0.01").returncode == 143
     assert observer(redis_url).holders("x")
-
-
-def test_a_sigterm_that_the_program_puts_off_releases_nothing_until_then(
-    run: Run, redis_url: str, observer: Callable[[str], Observer]
-) -> None:
-    program = """
-lease = holdfast.connect(url).lock("x", ttl_s=600).acquire()
-signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-os.kill(os.getpid(), signal.SIGTERM)
-say(is_taken(), lease.state)
-signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
-time.sleep(600)
-"""
-    done = run(program, redis_url)
-    assert (done.returncode, done.stdout) == (-signal.SIGTERM, "True HELD\n")
-    assert observer(redis_url).claims("x") == ()
 
 
 def test_a_daemon_is_told_that_its_lock_stayed_with_its_parent(run: Run, url: str) -> None:

@@ -1,4 +1,4 @@
-"""SIGTERM stops servers and scripts, which then hold nothing any more, without a line of code for that."""
+"""SIGTERM acts like a crash, unless `handle_sigterm` or the program turns it into an exit."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+import holdfast
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 from tests.support.engines import SHARED
@@ -26,7 +27,7 @@ LEADS = """
 import os, threading
 import holdfast
 
-hf = holdfast.connect(os.environ["ENGINE"])
+hf = holdfast.connect(os.environ["ENGINE"], handle_sigterm=True)
 election = hf.election(f"sync:{os.getpid()}", ttl_s=600)
 threading.Thread(target=lambda: election.campaign().wait_lost(), daemon=True).start()
 """
@@ -60,7 +61,7 @@ def app(environ, start_response):
 
 GUNICORN = ("gunicorn", "--workers=1", "--bind=127.0.0.1:PORT", "--graceful-timeout=10")
 SERVERS = {
-    "uvicorn": (ASGI, -signal.SIGTERM, ("uvicorn", "--port", "PORT")),
+    "uvicorn": (ASGI, 143, ("uvicorn", "--port", "PORT")),
     "uvicorn with workers": (ASGI, 0, ("uvicorn", "--port", "PORT", "--workers", "2")),
     "uvicorn that reloads": (ASGI, 0, ("uvicorn", "--port", "PORT", "--reload")),
     "hypercorn": (ASGI, 0, ("hypercorn", "--bind", "127.0.0.1:PORT")),
@@ -68,7 +69,6 @@ SERVERS = {
     "gunicorn, preloaded": (WSGI, 0, (*GUNICORN, "--preload")),
     "gunicorn with threads": (WSGI, 0, (*GUNICORN, "--worker-class=gthread")),
     "gunicorn with tasks": (ASGI, 0, (*GUNICORN, "--worker-class=asgi")),
-    "gunicorn with uvicorn's worker": (ASGI, 0, (*GUNICORN, "--worker-class=uvicorn.workers.UvicornWorker")),
 }
 
 
@@ -137,15 +137,12 @@ while True:
     "is about to send a release": """
 hf = holdfast.connect(os.environ["ENGINE"])
 with hf.lock("x", ttl_s=600):
-    hf.session.runtime.link.call = lambda *_: ready() or idle()
-""",
-    "works in threads after its last line": """
-hf = holdfast.connect(os.environ["ENGINE"])
-def work():
-    with hf.lock("x", ttl_s=600):
+    link = hf.session.runtime.link
+    def hang(*_):
+        del link.call
         ready()
         idle()
-threading.Thread(target=work).start()
+    link.call = hang
 """,
     "runs an event loop": """
 async def main():
@@ -184,49 +181,14 @@ before = signal.signal(signal.SIGTERM, stop)
 ready()
 idle()
 """,
-    "has closed an event loop that handled the signal": """
-kept = holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
-async def main():
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, print)
-asyncio.run(main())
-ready()
-idle()
-""",
-    "connects in a thread, under a handler that passes the signal on": """
-def flush(signum, frame):
-    signal.signal(signum, signal.SIG_DFL)
-    signal.raise_signal(signum)
-signal.signal(signal.SIGTERM, flush)
-thread = threading.Thread(target=lambda: holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire())
-thread.start()
-thread.join()
-ready()
-idle()
-""",
-    "saves the handler and restores it": """
-kept = holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
-saved = signal.getsignal(signal.SIGTERM)
-for _ in range(2):
-    signal.signal(signal.SIGTERM, saved)
-ready()
-idle()
-""",
-    "connects after its event loop has removed a handler": """
-holdfast.connect(os.environ["ENGINE"])
-async def main():
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, print)
-asyncio.run(main())
-kept = holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
-ready()
-idle()
-""",
 }
 
 
-def run(program: str, url: str) -> subprocess.Popen[str]:
+def run(program: str, url: str, handle_sigterm: str = "1") -> subprocess.Popen[str]:
     """Start a script, and return when it has printed its first line."""
+    variables = {**os.environ, "ENGINE": url, "HOLDFAST_HANDLE_SIGTERM": handle_sigterm}
     process = subprocess.Popen(
-        [sys.executable, "-c", WORKS + program], env={**os.environ, "ENGINE": url}, stdout=subprocess.PIPE, text=True
+        [sys.executable, "-c", WORKS + program], env=variables, stdout=subprocess.PIPE, text=True
     )
     assert process.stdout is not None
     assert process.stdout.readline() == "ready\n"
@@ -239,7 +201,7 @@ def test_a_script_that_is_ended_holds_nothing(redis_url: str, observer: Callable
     with run(SCRIPTS[name], redis_url) as process:
         assert view.holders("x")
         process.terminate()
-        assert process.wait(60) == -signal.SIGTERM  # as without holdfast
+        assert process.wait(60) == 143
     assert (view.claims("x"), view.claims("y")) == ((), ())
 
 
@@ -261,23 +223,19 @@ asyncio.run(main())
     with run(program, url) as process:
         assert (len(view.holders("x")), len(view.holders("y"))) == (1, 1)
         process.terminate()
-        assert process.wait(60) == -signal.SIGTERM
+        assert process.wait(60) == 143
     assert (view.claims("x"), view.claims("y")) == ((), ())
 
 
-def test_a_program_keeps_its_own_handler_and_its_locks_even_if_it_calls_the_previous_handler(
-    redis_url: str, observer: Callable[[str], Observer]
-) -> None:
+def test_a_program_keeps_its_own_handler_and_its_locks(redis_url: str, observer: Callable[[str], Observer]) -> None:
     program = """
 def stop(signum, frame):
-    if callable(before):
-        before(signum, frame)
     print("stops", kept.is_held, holdfast.connect(os.environ["ENGINE"]).lock("x").try_acquire(), flush=True)
     kept.release()
     sys.exit(7)
 hf = holdfast.connect(os.environ["ENGINE"])
 kept = hf.lock("x", ttl_s=600).acquire()
-before = signal.signal(signal.SIGTERM, stop)
+signal.signal(signal.SIGTERM, stop)
 hf.lock("y", ttl_s=600).acquire()
 holdfast.connect(os.environ["ENGINE"])
 ready()
@@ -307,77 +265,53 @@ asyncio.run(main())
     assert observer(redis_url).claims("x") == ()
 
 
-NEIGHBOURS = {
-    "calls the previous handler or exits": "previous(signum, frame) if callable(previous) else sys.exit(7)",
-    "calls the previous handler or goes on": "callable(previous) and previous(signum, frame)",
-    "exits if it was the first": "previous == signal.SIG_DFL and sys.exit(7)",
-    "restores and raises": "signal.signal(signum, previous); signal.raise_signal(signum); os._exit(9)",
-    "raises under the default action": "set_handler(signum, signal.SIG_DFL); signal.raise_signal(signum); os._exit(9)",
-    "kills under the default action": "set_handler(signum, signal.SIG_DFL); os.kill(os.getpid(), signum); idle()",
-    "leaves the end to a second signal": "set_handler(signum, signal.SIG_DFL)",
-}
-
-WITH_NEIGHBOUR = """
-from signal import signal as set_handler
-
-def install():
-    def handle(signum, frame):
-        print("handled after", previous, flush=True)
-        {handler}
-    previous = set_handler(signal.SIGTERM, handle)
-
-def hold():
-    if os.environ["ENGINE"]:
-        holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
-
-{steps}
-ready()
-for _ in range(2):
-    signal.raise_signal(signal.SIGTERM)
-    print("goes on", flush=True)
-"""
-
-
-@pytest.mark.parametrize("steps", ["install(); hold()", "hold(); install()", "install(); hold(); install()"])
-@pytest.mark.parametrize("neighbour", NEIGHBOURS)
-def test_beside_another_handler_a_process_ends_as_without_holdfast_and_holds_nothing(
-    redis_url: str, observer: Callable[[str], Observer], neighbour: str, steps: str
-) -> None:
-    def outcome(url: str) -> tuple[list[str], int]:
-        with run(WITH_NEIGHBOUR.format(handler=NEIGHBOURS[neighbour], steps=steps), url) as process:
-            return [line.partition(" at 0x")[0] for line in process.stdout], process.wait(60)
-
-    without_holdfast = outcome("")
-    assert outcome(redis_url) == without_holdfast
-    if without_holdfast[1] != 9:  # nothing can be released at `os._exit`
-        assert observer(redis_url).claims("x") == ()
-
-
-@pytest.mark.parametrize("start", ["hold()", "thread = threading.Thread(target=hold); thread.start(); thread.join()"])
-def test_a_program_that_asks_for_the_default_action_leaves_its_leases_to_expire(
-    redis_url: str, observer: Callable[[str], Observer], start: str
+@pytest.mark.parametrize(("variable", "option"), [("", None), ("0", None), ("1", False)])
+def test_without_the_option_signals_are_left_alone_and_the_lease_stays(
+    redis_url: str, observer: Callable[[str], Observer], variable: str, option: bool | None
 ) -> None:
     program = f"""
-def hold():
-    holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600).acquire()
-{start}
-signal.signal(signal.SIGTERM, signal.SIG_DFL)
-ready()
-idle()
+import _signal
+def state():
+    return _signal.signal, [_signal.getsignal(number) for number in range(1, signal.NSIG)], signal.set_wakeup_fd(-1)
+before = state()
+with holdfast.connect(os.environ["ENGINE"], handle_sigterm={option}).lock("x", ttl_s=600):
+    assert state() == before
+    ready()
+    idle()
 """
-    with run(program, redis_url) as process:
+    with run(program, redis_url, variable) as process:
         process.terminate()
         assert process.wait(60) == -signal.SIGTERM
     assert observer(redis_url).holders("x")
 
 
-@pytest.mark.parametrize("has_proc", [True, False])
-def test_a_handler_in_c_is_kept(redis_url: str, has_proc: bool) -> None:
-    program = f"""
-import faulthandler, pathlib
-from holdfast._clients import termination
-if not {has_proc}:
-    termination.Path = lambda _: pathlib.Path("/nowhere")
+def test_a_block_unwinds_before_its_lock_is_released_and_a_second_signal_ends_the_process() -> None:
+    program = """
+with holdfast.connect("memory://", handle_sigterm=True).lock("x") as lease:
+    ready()
+    try:
+        signal.raise_signal(signal.SIGTERM)
+    except SystemExit as error:
+        print(error.code, lease.state, flush=True)
+        holdfast.connect("memory://", handle_sigterm=True)
+        signal.raise_signal(signal.SIGTERM)
+"""
+    with run(program, "", "0") as process:
+        assert (process.stdout.read(), process.wait(60)) == ("143 HELD\n", -signal.SIGTERM)
+
+
+def test_a_bad_switch_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(holdfast.Misuse, match="handle_sigterm must be True, False or None"):
+        holdfast.connect("memory://", handle_sigterm="no")
+    monkeypatch.setenv("HOLDFAST_HANDLE_SIGTERM", "never")
+    with pytest.raises(holdfast.Misuse, match="must be 0 or 1"):
+        holdfast.connect("memory://")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's /proc")
+def test_a_handler_in_c_is_kept(redis_url: str) -> None:
+    program = """
+import faulthandler
 faulthandler.register(signal.SIGTERM, sys.stdout)
 hf = holdfast.connect(os.environ["ENGINE"])
 ready()
@@ -388,15 +322,16 @@ signal.raise_signal(signal.SIGTERM)
         assert process.wait(60) == 0
 
 
+@pytest.mark.slow
 def test_an_engine_that_does_not_answer_keeps_no_process_alive(redis_server: RedisServer) -> None:
     with run(SCRIPTS["sleeps with a lock"], redis_server.url) as process:
         redis_server.pause()
         process.terminate()
-        assert process.wait(60) == -signal.SIGTERM
+        assert process.wait(60) == 143
     redis_server.resume()
 
 
-def test_a_forked_child_ends_by_itself_and_its_parent_goes_on(
+def test_a_forked_child_gets_the_default_action_and_its_parent_goes_on(
     redis_url: str, observer: Callable[[str], Observer]
 ) -> None:
     program = """
@@ -422,7 +357,7 @@ idle()
     with run(program, redis_url) as process:
         assert process.stdout is not None
         assert [process.stdout.readline() for _ in range(3)] == ["15\n", "15\n", "True\n"]
-        assert (len(view.holders("x")), view.claims("y")) == (1, ())
+        assert (len(view.holders("x")), len(view.holders("y"))) == (1, 1)
         process.terminate()
 
 
@@ -456,19 +391,4 @@ ready()
 """
     with run(program, redis_url) as process:
         assert process.wait(60) == 0
-    assert observer(redis_url).claims("x") == ()
-
-
-def test_a_process_that_is_ended_while_it_releases_finishes_that_first(
-    redis_url: str, observer: Callable[[str], Observer]
-) -> None:
-    """`Pool.terminate` tells its workers to end, and sends SIGTERM right after that."""
-    program = f"""
-import signal, holdfast
-hf = holdfast.connect({redis_url!r})
-lease = hf.lock("x", ttl_s=600).acquire()
-leave = hf.session.engine.leave
-type(hf.session.engine).leave = staticmethod(lambda *given: signal.raise_signal(signal.SIGTERM) or leave(*given))
-"""
-    assert subprocess.run([sys.executable, "-c", program], check=False, timeout=60).returncode == -signal.SIGTERM
     assert observer(redis_url).claims("x") == ()

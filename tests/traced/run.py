@@ -44,10 +44,6 @@ IMPOSSIBLE = {
         "tests/hosts/test_process_ends.py::test_descriptors_that_other_code_has_closed",
         # With or without holdfast, this server drops every request under ddtrace.
         "tests/hosts/test_sigterm.py::test_a_server_that_stops_holds_nothing[hypercorn]",
-        # This program calls the previous handler and expects to go on, but ddtrace's handler ends the process.
-        "tests/hosts/test_sigterm.py::test_a_program_keeps_its_own_handler_and_its_locks",
-        # This program replaces ddtrace's handler by the default action, so holdfast stands in and releases its lock.
-        "tests/hosts/test_sigterm.py::test_a_program_that_asks_for_the_default_action",
         # With or without holdfast, an import under ddtrace fails if the module calls gevent's `patch_all`.
         f"{EVERY_HOST}[gunicorn, gevent patched early]",
     ),

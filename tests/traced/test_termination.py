@@ -1,4 +1,4 @@
-"""Under each monitoring tool, SIGTERM releases the locks, and ends the process as it would without holdfast."""
+"""Under each monitoring tool, SIGTERM ends a holder as it would without holdfast, and frees no lock."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def terminate(process: subprocess.Popen[str]) -> int:
 
 
 @pytest.mark.parametrize("monitor", MONITORS)
-def test_sigterm_releases_the_locks_and_ends_the_process_as_without_holdfast(
+def test_sigterm_ends_the_process_as_without_holdfast(
     monitor: str, redis_url: str, observer: Callable[[str], Observer]
 ) -> None:
     view = observer(redis_url)
@@ -72,7 +72,7 @@ def test_sigterm_releases_the_locks_and_ends_the_process_as_without_holdfast(
         with running(monitor, agent, HOLDS, redis_url) as process:
             assert (len(view.holders("sync")), len(view.holders("aio"))) == (1, 1)
             assert terminate(process) == usual_code
-    assert (view.claims("sync"), view.claims("aio")) == ((), ())
+    assert (len(view.holders("sync")), len(view.holders("aio"))) == (1, 1)
 
 
 def test_ddtrace_still_sends_its_last_spans_at_sigterm(redis_url: str) -> None:

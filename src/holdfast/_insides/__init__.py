@@ -25,12 +25,6 @@ The interpreter:
 - `interruptions` looks for the code of signal handlers in a traceback, or for the frame that Python passes to them.
   Buys: a time limit of Celery or RQ is not taken for an error of a connection, nor a handler's exit for a job's.
   Fallback: the exception of a handler without Python code counts as an ordinary error.
-- `default_action` wraps ``signal`` and ``getsignal`` of the module ``_signal``.
-  Buys: other handlers of SIGTERM see ``SIG_DFL`` in place of holdfast's handler.
-  Fallback: with ``handle_sigterm=False``, leases expire after SIGTERM.
-- `signal_actions` calls ``PyOS_getsig`` through ctypes, in a worker or on a system without /proc.
-  Buys: handlers of C code are kept.
-  Fallback: a worker keeps holdfast's handler. Without /proc, that handler replaces one of C code.
 - `exits` relies on when `atexit` drops its functions, and on the finalizers of `multiprocessing.util`.
   Buys: leases are released after the program's own clean-up.
   Fallback: the leases expire.

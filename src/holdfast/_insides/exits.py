@@ -16,9 +16,6 @@ from .modules import imported
 has_begun = False
 """Whether the clean-up has begun."""
 
-has_ended = False
-"""Whether the clean-up has run to its end."""
-
 _steps: list[Callable[[], object]] = []
 
 
@@ -29,13 +26,12 @@ def at_end(step: Callable[[], object], *, last: bool = False) -> None:
 
 def clean_up() -> None:
     """Call the steps of `at_end`. Some ends of a process call this twice, so each step must be safe to repeat."""
-    global has_begun, has_ended  # noqa: PLW0603
+    global has_begun  # noqa: PLW0603
     forks.check()
     has_begun = True
     for step in _steps:
         with contextlib.suppress(Exception):
             step()
-    has_ended = True
 
 
 class _AfterAtexit:

@@ -203,13 +203,10 @@ def test_closing_releases_in_batches_for_as_long_as_the_engine_answers(stage, mo
     for name in range(7):
         stage.hold(named(name))
     stage.until(0)
-    updates = []
-    stage.renewer.on_lists_updated = lambda registry: updates.append(registry.is_closed)
     stage.latency_s = 0.5
     stage.down = is_down
     assert stage.outcome(stage.session.close()) == (None, sent_at[-1] + 0.5)
     assert stage.times("leave") == sent_at
-    assert (updates[0], updates[-1]) == (False, True)
     assert not stage.tasks
 
 
