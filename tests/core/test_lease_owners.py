@@ -279,6 +279,7 @@ def test_closing_a_client_first_tells_the_other_threads_that_hold_its_locks(
             hf.lock("own").acquire().on_lost(lambda: told.append("own"))
             lease = pool.submit(KINDS[kind](hf).acquire).result()
             pool.submit(lease.on_lost, lambda: told.append((lease.state, other.lock("x").try_acquire()))).result()
+            pool.submit(lambda: lease.wait_lost() and lease.release())
         assert (told, lease.state) == ([("LOST", None)], "LOST")
         assert other.lock("x").try_acquire()
 

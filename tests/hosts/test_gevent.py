@@ -120,58 +120,38 @@ import holdfast
 from holdfast._clients import last_release
 
 last_release.TELL_S = last_release.PATIENCE_S = 30.0
-url, interrupted = sys.argv[1:]
-hf, inside = holdfast.connect(url), gevent.event.Event()
-
-def terminate():
-    signal.raise_signal(signal.SIGTERM)
-
-def is_taken(name):
-    with holdfast.connect(url) as other:
-        return other.lock(name).try_acquire() is None
-
-def work(lease):
-    while lease.is_held:
-        gevent.sleep(0.001)
-    print("works without its lock", flush=True)
-
-def hold(told):
-    with hf.lock("other", ttl_s=600) as lease:
-        lease.on_lost(lambda: told(lease))
-        inside.set()
-        work(lease)
-
-def hold_until_the_end():
-    inside.wait()
-    with hf.lock("main", ttl_s=600) as lease:
-        if interrupted == "main":
-            terminate()
-        elif interrupted == "greenlet":
-            gevent.spawn(terminate)
-        else:
-            gevent.get_hub().loop.run_callback(terminate)
-        work(lease)
+url = sys.argv[1]
+hf = holdfast.connect(url, handle_sigterm=True)
 """
 
 
-def run(program: str, url: str, interrupted: str = "hub") -> tuple[int, str, str]:
+def run(program: str, url: str) -> tuple[int, str, str]:
     pytest.importorskip("gevent")
-    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", HOLDS + program, url, interrupted]
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", HOLDS + program, url]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     return done.returncode, done.stdout, done.stderr
 
 
 @on_posix
-def test_a_handler_that_exits_releases_the_leases_of_greenlets(
+def test_the_exit_releases_the_leases_of_greenlets_that_stop(
     redis_url: str, observer: Callable[[str], Observer]
 ) -> None:
     program = """
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
-work = lambda lease: gevent.sleep(600)
-gevent.spawn(hold, lambda lease: print(lease.state, flush=True))
-hold_until_the_end()
+inside = gevent.event.Event()
+
+def hold():
+    lease = hf.lock("other", ttl_s=600).acquire()
+    inside.set()
+    lease.wait_lost()
+    print(lease.state, flush=True)
+
+gevent.spawn(hold)
+inside.wait()
+with hf.lock("main", ttl_s=600):
+    gevent.get_hub().loop.run_callback(signal.raise_signal, signal.SIGTERM)
+    gevent.sleep(600)
 """
-    assert run(program, redis_url) == (7, "LOST\n", "")
+    assert run(program, redis_url) == (143, "LOST\n", "")
     assert observer(redis_url).claims("main") == observer(redis_url).claims("other") == ()
 
 

@@ -1,4 +1,4 @@
-"""A process that ends releases its leases only when its code has stopped, or has been told."""
+"""A process that ends releases its leases only when its code has stopped."""
 
 from __future__ import annotations
 
@@ -92,24 +92,25 @@ holdfast.connect(url, hooks=[holdfast.hooks.opentelemetry(tracer_provider=provid
 HOLDS_IN_A_THREAD = """
 from holdfast._clients import last_release
 holdfast.connect(url, handle_sigterm=True)
-inside = threading.Event()
+inside, stopped = threading.Event(), threading.Event()
 
 def told(lease):
     say(lease.state, is_taken())
-    if last_release.TELL_S < 60:
-        time.sleep(600)
+    if last_release.TELL_S >= 60:
+        stopped.set()
 
 def blocking():
-    with holdfast.connect(url).lock("x", ttl_s=600) as lease:
-        lease.on_lost(lambda: told(lease))
-        inside.set()
-        time.sleep(600)
+    lease = holdfast.connect(url).lock("x", ttl_s=600).acquire()
+    lease.on_lost(lambda: told(lease))
+    inside.set()
+    stopped.wait()
 
 async def on_a_loop():
     lease = await holdfast.aio.connect(url).lock("x", ttl_s=600).acquire()
     lease.on_lost(lambda: told(lease))
     inside.set()
-    await asyncio.sleep(600)
+    while not stopped.is_set():
+        await asyncio.sleep(0.01)
 
 threading.Thread(target=blocking if sys.argv[2] == "sync" else lambda: asyncio.run(on_a_loop()), daemon=True).start()
 inside.wait()
@@ -138,22 +139,21 @@ def test_a_thread_that_was_given_a_lease_is_told_by_the_main_threads_callback(
 holdfast._clients.last_release.TELL_S = 60
 hf = holdfast.connect(url, handle_sigterm=True)
 lease, kept = hf.lock("x", ttl_s=600).acquire(), hf.lock("y").acquire()
-lease.on_lost(lambda: say(lease.state, is_taken()))
+lease.on_lost(lambda: say(lease.state, is_taken()) or stopped.set())
 kept.on_lost(lambda: os._exit(9))
-inside = threading.Event()
+inside, stopped = threading.Event(), threading.Event()
 
 def work(given=None):
     inside.set()
-    time.sleep(600)
+    stopped.wait()
 
 class Worker:
     def __init__(self):
         self.given, self.other = lease, kept
     def run(self):
-        with self.given:
-            work()
+        work(self.given and None)
 
-ways = {"argument": (work, [lease]), "global": (lambda: work() or lease.release(), []), "attribute": (Worker().run, [])}
+ways = {"argument": (work, [lease]), "global": (lambda: work() or lease.token, []), "attribute": (Worker().run, [])}
 threading.Thread(None, ways[sys.argv[3]][0], args=ways[sys.argv[3]][1], daemon=True).start()
 inside.wait()
 if sys.argv[2] == "sigterm":

@@ -161,16 +161,17 @@ class AsyncClientBase(CommonClient):
             return
         runtime = runtime_of(session)
         closer = runtime.strand()
-        until = monotonic() + last_release.TELL_S
+        session.renewer.closing = True  # a holder that is told to stop must not acquire anew
+        closing = last_release.Closing(session, closer)
         with anyio_shield():
             async with contextlib.AsyncExitStack() as afterwards:
-                # These run in reverse order, even if the wait for the `on_lost` callbacks is cancelled.
-                afterwards.callback(ended_loops.discard, session.renewer)
-                afterwards.push_async_callback(runtime.close)
+                # These run in reverse order, even if the wait is cancelled.
+                afterwards.push_async_callback(_close_link, session, closing)
                 afterwards.push_async_callback(session.close, closer)
-                for callback_is_running in last_release.tell_of_close(session, closer):
-                    while callback_is_running.locked() and monotonic() < until:
-                        await runtime.sleep(0.001)
+                afterwards.callback(closing.release_unused)
+                closing.tell_holders()
+                while closing.should_wait():
+                    await runtime.sleep(last_release.POLL_S)
 
     @staticmethod
     def _close_dropped(renewer: Renewer) -> None:
@@ -183,6 +184,29 @@ class AsyncClientBase(CommonClient):
 
         if not renewer.closing and not runtime.is_over():
             runtime.notify(close)
+
+
+async def _close_link(session: Session, closing: last_release.Closing) -> None:
+    """Close the connections now, or in the background if that would free a lease that is in use."""
+    runtime = runtime_of(session)
+
+    async def close() -> None:
+        try:
+            await runtime.close()
+        finally:
+            ended_loops.discard(session.renewer)
+
+    async def close_later() -> None:
+        while closing.needs_link():
+            # `asyncio.run` cancels this task together with the holders, which may then still be cleaning up.
+            with contextlib.suppress(asyncio.CancelledError):
+                await runtime.sleep(last_release.LINK_POLL_S)
+        await close()
+
+    if closing.needs_link():
+        runtime.spawn(close_later(), "holdfast-close")
+    else:
+        await close()
 
 
 def _without_context(schedule: Callable[[Any], None], close: Callable[[], object]) -> None:

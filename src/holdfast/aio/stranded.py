@@ -65,9 +65,11 @@ def release(session: Session, closer: Strand) -> None:
     renewer = session.renewer
     session.drop_finalizer()
     renewer.closing = True
-    told = last_release.tell_of_close(session, closer)
-    if runtime_of(session).is_over():  # otherwise the callbacks wait for the loop
-        last_release.wait_for(told, last_release.TELL_S)
+    closing = last_release.Closing(session, closer)
+    closing.tell_holders()
+    if runtime_of(session).is_over():  # otherwise the holders and their callbacks wait for the loop
+        closing.wait()
+    closing.release_unused()
     for claim_state in list(session.claim_states.values()):
         renewer.drop(claim_state, why=CLOSED)
     if renewer.helper_process is not None:
