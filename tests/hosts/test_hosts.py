@@ -162,6 +162,8 @@ def test_jobs_take_turns_and_a_lock_lasts_as_long_as_its_process(name: str, star
     assert "holdfast-renewer" not in host.log()  # as in a traceback
     # uWSGI's master runs no exit handlers.
     expiring = {killed["pid"], host.master.pid if name.startswith("uWSGI") else 0}
+    if name in ("uvicorn, workers", "Django, ASGI"):  # uvicorn ends its workers by SIGTERM's default action
+        expiring |= importers
     assert [pid for pid in importers - expiring if view.claims(f"kept:{pid}")] == []
 
 

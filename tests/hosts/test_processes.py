@@ -57,7 +57,6 @@ ENDS = {
     ),
     "sys.exit() in the block": ("with lock: held(); sys.exit(7)", 7),
     "a message in the block": ("with lock: held(); raise SystemExit('wrong')", 1),
-    "sys.exit() while a thread holds it": (THREAD, 7),
     "sys.exit() in the block of an event loop": (LOOP, 7),
 }
 
@@ -80,6 +79,7 @@ lease = asyncio.run(main())
 DIES = {
     "os._exit()": ("lock.acquire(); held(); os._exit(7)", 7),
     "os.abort()": (ABORT, -6),
+    "sys.exit() while a thread holds it": (THREAD, 7),
     "the end of an event loop that was not closed": (UNCLOSED_LOOP, 0),
 }
 

@@ -28,7 +28,7 @@ SHARE = (
     "tests/contract/test_turnstile_contract.py",
     "tests/contract/test_cell_contract.py",
     "tests/hosts/test_hosts.py::test_preforked_workers_take_turns",
-    "tests/hosts/test_sigterm.py::test_a_server_that_stops_holds_nothing",
+    "tests/hosts/test_sigterm.py::test_a_server_that_exits_holds_nothing",
     *("-m", "not slow"),
     *("-k", "sqlite-blocking or redis-asyncio or postgres-blocking or (preforked and gunicorn) or uvicorn"),
 )
@@ -43,7 +43,7 @@ IMPOSSIBLE = {
         # With or without holdfast, ddtrace hangs at exit if the program has closed its descriptors.
         "tests/hosts/test_process_ends.py::test_descriptors_that_other_code_has_closed",
         # With or without holdfast, this server drops every request under ddtrace.
-        "tests/hosts/test_sigterm.py::test_a_server_that_stops_holds_nothing[hypercorn]",
+        "tests/hosts/test_sigterm.py::test_a_server_that_exits_holds_nothing[hypercorn]",
         # With or without holdfast, an import under ddtrace fails if the module calls gevent's `patch_all`.
         f"{EVERY_HOST}[gunicorn, gevent patched early]",
     ),
