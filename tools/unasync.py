@@ -82,9 +82,10 @@ PHRASES = {
     "process, event loop and trio run": "process",
     r"Each\s+event\s+loop\s+gets(\s+)its\s+own\s+connections\.": r"They all share\1its connections.",
     r"\s+Callbacks\s+may\s+be\s+coroutine\s+functions\.": "",
-    r"(?s)On asyncio and trio, (``cancel_on_lost=True``).*?next leader\.": (
-        r"Only in ``holdfast.aio``, \1 cancels the leadership's block if it is lost."
+    r"(?s)On asyncio and trio, a loss cancels the leadership's.*?next leader\.": (
+        "Only in ``holdfast.aio``, a loss cancels the leadership's block, unless ``cancel_on_lost`` is False."
     ),
+    r"(?s)\s+A job that is cancelled in .*?``ttl_s``\.": "",
     "and the job is cancelled": "which the job has to check",
     r"await (?=cell\[key\])": "",
 }
