@@ -57,7 +57,7 @@ class HoldfastMember(Member):
     def own(self, key: int | str, lease: Lease) -> bool:
         """Record that this process owns a partition. Return False if its lease has already ended."""
         at = now()
-        if not lease.is_held:  # the process was paused for longer than the lease
+        if not lease.remaining_s:  # the process was paused for longer than the lease
             return False
         self.note("own", key, lease.token, at=at)
         return True

@@ -84,7 +84,7 @@ class Member:
         )  # fmt: skip
 
     def _assigned(self, partition: int, lease: PartitionLease) -> None:
-        if lease.is_held:
+        if lease.remaining_s > 0:  # `is_held` is False for a partition that is revoked, but still owned
             self._ownerships[partition] = _Ownership(self.host, lease)
             if (load := _load(self.host.plan, partition)) is not None:
                 lease.report_load(load)

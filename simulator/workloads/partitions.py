@@ -73,7 +73,6 @@ class Member:
             host.session, group(plan), plan.ttl_s,
             member_info(host.name if self.is_named else None, 1, "", grace_s, b""), self._own,
             None if self._streams else self._assigned, None if self._streams else self._revoked,
-            revoke_timeout_s=86_400,  # a hand-over by force would not be recorded here; `Balancing` has those
         )  # fmt: skip
 
     async def join(self) -> None:

@@ -10,11 +10,12 @@ from .._util.clock import in_seconds
 from .._util.pickling import StaysInProcess
 from ..core import cell as cells
 from ..core.claim_state import ClaimState
+from ..core.locks import lease as leases
 from ..core.partitions import assigner, membership
 from ..core.partitions.assignment import Assignment
 from ..core.partitions.callbacks import PartitionEvent
 from ..core.partitions.membership import Participant
-from ..core.partitions.share import REVOKE_TIMEOUT_S, ShareBase
+from ..core.partitions.share import ShareBase
 from ..model import Turnstile
 from .lease import Lease
 from .lifetime import AsyncClientBase
@@ -45,7 +46,7 @@ class Partitions:
         weight: int = 1,
         zone: str = "",
         grace_s: float | timedelta = 0.0,
-        revoke_timeout_s: float | timedelta = REVOKE_TIMEOUT_S,
+        revoke_timeout_s: float | timedelta | None = None,
     ) -> Share:
         """Join the processes that share some work, such as reading a queue with many shards. The work is split into
         numbered partitions, each owned by one process.
@@ -59,8 +60,8 @@ class Partitions:
         called before it gives one up, or after it has lost the lease on one. Callbacks may be coroutine functions. Each
         callback runs in its own task, but never two at once for the same partition.
 
-        ``revoke_timeout_s`` limits how long the next owner waits for ``on_revoked`` to return; the default is 30
-        seconds. Once the partition has moved, this process's `PartitionLease.save` calls for it are refused.
+        The next owner waits until ``on_revoked`` has returned, by default without a limit. After ``revoke_timeout_s``,
+        the partition moves even if this process still works on it, and its `PartitionLease.save` calls are refused.
 
         ``weight`` is this process's relative capacity: weight 2 gets twice as many partitions as weight 1.
 
@@ -137,6 +138,25 @@ class PartitionLease(Lease):
         self.partition = partition
         self._opened: cells.CellOpening | None = None
         self._lock = new_lock(share.session)
+
+    @property
+    def is_held(self) -> bool:
+        """Whether to go on working on the partition. It is False once the partition is revoked or lost.
+
+        The lease on a revoked partition is still renewed, and `save` and `ensure_held` work, until ``on_revoked`` has
+        returned, or the next event is asked for. So you can finish your batch.
+        """
+        return super().is_held and not self._is_dismissed()
+
+    async def wait_lost(self, timeout_s: float | timedelta | None = None) -> bool:
+        """Wait until the partition is revoked or lost, and return True.
+
+        Return False after `release`, or if ``timeout_s`` seconds pass first. By default there is no timeout.
+        """
+        return await leases.wait_lost(self._session, self._claim_state, in_seconds(timeout_s), self._is_dismissed)
+
+    def _is_dismissed(self) -> bool:
+        return self._share.is_dismissed(self._claim_state)
 
     async def load(self) -> bytes | None:
         """Return the progress (checkpoint) that was last saved for this partition of the work, or
@@ -249,9 +269,9 @@ class Share(StaysInProcess):
     async def leave(self) -> None:
         """Stop being a member, and give up all partitions that this process owns.
 
-        If you passed an ``on_revoked`` callback to `Partitions.join`, this waits until all its calls have returned,
-        but for at most ``revoke_timeout_s``. If an ``on_assigned`` outlasts that timeout, its ``on_revoked`` may be
-        called after this has returned.
+        This waits until all calls of ``on_revoked`` have returned, but for at most 30 seconds. Unfinished partitions
+        then stay held until their callbacks end or the client is closed. If you passed ``revoke_timeout_s`` to
+        `Partitions.join`, this waits for at most that long instead, and all partitions then move.
         """
         await self._share.leave()
 

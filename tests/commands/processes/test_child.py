@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,6 +14,7 @@ from typing import Any
 
 import pytest
 
+import holdfast
 from holdfast._commands.processes.child import Child, Limits
 from holdfast._commands.processes.signals import forking, handling
 from holdfast._commands.processes.supervisor import Supervisor
@@ -24,7 +26,7 @@ pytestmark = pytest.mark.skipif(os.name == "nt", reason="it needs POSIX signals"
 def lease_of(ttl_s: float) -> Any:
     """A lease whose time stands still."""
     claim_state = SimpleNamespace(claim=SimpleNamespace(ttl_s=ttl_s))
-    return SimpleNamespace(remaining_s=ttl_s, is_held=True, _claim_state=claim_state)
+    return SimpleNamespace(remaining_s=ttl_s, state="HELD", _claim_state=claim_state)
 
 
 @pytest.fixture(params=["with /proc", "as on macOS"])
@@ -56,6 +58,21 @@ def test_a_lease_that_has_missed_a_renewal_stops_nothing_yet(grace_s: float, lef
     lease = lease_of(15)
     lease.remaining_s = left_s
     assert Child("mark", Limits(lease, grace_s), shares_group=False).follow_lease() == pytest.approx(0.5)
+
+
+def test_a_command_on_a_revoked_partition_that_ends_by_itself_is_not_stopped(supervisor: Supervisor) -> None:
+    batch_has_ended = threading.Event()
+    leases: list[Any] = []
+    with holdfast.connect("memory://") as hf:
+        partitions = hf.partitions("commands", 1, ttl_s=900)
+        with partitions.join(b"", lambda _, lease: leases.append(lease), lambda _: batch_has_ended.wait(60)):
+            eventually(lambda: leases)
+            leases[0].decline()
+            assert leases[0].wait_lost(60)
+            child = supervisor.start(["true"], os.environ, Limits(leases[0], 1), ())
+            code = supervisor.wait(child, 1)
+            batch_has_ended.set()
+    assert (code, child.gone) == (0, None)
 
 
 def test_a_zombie_that_nobody_collects_holds_up_no_stop(supervisor: Supervisor) -> None:

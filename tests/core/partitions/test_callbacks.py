@@ -13,6 +13,7 @@ import pytest
 from holdfast import LeaseLost, Misuse, StaleToken, aio, sync
 from holdfast._runtime.threads import drive
 from holdfast.core.partitions import callbacks
+from holdfast.core.partitions import share as shares
 from holdfast.core.partitions.held import HeldPartition
 from holdfast.core.partitions.membership import MemberInfo, member_turnstile, partition_turnstile
 from holdfast.core.partitions.share import ShareBase
@@ -120,7 +121,7 @@ def test_an_on_revoked_that_takes_long_holds_up_no_other_partition(clients: Clie
         gate.blocked = {slow}
         await until(lambda: set(second.owned) == its - {slow})
         assert slow in first.owned
-        assert first.owned[slow].is_held
+        assert first.owned[slow].state == "HELD"
         gate.blocked.clear()
         await until(lambda: set(second.owned) == its)
         assert slow not in first.owned
@@ -311,6 +312,81 @@ def test_the_name_of_a_member_that_died_is_waited_for(clients: Clients) -> None:
         again = await go(other.partitions("p", 4).join(name="w"))
         await until(lambda: len(again.owned) == 4)
         assert [member.name for member in await go(other.partitions("p", 4).members())] == ["w"]
+
+    clients.run(scenario)
+
+
+@pytest.mark.parametrize("callback", ["on_assigned", "on_revoked"])
+def test_a_revoked_partition_ends_the_loops_of_its_worker_who_can_still_save(clients: Clients, callback: str) -> None:
+    async def scenario(clients: Clients) -> None:
+        gate = Gate(clients.api, 1)
+        first = await go(clients.new().partitions("p", 2).join(**{callback: gate.callback}))
+        await until(lambda: len(first.owned) == 2 and (gate.inside == [1] or callback == "on_revoked"))
+        lease = first.owned[1]
+        assert lease.is_held
+        waiting = await clients.in_background(lease.wait_lost)
+        second = await go(clients.new().partitions("p", 2).join())
+        await until(waiting.done)
+        assert waiting.result()
+        assert not lease.is_held
+        assert first.owned[0].is_held
+        lease.ensure_held()
+        await go(lease.save(b"last batch"))
+        assert not second.owned
+        gate.blocked.clear()
+        await until(lambda: 1 in second.owned)
+        assert await go(second.owned[1].load()) == b"last batch"
+        assert await go(lease.wait_lost())
+
+    clients.run(scenario)
+
+
+def test_a_reader_of_events_that_loops_on_its_lease_comes_to_read_the_revocation(clients: Clients) -> None:
+    async def scenario(clients: Clients) -> None:
+        first = await go(clients.new().partitions("p", 1).join())
+        events = first.events()
+        read = (lambda: next(events)) if clients.api.name == "sync" else (lambda: anext(events))
+        lease = (await go(read())).lease
+        await go(lease.decline())
+        await until(lambda: not lease.is_held)
+        assert (await go(read())).kind == "REVOKED"
+        await go(lease.save(b"last batch"))
+
+    clients.run(scenario)
+
+
+def test_a_partition_that_its_owner_releases_does_not_count_as_lost(clients: Clients) -> None:
+    async def scenario(clients: Clients) -> None:
+        revoked: list[int] = []
+        share = await go(clients.new().partitions("p", 1).join(on_revoked=revoked.append))
+        await until(lambda: bool(share.owned))
+        lease = share.owned[0]
+        await go(lease.release())
+        await until(lambda: bool(revoked))
+        assert not await go(lease.wait_lost())
+
+    clients.run(scenario)
+
+
+@pytest.mark.parametrize("leaves", [True, False], ids=["after leave", "without leave"])
+@pytest.mark.parametrize("callback", ["on_assigned", "on_revoked"])
+def test_a_client_that_closes_knows_of_the_work_on_an_unfinished_partition(
+    clients: Clients, monkeypatch: pytest.MonkeyPatch, callback: str, leaves: bool
+) -> None:
+    monkeypatch.setattr(shares, "LEAVE_S", 0.05)
+
+    async def scenario(clients: Clients) -> None:
+        hf = clients.new()
+        gate = Gate(clients.api, 0)
+        share = await go(hf.partitions("p", 1).join(**{callback: gate.callback}))
+        await until(lambda: bool(share.owned) and (gate.inside == [0] or callback == "on_revoked"))
+        lease = share.owned[0]
+        if leaves:
+            await go(share.leave())
+        assert lease.state == "HELD"
+        await go(hf.close() if clients.api.name == "sync" else hf.aclose())
+        gate.blocked.clear()
+        assert lease.state == "LOST"
 
     clients.run(scenario)
 

@@ -20,7 +20,7 @@ def test_events_that_begin_just_as_a_partition_arrives_report_it_once(monkeypatc
         self.start_stream()
 
     async def scenario(hf: Any) -> None:
-        first = await hf.other().partitions("log", 2).join()
+        first = await hf.other().partitions("log", 2).join(revoke_timeout_s=30)
         await anext(events := first.events())  # it reads no more, so the next member has to wait
         share = await hf.partitions("log", 2).join()
         await hf.clock.advance(10)
@@ -50,7 +50,7 @@ def test_events_begin_with_what_is_ours_and_a_hand_over_waits_for_the_next_to_be
         second = await joined(hf.other(), count=4)
         assert len(second.owned) == 0
         revoked = await read()
-        assert (revoked.kind, revoked.partition, revoked.lease.is_held) == ("REVOKED", 2, True)
+        assert (revoked.kind, revoked.partition, revoked.lease.state) == ("REVOKED", 2, "HELD")
         assert len(second.owned) == 0, "nothing goes before the consumer has let go of it"
         assert (await read()).partition == 3
         assert set(second.owned) == {2}

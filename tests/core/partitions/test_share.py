@@ -23,7 +23,7 @@ REVOKE_TIMEOUT_S = 2.5
 class Member(shares.ShareBase):
     """Its leases are their claims' states. Its callbacks take ``start_s`` and ``stop_s``, or are missing if None."""
 
-    def __init__(self, stage, start_s=0, stop_s=0):
+    def __init__(self, stage, start_s=0, stop_s=0, timeout_s=REVOKE_TIMEOUT_S):
         self.started = {partition: [] for partition in ALL}
         self.stopped = {partition: [] for partition in ALL}
 
@@ -35,7 +35,7 @@ class Member(shares.ShareBase):
             return None if seconds is None else call
 
         handlers = callback(self.started, start_s), callback(self.stopped, stop_s)
-        super().__init__(stage.session, MEMBERS, TTL_S, INFO, lambda *args: args[-1], *handlers, REVOKE_TIMEOUT_S)
+        super().__init__(stage.session, MEMBERS, TTL_S, INFO, lambda *args: args[-1], *handlers, timeout_s)
 
 
 def joined(stage, **durations):
@@ -112,6 +112,41 @@ def test_a_declined_partition_goes_and_returns_in_order(stage, caplog, start_s, 
     assert member.started == {0: [0, back_at], 1: [0], 2: [0], 3: [0]}
     assert ("on_assigned has to wait" in caplog.text) is (back_at == 7)
     assert take_errors(caplog) == (released_at > 3.5)
+
+
+def warnings_of_a_wait(caplog):
+    return [line for line in caplog.messages if "the next owner of" in line]
+
+
+def test_without_a_timeout_a_partition_stays_until_its_callback_ends_with_a_warning_every_30_s(stage, caplog):
+    member = joined(stage, stop_s=100, timeout_s=None)
+    stage.run(member.decline(0, None, ""))
+    for until, count in [(31, 0), (31.01, 1), (61, 1), (61.01, 2), (200, 3)]:
+        stage.until(until)
+        assert len(warnings_of_a_wait(caplog)) == count
+    assert "partition:p/0 has waited for 90 s" in warnings_of_a_wait(caplog)[-1]
+    assert stage.times("leave", FIRST) == [101.0031]
+    assert not take_errors(caplog)
+
+
+@pytest.mark.parametrize("is_awaited", [False, True])
+def test_leaving_stops_waiting_after_30_s_and_keeps_unfinished_partitions(stage, caplog, is_awaited):
+    member = joined(stage, stop_s=100, timeout_s=None)
+    if is_awaited:
+        stage.rival(FIRST)
+    assert stage.outcome(member.leave()) == (None, 31)
+    assert "leave() has stopped waiting" in caplog.text
+    stage.until(100)
+    assert member.owned.keys() == ALL
+    stage.until(102)
+    assert stage.times("leave", FIRST) == [101]
+    assert len(warnings_of_a_wait(caplog)) == (3 if is_awaited else 0)
+    assert_gone(stage)
+
+
+def test_leaving_waits_beyond_30_s_for_a_longer_timeout(stage):
+    member = joined(stage, stop_s=100, timeout_s=120)
+    assert stage.outcome(member.leave()) == (None, 101)
 
 
 def test_many_partitions_are_claimed_in_batches_without_a_pause(stage, monkeypatch):

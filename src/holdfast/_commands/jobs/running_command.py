@@ -94,7 +94,7 @@ class RunningCommand:
         """Wait while the lease is so short that the command would be stopped at once. Stop if the lease ends."""
         limits = self._limits
         while limits is not None and limits.spare_s(limits.lease.remaining_s) <= 0 and not self._stopped:
-            if not limits.lease.is_held:
+            if not limits.has_lease:
                 self.stop()
             time.sleep(PACE_S)
 

@@ -49,6 +49,11 @@ class Limits:
     def is_evicted(self) -> bool:
         return bool(EVICTED) and self.claim_state in EVICTED
 
+    @property
+    def has_lease(self) -> bool:
+        """Whether the lease lasts. ``is_held`` is False for a revoked partition too, whose commands may finish."""
+        return self.lease.state in ("HELD", "UNSURE")
+
     def spare_s(self, left_s: float) -> float:
         """Return the time until the command has to get SIGTERM, if ``left_s`` is left of its lease."""
         return 0.0 if self.is_evicted else left_s - self._stop_s

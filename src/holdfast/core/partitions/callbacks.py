@@ -14,12 +14,16 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar, copy_context
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
+from weakref import WeakSet
 
 from ... import model
+from ..._insides.strands import Strand
 from ..._runtime.interface import Runtime
 from ..._util.messages import get_logger
 from ...errors import Misuse
 from ...model import NEVER_S, Signal
+from ..claim_state import ClaimState
+from ..listeners import nudge
 from ..locks.lease import LeaseBase
 from .held import HeldPartition
 
@@ -87,10 +91,12 @@ class PartitionCallbacks(Generic[L]):
         self._stream: deque[tuple[HeldPartition[L], PartitionEvent[L]]] | None = None
         self._stream_mailbox = runtime.mailbox()
         self._current: HeldPartition[L] | None = None  # that of the REVOKED which the application is handling
-        self._reader: object = None  # the thread or task that has last read an event
+        self._reader: Strand | None = None  # the thread or task that has last read an event
         self._reader_left = False
         self._is_leaving = False
         self._closed = False
+        self.dismissed: WeakSet[ClaimState] = WeakSet()
+        """The claims whose work was told to stop while they were still held."""
 
     async def run(self) -> None:
         """Keep the application informed, until the member has left and no callback is owed."""
@@ -100,6 +106,9 @@ class PartitionCallbacks(Generic[L]):
 
     def add(self, held: HeldPartition[L]) -> None:
         """Tell the application of a new partition."""
+        if self._on_revoked is not None:
+            # The work runs in threads or tasks that only the application knows, and lasts until `on_revoked` returns.
+            held.claim_state.users.add(Strand(held))
         with self._mutex:
             ownerships = self._open.setdefault(held.partition, [])
             ownerships.append(held)
@@ -161,6 +170,8 @@ class PartitionCallbacks(Generic[L]):
                 # Another thread can report an end even before `add`, which then finds that end by itself.
                 if not self._is_open(held):
                     continue
+                if self._must_stop(held):
+                    self._dismiss(held.claim_state)
                 if self._on_assigned is None and self._on_revoked is None:
                     self._advance_events(held)
                 else:
@@ -169,6 +180,16 @@ class PartitionCallbacks(Generic[L]):
 
     def _must_stop(self, held: HeldPartition[L]) -> bool:
         return self._is_leaving or held.is_revoked or bool(held.claim_state.ended)
+
+    def _dismiss(self, claim_state: ClaimState) -> None:
+        """End the loops on ``is_held`` and ``wait_lost()``.
+
+        This cannot wait for ``on_revoked`` to begin, or for REVOKED to be read. Such a loop may run in ``on_assigned``
+        or in the reader of the events, and would keep the partition for ever.
+        """
+        if not claim_state.ended and claim_state not in self.dismissed:
+            self.dismissed.add(claim_state)
+            nudge(claim_state.watchers)
 
     def _finish(self, held: HeldPartition[L]) -> None:
         self._running.pop(held, None)
@@ -265,6 +286,8 @@ class PartitionCallbacks(Generic[L]):
         return True
 
     async def _call(self, held: HeldPartition[L], callback: Literal["on_assigned", "on_revoked"]) -> None:
+        strand = self._runtime.strand()
+        held.claim_state.users.add(strand)  # so a client that closes does not free the partition
         try:
             if callback == "on_assigned":
                 assert self._on_assigned is not None
@@ -285,6 +308,7 @@ class PartitionCallbacks(Generic[L]):
         finally:
             if _revoking.get() is held:  # the simulator's tasks share one context
                 _revoking.set(None)
+            held.claim_state.users.discard(strand)
             self._finished.append(held)
             self._wake()
 
@@ -299,8 +323,9 @@ class PartitionCallbacks(Generic[L]):
     async def read(self, until: float) -> PartitionEvent[L] | None:
         """Mark the last event as handled, and return the next; None if the stream is closed or ``until`` passes."""
         assert self._stream is not None
-        self._reader = self._runtime.strand()
+        reader = self._reader = self._runtime.strand()
         if self._current is not None:
+            self._current.claim_state.users.discard(reader)
             self._finished.append(self._current)
             self._current = None
             self._wake()
@@ -310,6 +335,7 @@ class PartitionCallbacks(Generic[L]):
             if self._closed or (await self._runtime.wait_signal(self._stream_mailbox, until) is None):
                 return None
         held, event = self._stream.popleft()
+        held.claim_state.users.add(reader)
         if event.kind == "REVOKED":
             self._current = held
         return event

@@ -13,7 +13,7 @@ from ..locks.lease import LeaseBase
 L = TypeVar("L", bound=LeaseBase)
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, weakref_slot=True, eq=False)
 class HeldPartition(Generic[L]):
     """One ownership of a partition. It is among the watchers of its claim, and calls ``on_ended`` at the claim's end.
 
@@ -27,6 +27,7 @@ class HeldPartition(Generic[L]):
     on_ended: Callable[[HeldPartition[L]], None]
 
     # The member's loop writes these. At `release_by` the partition moves, even if the application still works on it.
+    revoked_at: float = NEVER_S
     release_by: float = NEVER_S
     is_forced: bool = False
 
@@ -37,7 +38,11 @@ class HeldPartition(Generic[L]):
     @property
     def is_revoked(self) -> bool:
         """Whether the member's loop has decided to give it up."""
-        return self.release_by < NEVER_S
+        return self.revoked_at < NEVER_S
+
+    def done(self) -> bool:
+        """Return whether the application has finished with the partition. A `Strand` asks this, as it asks a task."""
+        return self.phase == "done"
 
     def post(self, signal: Signal) -> None:
         if not self.claim_state.ended:
