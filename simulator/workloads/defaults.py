@@ -20,7 +20,7 @@ LOCK: Mapping[str, object] = {
     "renew": True,
     "batch_s": None,
 }
-CAMPAIGN: Mapping[str, object] = {"cancel_on_lost": False}
+CAMPAIGN: Mapping[str, object] = {"cancel_on_lost": True}
 
 
 def leaves_out(host: Host, option: str) -> bool:

@@ -51,7 +51,7 @@ class HandOver(Application):
         while not _is_over(host):
             election, requests = _election(host), list[HandOverRequest]()
             with Attempt(host, KEY) as attempt:
-                async with await election.campaign() as leadership:
+                async with await election.campaign(cancel_on_lost=False) as leadership:  # `_lead` sees the loss
                     with attempt.holding(leadership):
                         await self._lead(host, leadership, requests)
             await host.runtime.sleep(requests[0].stay_out_s if requests else 0.05)

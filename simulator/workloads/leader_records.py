@@ -33,7 +33,8 @@ class LeaderRecords(Application):
         election = SimulatedClient(host).election("x", host.ttl_s(), on_unsure)
         await _observe(host, election)
         with Attempt(host, KEY) as attempt:
-            async with await election.campaign(b"0") as leadership:
+            # A former leader goes on, so that the engine has to refuse its updates.
+            async with await election.campaign(b"0", cancel_on_lost=False) as leadership:
                 with attempt.holding(leadership):
                     await _lead(host, election, leadership)
         await _observe(host, election)

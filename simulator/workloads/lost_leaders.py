@@ -1,4 +1,4 @@
-"""A workload for ``campaign(cancel_on_lost=True)``: leaders work in a block, which the loss of their lease cancels."""
+"""A workload for ``campaign()`` on tasks: leaders work in a block, which the loss of their lease cancels."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ class _Term:
                 await leadership.resign()
                 await do_work(host)
         except Cancelled:
-            expect(host, self._cancels, "a leader is cancelled only if it has asked for that")
+            expect(host, self._cancels, "a leader is cancelled only with cancel_on_lost")
             expect(host, leadership.state == "LOST", "only a loss cancels a leader", lease=repr(leadership))
             if ending != "ignores":
                 self._was_cancelled = True

@@ -88,11 +88,11 @@ def test_a_partition_is_revoked_once_and_after_its_assignment_was_handled(
         await hf.clock.advance(5)
         if stalls_in is not None:
             assert application.told[-1] == stalls_in
-            assert lease.is_held or cause is the_lease_is_lost, "it is handed over only after the handler"
+            assert lease.state == "HELD" or cause is the_lease_is_lost, "it is handed over only after the handler"
         application.may_go_on.set()
         await hf.clock.advance(1)
         assert application.told[:4] == ["ASSIGNED", "done", "REVOKED", "done"]
-        assert not lease.is_held
+        assert lease.state in ("LOST", "RELEASED")
         await hf.clock.advance(60)
         is_back = cause in (another_member_joins_and_leaves, the_lease_is_lost)
         assert application.told[4:] == (["ASSIGNED", "done"] if is_back else [])
