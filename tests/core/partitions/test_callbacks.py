@@ -261,8 +261,9 @@ def test_closing_ends_a_leave_that_a_callback_keeps_from_ending(clients: Clients
         await until(lambda: gate.inside == [0])
         await go(hf.close() if clients.api.name == "sync" else hf.aclose())
         await asyncio.wait_for(leaving, 60)
-        assert not clients.engine.queues
+        left_to_expire = [*clients.engine.queues]
         gate.blocked.clear()
+        assert left_to_expire == ["partition:p/0"]
 
     clients.run(scenario)
 
