@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from holdfast.errors import Misuse, Unavailable, Unsupported
-from holdfast.store.data.marker import EMPTY, SERVING, STALE
+from holdfast.store.data.marker import SERVING, STALE
 from holdfast.store.data.record import GRACE_MS
 from holdfast.store.data.requests import KeepBookmark, ReadBookmark, Round, StoreHints, SumRecords, WriteRecords
 from holdfast.store.maintenance.list_watch import HISTORY
@@ -303,10 +303,10 @@ def test_a_read_of_many_keys_finds_what_only_an_empty_twin_has(nodes):
     assert program.read() == {b"v"}
 
 
-def test_a_young_single_server_serves_plain_calls_before_the_cache_is_founded(nodes):
+def test_a_young_single_server_serves_plain_calls_and_gets_no_marker_yet(nodes):
     nodes.lose_memory("a")
     Program(nodes, "a").write(b"v")
-    assert nodes.marker("a").state == EMPTY
+    assert nodes.marker("a") is None
     assert Program(nodes, "ab").read() == {b"v"}
 
 
