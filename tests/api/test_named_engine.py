@@ -85,3 +85,18 @@ def test_djangos_cache_works_while_its_locks_are_refused(commands, redis_url, tm
     command = [sys.executable, "-c", DJANGO_PROJECT, redis_url]
     assert "no engine is named" in subprocess.check_output(command, env=commands.environment, text=True)
     assert not (tmp_path / "home").exists()
+
+
+MISSPELT_SETTING = """
+import django
+from django.conf import settings
+
+settings.configure(HOLDFAST={"url": "sqlite://"}, INSTALLED_APPS=["holdfast.integrations.django"])
+django.setup()
+"""
+
+
+def test_a_misspelt_key_in_djangos_setting_is_not_taken_for_a_project_without_an_engine(commands):
+    command = [sys.executable, "-c", MISSPELT_SETTING]
+    done = subprocess.run(command, env=commands.environment, capture_output=True, text=True, check=False)
+    assert "unknown key 'url': did you mean 'URL'?" in done.stderr
