@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from typing import Any
 
 import pytest
 
@@ -203,3 +204,91 @@ inside.wait()
     done = subprocess.run([sys.executable, "-c", program, engine_url], capture_output=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, b"")
     assert (len(view.holders("x")), view.claims("own")) == (1, ())
+
+
+def join_alone(hf: holdfast.Client, **callbacks: Any) -> holdfast.Share:
+    """Return the only member of a set with one partition. The caller has not read its ``owned``."""
+    share = hf.partitions("p", 1, ttl_s=600).join(**callbacks)
+    assert share.wait_change(60)
+    return share
+
+
+@pytest.mark.parametrize("callbacks", [{}, {"on_assigned": lambda partition, lease: None}])
+def test_close_keeps_the_partitions_of_a_thread_that_polls_them(
+    redis_url: str, observer: Callable[[str], Observer], callbacks: dict[str, Any]
+) -> None:
+    hf = holdfast.connect(redis_url)
+    share = join_alone(hf, **callbacks)
+    with working(lambda step: list(share.owned) and step()):
+        hf.close()
+        assert (share.owned, len(observer(redis_url).holders("p/0", "partition"))) == ({}, 1)
+
+
+def test_the_exit_keeps_the_partitions_of_a_daemon_thread_that_polls_them(
+    redis_url: str, observer: Callable[[str], Observer]
+) -> None:
+    program = """
+import sys, threading, time, holdfast
+share = holdfast.connect(sys.argv[1], patience_s=30).partitions("p", 1, ttl_s=600).join()
+share.wait_change()
+inside = threading.Event()
+def work():
+    for partition in list(share.owned):
+        inside.set()
+        time.sleep(600)
+threading.Thread(target=work, daemon=True).start()
+inside.wait()
+"""
+    done = subprocess.run([sys.executable, "-c", program, redis_url], capture_output=True, timeout=60, check=False)
+    assert (done.returncode, done.stderr) == (0, b"")
+    assert len(observer(redis_url).holders("p/0", "partition")) == 1
+
+
+def test_close_frees_the_partitions_that_only_the_caller_and_ended_threads_have_polled(
+    redis_url: str, observer: Callable[[str], Observer]
+) -> None:
+    hf = holdfast.connect(redis_url)
+    share = join_alone(hf)
+    for _ in range(20):
+        with working(lambda step: list(share.owned) and step()):
+            pass
+    assert len(share.owned[0]._claim_state.users) == 1  # the ended threads are forgotten
+    hf.close()
+    assert observer(redis_url).claims("p/0", "partition") == ()
+
+
+def test_leave_does_not_wait_for_a_thread_that_has_polled(redis_url: str, observer: Callable[[str], Observer]) -> None:
+    with holdfast.connect(redis_url) as hf:
+        share = join_alone(hf)
+        with working(lambda step: list(share.owned) and step()):
+            share.leave()
+            assert observer(redis_url).claims("p/0", "partition") == ()
+
+
+def test_on_revoked_ends_the_work_also_of_a_thread_that_has_polled(
+    redis_url: str, observer: Callable[[str], Observer], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(last_release, "TELL_S", 60.0)
+    hf = holdfast.connect(redis_url)
+    share = join_alone(hf, on_revoked=lambda partition: None)
+    with working(lambda step: list(share.owned) and step()):
+        hf.close()
+        assert observer(redis_url).claims("p/0", "partition") == ()
+
+
+def test_a_member_that_wakes_while_its_client_closes_releases_nothing(
+    redis_url: str, observer: Callable[[str], Observer], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hf = holdfast.connect(redis_url)
+    share = join_alone(hf)
+    tell_holders = last_release.Closing.tell_holders
+
+    def tell_holders_late(closing: last_release.Closing) -> None:
+        share._share._wake()
+        eventually(lambda: share._share._stopped)
+        tell_holders(closing)
+
+    monkeypatch.setattr(last_release.Closing, "tell_holders", tell_holders_late)
+    with working(lambda step: list(share.owned) and step()):
+        hf.close()
+        assert len(observer(redis_url).holders("p/0", "partition")) == 1
