@@ -152,7 +152,8 @@ def test_a_name_with_a_memory_address_is_refused(api: Api) -> None:
         assert calls == ["42", "the byte at 0x1f"]
 
         name = f"invoice:{object()}"
-        for make in (hf.lock, lambda name: hf.locks(["a", name]), lambda name: hf.semaphore(name, 2), hf.rwlock):
+        with_more_arguments = (lambda name: hf.locks(["a", name]), lambda name: hf.semaphore(name, 2))
+        for make in (hf.lock, hf.rwlock, hf.election, *with_more_arguments):
             with pytest.raises(Misuse, match="memory address"):
                 make(name)
 

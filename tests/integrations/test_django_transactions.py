@@ -477,3 +477,16 @@ def test_a_pickled_hf_and_its_locks_still_follow_transactions(tmp_path: Path) ->
             run_block(lock)
             assert not is_free(other.lock("x"))
             assert not is_free(other.lock("y"))
+
+
+@pytest.mark.parametrize("options", [{"renew": False}, {"max_hold_s": 600}])
+def test_a_transaction_does_not_wait_for_its_own_lock_to_get_a_lease_that_expires(taken: Any, options: Any) -> None:
+    from holdfast.integrations.django import hf
+
+    with transaction.atomic():
+        with hf.lock("invoice:1"):
+            pass
+        with pytest.raises(holdfast.Misuse, match="this transaction keeps lock:invoice:1"):
+            hf.lock("invoice:1", **options).acquire()
+        assert hf.lock("invoice:1", **options).try_acquire() is None
+    assert taken() == []
