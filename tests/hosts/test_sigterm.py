@@ -396,3 +396,57 @@ ready()
     with run(program, redis_url) as process:
         assert process.wait(60) == 0
     assert observer(redis_url).claims("x") == ()
+
+
+# -- trio
+
+ON_TRIO = """
+import trio
+
+def step():
+    main_thread = threading.main_thread().ident
+    while sys._current_frames()[main_thread].f_code.co_name != "get_events":  # trio waits for I/O
+        time.sleep(0.01)
+    ready()
+    idle()
+
+async def work(*_):
+    await trio.to_thread.run_sync(step)
+
+async def lock():
+    async with hf.lock("x", ttl_s=600):
+        await work()
+
+async def blocking_lock():
+    with holdfast.connect(os.environ["ENGINE"]).lock("x", ttl_s=600):
+        await work()
+
+async def election():
+    await hf.election("x", ttl_s=600).run(work)
+
+async def partition():
+    async with trio.open_nursery() as nursery:
+        partitions = hf.partitions("x", count=1, ttl_s=600)
+        async with await partitions.join(on_assigned=lambda *_: nursery.start_soon(work), on_revoked=print):
+            await trio.sleep_forever()
+
+hf = aio.connect(os.environ["ENGINE"])
+"""
+
+
+@pytest.mark.parametrize(
+    ("main", "name", "kind"),
+    [
+        ("lock", "x", "lock"),
+        ("blocking_lock", "x", "lock"),
+        ("election", "x", "election"),
+        ("partition", "x/0", "partition"),
+    ],
+)
+def test_the_leases_of_tasks_that_trio_abandons_are_not_released(
+    redis_url: str, observer: Callable[[str], Observer], main: str, name: str, kind: str
+) -> None:
+    with run(f"{ON_TRIO}\ntrio.run({main})", redis_url) as process:
+        process.terminate()
+        process.wait(60)
+    assert observer(redis_url).holders(name, kind)

@@ -43,9 +43,10 @@ The interpreter:
 - `wait_for` follows what a task awaits down to `asyncio.wait_for`, and reads its variables, on Python 3.11.
   Buys: a lost lease stops its block or job, although that function can drop the cancellation.
   Fallback: the task is cancelled once. So it is if a child task or compiled code calls that function.
-- `executor_calls` reads the callbacks of the futures that a leader's job awaits, and the variables of asyncio's own.
-  Buys: a cancelled job resigns only after its step in `asyncio.to_thread` or ``run_in_executor`` has ended.
-  Fallback: the job resigns at once. So it does if a child task awaits the step.
+- `executor_calls` reads the callbacks of the futures that a task awaits, and the variables of asyncio's own.
+  Buys: a leader's job, a partition's callback and a block that ``aclose`` cancels keep their lease during a step in
+  `asyncio.to_thread` or ``run_in_executor``.
+  Fallback: the lease is released at once. So it is if a child task awaits the step.
 
 Other libraries:
 

@@ -126,3 +126,7 @@ class SystemRuntime:
     random = staticmethod(chance.random)
     mutex = staticmethod(threading.RLock)
     strand = staticmethod(running)
+
+    def is_abandoned(self) -> bool:
+        """Return whether this thread's event loop has ended amid its tasks. Ask this only at the process's end."""
+        return False

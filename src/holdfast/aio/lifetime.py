@@ -14,7 +14,7 @@ from typing import Any, cast
 
 from .._clients import last_release
 from .._clients.common_client import CommonClient
-from .._insides import strands
+from .._insides import executor_calls, strands
 from .._insides.modules import imported
 from .._runtime.asyncio_tasks import AsyncioRuntime, anyio_shield
 from .._util import forks
@@ -162,7 +162,7 @@ class AsyncClientBase(CommonClient):
         runtime = runtime_of(session)
         closer = runtime.strand()
         session.renewer.closing = True  # a holder that is told to stop must not acquire anew
-        closing = last_release.Closing(session, closer)
+        closing = last_release.Closing(session, closer, executor_calls.awaited_by)
         with anyio_shield():
             async with contextlib.AsyncExitStack() as afterwards:
                 # These run in reverse order, even if the wait is cancelled.

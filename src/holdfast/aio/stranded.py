@@ -11,6 +11,7 @@ import time
 import weakref
 
 from .._clients import last_release
+from .._insides import executor_calls
 from .._insides.strands import Strand
 from .._util.contexts import BackgroundThread
 from ..core.claim_state import ClaimState
@@ -65,7 +66,7 @@ def release(session: Session, closer: Strand) -> None:
     renewer = session.renewer
     session.drop_finalizer()
     renewer.closing = True
-    closing = last_release.Closing(session, closer)
+    closing = last_release.Closing(session, closer, executor_calls.awaited_by)
     closing.tell_holders()
     if runtime_of(session).is_over():  # otherwise the holders and their callbacks wait for the loop
         closing.wait()
