@@ -6,6 +6,7 @@ import asyncio
 import threading
 import time
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -589,7 +590,7 @@ def test_a_partition_lost_at_its_admission_is_claimed_again_and_not_assigned() -
 def test_a_lease_may_end_just_before_its_partition_is_added(stage, has_callbacks: bool) -> None:
     told = []
     tell = (lambda *arguments: told.append(arguments)) if has_callbacks else None
-    member = callbacks.PartitionCallbacks(stage, "p", tell, tell, wake=lambda: None)
+    member = callbacks.PartitionCallbacks(SimpleNamespace(runtime=stage), "p", tell, tell, wake=lambda: None)
     revoker = stage.start(member.run())
     held = HeldPartition(6, stage.hold(), None, member.note_end)
     held.claim_state.watchers.append(held)

@@ -12,20 +12,26 @@ from __future__ import annotations
 import inspect
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from contextvars import ContextVar, copy_context
-from typing import Any, Generic, Literal, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar
 from weakref import WeakSet
 
 from ... import model
-from ..._insides.strands import Strand
-from ..._runtime.interface import Runtime
+from ..._insides import executor_calls
+from ..._insides.modules import imported
+from ..._insides.strands import Strand, running_asyncio_task
 from ..._util.messages import get_logger
 from ...errors import Misuse
 from ...model import NEVER_S, Signal
 from ..claim_state import ClaimState
-from ..listeners import nudge
+from ..listeners import LeftRunning, nudge
 from ..locks.lease import LeaseBase
+from ..renewal.renewer import Renewer
 from .held import HeldPartition
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future
 
 log = get_logger("holdfast.partitions")
 
@@ -39,6 +45,9 @@ The ``on_revoked`` of a lost lease starts beyond this limit, since the next owne
 
 SLOW_S = 1.0
 """After this long, a callback no longer counts towards `MAX_RUNNING`, or those that hang would block all others."""
+
+POLL_S = 0.05
+"""The pause between two looks at the threads that a cancelled callback has left running."""
 
 _revoking: ContextVar[HeldPartition[Any] | None] = ContextVar("holdfast_revoking", default=None)
 """The ownership whose ``on_revoked`` runs in this context."""
@@ -65,13 +74,14 @@ class PartitionCallbacks(Generic[L]):
 
     def __init__(
         self,
-        runtime: Runtime,
+        renewer: Renewer,
         name: str,
         on_assigned: Callable[[int, L], Any] | None,
         on_revoked: Callable[[int], Any] | None,
         wake: Callable[[], None],
     ) -> None:
-        self._runtime = runtime
+        self._renewer = renewer
+        self._runtime = runtime = renewer.runtime
         self._name = name
         self._on_assigned = on_assigned
         self._on_revoked = on_revoked
@@ -95,14 +105,19 @@ class PartitionCallbacks(Generic[L]):
         self._reader_left = False
         self._is_leaving = False
         self._closed = False
+        self._was_cancelled = False  # `run` was, as happens only if all tasks are
         self.dismissed: WeakSet[ClaimState] = WeakSet()
         """The claims whose work was told to stop while they were still held."""
 
     async def run(self) -> None:
         """Keep the application informed, until the member has left and no callback is owed."""
-        while not self._closed or (self._open and self._on_revoked is not None):
-            await self._runtime.wait_signal(self._mailbox, self._check_at)
-            self.advance()
+        try:
+            while not self._closed or (self._open and self._on_revoked is not None):
+                await self._runtime.wait_signal(self._mailbox, self._check_at)
+                self.advance()
+        except BaseException:
+            self._was_cancelled = True
+            raise
 
     def add(self, held: HeldPartition[L]) -> None:
         """Tell the application of a new partition."""
@@ -288,16 +303,9 @@ class PartitionCallbacks(Generic[L]):
     async def _call(self, held: HeldPartition[L], callback: Literal["on_assigned", "on_revoked"]) -> None:
         strand = self._runtime.strand()
         held.claim_state.users.add(strand)  # so a client that closes does not free the partition
+        abandoned: list[Future[Any]] = []
         try:
-            if callback == "on_assigned":
-                assert self._on_assigned is not None
-                result = self._on_assigned(held.partition, held.lease)
-            else:
-                assert self._on_revoked is not None
-                _revoking.set(held)
-                result = self._on_revoked(held.partition)
-            if inspect.isawaitable(result):
-                await result
+            await executor_calls.watched(self._invoke(held, callback), abandoned)
         except Exception:
             log.exception(
                 "the callback %s for the partition set %s raised an error for partition %d",
@@ -305,12 +313,46 @@ class PartitionCallbacks(Generic[L]):
                 self._name,
                 held.partition,
             )
+        except BaseException:
+            if callback == "on_revoked" and self._are_all_tasks_cancelled():
+                # The work's own task was cancelled too, and may have left a thread running that nobody can see.
+                held.must_expire = True
+                held.claim_state.users.add(Strand(held.claim_state))  # this user never ends
+            raise
         finally:
             if _revoking.get() is held:  # the simulator's tasks share one context
                 _revoking.set(None)
+            # A callback that its own timeout has ended must give way, since the call that it has given up may hang.
+            if abandoned and self._are_all_tasks_cancelled():
+                await self._outwait_calls(held, abandoned)
             held.claim_state.users.discard(strand)
             self._finished.append(held)
             self._wake()
+
+    async def _invoke(self, held: HeldPartition[L], callback: Literal["on_assigned", "on_revoked"]) -> None:
+        if callback == "on_assigned":
+            assert self._on_assigned is not None
+            result = self._on_assigned(held.partition, held.lease)
+        else:
+            assert self._on_revoked is not None
+            _revoking.set(held)
+            result = self._on_revoked(held.partition)
+        if inspect.isawaitable(result):
+            await result
+
+    def _are_all_tasks_cancelled(self) -> bool:
+        """Return whether other code has cancelled the running callback or the member, as `asyncio.run` does."""
+        task = running_asyncio_task()
+        return task is not None and (self._was_cancelled or task.cancelling() > 0)
+
+    async def _outwait_calls(self, held: HeldPartition[L], calls: list[Future[Any]]) -> None:
+        """Keep a partition until a cancelled callback's calls in an executor have ended, or the client is closed."""
+        held.claim_state.users.update(map(LeftRunning, calls))  # so a client that closes does not free the partition
+        while not all(call.done() for call in calls) and not self._renewer.closing:
+            # The renewer was cancelled too, and may end before or after this task wakes. So this polls.
+            self._renewer.resume()
+            with suppress(imported("asyncio").CancelledError):  # a cancellation stops no thread
+                await self._runtime.sleep(POLL_S)
 
     def start_stream(self) -> None:
         """Start the stream with the partitions that are owned already. Raises `Misuse` if there are callbacks."""

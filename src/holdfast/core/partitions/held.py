@@ -34,6 +34,7 @@ class HeldPartition(Generic[L]):
     # `PartitionCallbacks` writes these.
     phase: Literal["new", "assigning", "owned", "leaving", "done"] = "new"
     is_told_late: bool = False  # its last callback began after it was handed over by force
+    must_expire: bool = False  # its `on_revoked` was cancelled, so nobody knows when the work ends
 
     @property
     def is_revoked(self) -> bool:
