@@ -107,7 +107,7 @@ def test_a_lease_whose_client_was_thrown_away_stays_with_the_parent_as_well(any_
     gc.collect()
     assert "fork" in in_child(lambda: refused(lease.release))
     lease.release()
-    sync.lifetime.close_session(lease._session)
+    sync.lifetime.close_session(lease._session, None)
 
 
 @pytest.mark.quick_on("redis", "aio")

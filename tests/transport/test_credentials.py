@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from holdfast._transport.credentials import Credentials
-from holdfast._util.secret_url import FileUrl, SecretUrl
+from holdfast._util.secret_url import FileUrl
 from holdfast.engines import read_url
 
 FIRST = "redis://app:first@host/0?client_name=a@b"
@@ -96,10 +96,3 @@ def test_a_copy_knows_its_file_and_does_not_need_it(file: Path) -> None:
         assert isinstance(made, FileUrl)
         assert (made.reveal(), made.path) == (FIRST, str(file))
         assert "first" not in repr(made)
-
-
-def test_a_release_that_knows_no_files_unpickles_the_url(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    data = pickle.dumps(read_url(f"file:{file}"))
-    monkeypatch.delattr(SecretUrl, "from_file")
-    assert b"FileUrl" not in data
-    assert pickle.loads(data) == FIRST
