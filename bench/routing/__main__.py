@@ -129,7 +129,7 @@ def costs(rounds: int) -> list[list[str]]:
         return lambda: [call(key, *more) for key in KEYS]
 
     ring = HashRing(NODES)
-    tasks = aio.Router(ring)
+    tasks = aio.Router(ring, repeatable=True)
     with holdfast.connect("memory://") as hf:
         for node in NODES:
             hf.group("bench").join(node.encode())
@@ -137,11 +137,11 @@ def costs(rounds: int) -> list[list[str]]:
         batches = {
             "HashRing.get_node": lambda: list(map(ring.get_node, KEYS)),
             "a group's ring, get_node": lambda: list(map(followed.get_node, KEYS)),
-            "Router.call": each(Router(followed).call, str),
+            "Router.call": each(Router(followed, repeatable=True).call, str),
             "aio.Router.call": lambda: drive(awaited()),
-            "Router.call, one node avoided": each(Router(ring).call, refuse),
-            "Router.call, max_load": each(Router(ring, max_load=1.25).call, str),
-            "Router.call, hedge_s": each(Router(ring, hedge_s=1).call, str),
+            "Router.call, one node avoided": each(Router(ring, repeatable=True).call, refuse),
+            "Router.call, max_load": each(Router(ring, repeatable=True, max_load=1.25).call, str),
+            "Router.call, hedge_s": each(Router(ring, repeatable=True, hedge_s=1).call, str),
         }
         with contextlib.suppress(ImportError):
             batches["HashClient.get"] = each(_hash_client_without_io().get)
@@ -169,7 +169,7 @@ def _memcached(servers: Sequence[Any], stack: contextlib.ExitStack, *, is_routed
         clients = {f"127.0.0.1:{server.port}": PooledClient(server.address, **options) for server in servers}
         for client in clients.values():
             stack.callback(client.close)
-        router = Router(HashRing(list(clients)))
+        router = Router(HashRing(list(clients)), repeatable=True)
         return lambda key, _: router.call(key, lambda node: node if clients[node].set(key, b"", noreply=False) else "")
     hashed = HashClient([server.address for server in servers], use_pooling=True, **options)
     stack.callback(lambda: [client.close() for client in hashed.clients.values()])  # its own close() can raise

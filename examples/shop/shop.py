@@ -85,7 +85,7 @@ class Shop:
 
         routes = web.put(ITEM + r"/orders/{key:[\w-]{1,64}}", put_order), web.get(ITEM, get_item)
         async with await self.hf.group("caches").ring() as ring:
-            router = holdfast.aio.Router(ring)
+            router = holdfast.aio.Router(ring, repeatable=True)
             async with serving(port, *routes):
                 await self.until_stopped()
 

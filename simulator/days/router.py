@@ -178,7 +178,7 @@ async def compare(day: Day, send: Send, timeout_s: float) -> list[Ending]:
         _now = staticmethod(now)
         _random = staticmethod(Random(day.seed).random)
 
-    router = Router(ring)
+    router = Router(ring, repeatable=True)
     under_way = Counter[str]()
 
     async def by_loop(request: Request) -> bool:

@@ -130,7 +130,9 @@ class _Run:
             _now = staticmethod(self._now)
             _random = staticmethod(self._random.random)
 
-        return Router(self._ring, timeout_s=self._scene.deadline_s, hedge_s=self._scene.hedge_s, judge=_judge)
+        return Router(
+            self._ring, repeatable=True, timeout_s=self._scene.deadline_s, hedge_s=self._scene.hedge_s, judge=_judge
+        )
 
     async def _call_idle(self, client: str, idle: deque[aio.Router | None], key: str) -> Call:
         """Give a call to the worker that has been idle longest."""

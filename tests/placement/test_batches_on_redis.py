@@ -45,7 +45,7 @@ def test_the_guides_batches_reach_the_values_of_single_calls(
             router.call(key, lambda node, key=key: clients[node].set(key, key))
         assert set(router.avoided()) == set(dead)
         if not is_avoided:
-            guide["router"] = type(router)(guide["ring"])
+            guide["router"] = type(router)(guide["ring"], repeatable=True)
         assert guide["get_many"](KEYS) == {key: key.encode() for key in KEYS}
         assert guide["delete_many"](KEYS) == len(KEYS)
         assert not any(clients[name].dbsize() for name in servers if name not in dead)

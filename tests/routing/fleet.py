@@ -25,7 +25,8 @@ class Fleet:
         self.errors: dict[str, BaseException] = {}
         self.results: dict[str, object] = {}
         self.sent: list[str] = []
-        self.router = self.kind(self.ring, **{"hooks": [self.events.append], **self.options, **options})
+        defaults = {"repeatable": True, "hooks": [self.events.append]}
+        self.router = self.kind(self.ring, **{**defaults, **self.options, **options})
 
     def key_of(self, node: str) -> int:
         return next(key for key in range(1000) if self.ring.get_node(key) == node)

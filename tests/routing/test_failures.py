@@ -158,11 +158,12 @@ def server_that(does: str) -> Iterator[Target]:
             thread.join()
 
 
-def routed(fail: Callable[[], object], **options: Any) -> tuple[bool, bool]:
+def routed(fail: Callable[[], object], repeatable: bool = True, **options: Any) -> tuple[bool, bool]:
     """Return whether a call whose first node runs ``fail`` reaches the second, and whether the first is blamed."""
     ring = HashRing(["a", "b"])
     first, second = ring.get_nodes("key", 2)
-    router, answer = holdfast.Router(ring, failures=1, **options), None
+    router = holdfast.Router(ring, repeatable=repeatable, failures=1, **options)
+    answer = None
     with contextlib.suppress(Exception):
         answer = router.call("key", lambda node: fail() if node == first else node)
     return answer == second, first in router.avoided()
@@ -302,7 +303,7 @@ def test_a_request_that_crashes_its_server_reaches_three_even_if_the_client_retr
             delete(target)
 
     with pytest.raises(Exception, match="the router tried"):
-        holdfast.Router(HashRing(list("abcde"))).call("key", send)
+        holdfast.Router(HashRing(list("abcde")), repeatable=True).call("key", send)
     assert len(crashed) == 3
 
 

@@ -52,8 +52,8 @@ def test_a_ring_places_keys_as_a_new_placement_over_the_members_does(api: Api, k
             assert await after(hf, 0.1, ring) == "abc"
             fixed = kind({name: nodes[name] for name in "cba"}, **options)
             assert (
-                holdfast.Router(ring).call(7, str)
-                == holdfast.Router(ring, max_load=2).call(7, str)
+                holdfast.Router(ring, repeatable=True).call(7, str)
+                == holdfast.Router(ring, repeatable=True, max_load=2).call(7, str)
                 == fixed.get_node(7)
             )
             assert ring.algorithm == kind.algorithm

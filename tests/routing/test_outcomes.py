@@ -71,6 +71,25 @@ def test_a_call_can_be_repeatable_although_its_router_says_no(fleet: Fleet) -> N
         fleet.call(1, repeatable="no")
 
 
+@pytest.mark.parametrize("options", [{}, {"hedge_s": 0}, {"unsent_on": ConnectionRefusedError}], ids=str)
+@pytest.mark.parametrize("of_call", [{}, {"timeout_s": 0}], ids=str)
+def test_a_call_is_refused_unless_it_or_its_router_says_whether_it_is_repeatable(
+    fleet: Fleet, options: dict[str, Any], of_call: dict[str, Any]
+) -> None:
+    fleet.router = fleet.kind(fleet.ring, **options)
+    with pytest.raises(Misuse, match=r"repeatable=True .* reads .* repeatable=False .* payments"):
+        fleet.call(1, **of_call)
+    assert (fleet.sent, fleet.router._routes._load) == ([], 0)
+
+
+@pytest.mark.parametrize(("repeatable", "sends"), [(True, 2), (False, 1)])
+def test_it_is_enough_that_the_call_says_whether_it_is_repeatable(fleet: Fleet, repeatable: bool, sends: int) -> None:
+    fleet.router = fleet.kind(fleet.ring)
+    fleet.hang("a")
+    fleet.answer(fleet.key_of("a"), repeatable=repeatable)
+    assert len(fleet.sent) == sends
+
+
 REFUSED = ConnectionRefusedError()
 
 
@@ -260,7 +279,7 @@ def test_a_call_without_time_is_not_sent(fleet: Fleet) -> None:
 @pytest.mark.parametrize("hedge_s", [None, 0, 60])
 def test_the_deadline_cancels_a_task_and_counts_against_its_node(hedge_s: float | None) -> None:
     ring = HashRing(["a", "b"])
-    router = aio.Router(ring, timeout_s=0.01, hedge_s=hedge_s, failures=1)
+    router = aio.Router(ring, repeatable=True, timeout_s=0.01, hedge_s=hedge_s, failures=1)
     with pytest.raises(TimeoutError):
         asyncio.run(router.call(1, lambda _: asyncio.Event().wait()))
     assert (list(router.avoided()), router._routes._load) == ([ring.get_node(1)], 0)
@@ -269,7 +288,9 @@ def test_the_deadline_cancels_a_task_and_counts_against_its_node(hedge_s: float 
 def test_the_deadline_ends_the_wait_for_a_hedge_in_threads() -> None:
     over, reply = threading.Event(), Reply()
     with pytest.raises(TimeoutError, match="no answer within timeout_s from a"):
-        holdfast.Router(HashRing(["a"]), hedge_s=0, timeout_s=0.01).call(1, lambda _: over.wait(60) and reply)
+        holdfast.Router(HashRing(["a"]), repeatable=True, hedge_s=0, timeout_s=0.01).call(
+            1, lambda _: over.wait(60) and reply
+        )
     over.set()
     eventually(lambda: reply.closes == 1)
 
@@ -285,7 +306,7 @@ def test_the_reply_that_loses_a_hedge_in_a_thread_is_closed() -> None:
         assert node == second or over.wait(60)
         return replies[node]
 
-    assert holdfast.Router(ring, hedge_s=0).call(1, send) is replies[second]
+    assert holdfast.Router(ring, repeatable=True, hedge_s=0).call(1, send) is replies[second]
     over.set()
     eventually(lambda: replies[first].closes == 1)
     assert not replies[second].closes
@@ -306,7 +327,7 @@ def test_a_task_that_has_its_reply_when_it_loses_a_hedge_has_it_closed() -> None
                 return Stream()
             return Stream()
 
-        won = await aio.Router(HashRing(["a", "b"]), hedge_s=0).call(1, send)
+        won = await aio.Router(HashRing(["a", "b"]), repeatable=True, hedge_s=0).call(1, send)
         assert await asyncio.wait_for(closed.get(), 60) is not won
         assert closed.empty()
 
@@ -327,7 +348,7 @@ def test_the_first_try_can_still_succeed_after_its_hedge_has_failed(error: type[
             await failed.wait()
             return node
 
-        router = aio.Router(ring, hedge_s=0, retry_on=KeyError, judge=lambda _: failed.set())
+        router = aio.Router(ring, repeatable=True, hedge_s=0, retry_on=KeyError, judge=lambda _: failed.set())
         return await router.call(1, send)
 
     assert asyncio.run(main()) == first
@@ -341,7 +362,7 @@ def test_a_result_that_both_tries_of_a_hedge_return_stays_open() -> None:
             await both.wait()
             return reply
 
-        await aio.Router(HashRing(["a", "b"]), hedge_s=0).call(1, send)
+        await aio.Router(HashRing(["a", "b"]), repeatable=True, hedge_s=0).call(1, send)
         await asyncio.sleep(0.01)
         assert not reply.closes
 
@@ -363,11 +384,13 @@ def test_a_hedged_call_inside_a_handler_knows_the_context_of_an_error() -> None:
     try:
         raise KeyError
     except KeyError:
-        assert holdfast.Router(ring, hedge_s=60).call(1, send) == second
+        assert holdfast.Router(ring, repeatable=True, hedge_s=60).call(1, send) == second
 
 
 def test_a_judge_is_asked_about_the_deadline_of_a_hedged_call() -> None:
-    router = aio.Router(HashRing(FIVE), timeout_s=0.01, hedge_s=0, failures=1, judge=lambda _: RouteOutcome("unknown"))
+    router = aio.Router(
+        HashRing(FIVE), repeatable=True, timeout_s=0.01, hedge_s=0, failures=1, judge=lambda _: RouteOutcome("unknown")
+    )
     with pytest.raises(TimeoutError):
         asyncio.run(router.call(1, lambda _: asyncio.Event().wait()))
     assert not router.avoided()
@@ -378,7 +401,7 @@ def test_a_cancellation_while_a_reply_is_closed_ends_the_call() -> None:
         async def aclose(self) -> None:
             raise asyncio.CancelledError
 
-    router = aio.Router(HashRing(FIVE), judge=by_status)
+    router = aio.Router(HashRing(FIVE), repeatable=True, judge=by_status)
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(router.call(1, lambda _: asyncio.sleep(0, Stream(503))))
     assert not router._routes._load

@@ -285,14 +285,14 @@ def test_a_wrong_option_is_named(options: dict[str, Any]) -> None:
 def test_a_function_of_the_other_api_is_refused(hedge_s: float | None) -> None:
     wrong: Any = str
     with pytest.raises(Misuse, match=r"use holdfast\.aio\.Router"):
-        _ = holdfast.Router(HashRing(FIVE), hedge_s=hedge_s).call(1, lambda _: asyncio.sleep(0))
+        _ = holdfast.Router(HashRing(FIVE), repeatable=True, hedge_s=hedge_s).call(1, lambda _: asyncio.sleep(0))
     with pytest.raises(Misuse, match=r"use holdfast\.Router"):
-        asyncio.run(aio.Router(HashRing(FIVE), hedge_s=hedge_s).call(1, wrong))
+        asyncio.run(aio.Router(HashRing(FIVE), repeatable=True, hedge_s=hedge_s).call(1, wrong))
 
 
 def test_a_hedge_in_a_thread_answers_for_a_silent_node_which_is_avoided_after_three() -> None:
     ring, over, threads = HashRing(["a", "b"]), threading.Event(), list[threading.Thread]()
-    router, (first, second) = holdfast.Router(ring, hedge_s=0.001), ring.get_nodes("key", 2)
+    router, (first, second) = holdfast.Router(ring, repeatable=True, hedge_s=0.001), ring.get_nodes("key", 2)
     request = contextvars.ContextVar[str]("request")
     request.set("mine")
 
@@ -318,7 +318,7 @@ def test_the_slower_task_of_a_hedge_is_cancelled_and_so_are_both_with_their_call
     first, second, third = ring.get_nodes("key", 3)
 
     async def main() -> None:
-        router, tasks, both = aio.Router(ring, hedge_s=0.001), list[Any](), asyncio.Event()
+        router, tasks, both = aio.Router(ring, repeatable=True, hedge_s=0.001), list[Any](), asyncio.Event()
         silent, broken = {first}, set[str]()
 
         async def send(node: str) -> str:
@@ -353,18 +353,18 @@ def test_under_trio_calls_work_and_hedges_are_refused() -> None:
         await trio.lowlevel.checkpoint()
         return node
 
-    assert trio.run(aio.Router(HashRing(["a"])).call, 1, send) == "a"
+    assert trio.run(aio.Router(HashRing(["a"]), repeatable=True).call, 1, send) == "a"
     with pytest.raises(Unsupported, match="needs asyncio"):
-        trio.run(aio.Router(HashRing(["a"]), hedge_s=1).call, 1, send)
+        trio.run(aio.Router(HashRing(["a"]), repeatable=True, hedge_s=1).call, 1, send)
     with pytest.raises(Unsupported, match="timeout_s needs asyncio"):
-        trio.run(aio.Router(HashRing(["a"]), timeout_s=1).call, 1, send)
+        trio.run(aio.Router(HashRing(["a"]), repeatable=True, timeout_s=1).call, 1, send)
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_forked_child_has_none_of_its_parents_load_and_is_told_that_a_ring_is_not_its_own() -> None:
     with holdfast.connect("memory://") as hf, hf.group("forked").join(b"a"), hf.group("forked").ring() as ring:
-        router = holdfast.Router(HashRing(FIVE), max_load=1)
+        router = holdfast.Router(HashRing(FIVE), repeatable=True, max_load=1)
 
         def fork(node: str) -> int:
             if child := os.fork():

@@ -26,7 +26,7 @@ def test_no_call_fails_and_few_wait_while_one_of_five_servers_is_killed_or_stopp
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(serving(HttpServer)) for _ in range(5)]
         ring, sent = HashRing([server.node for server in servers]), list[str]()
-        blocking, tasks = Router(ring), aio.Router(ring)
+        blocking, tasks = Router(ring, repeatable=True), aio.Router(ring, repeatable=True)
         router = blocking if api_name == "sync" else tasks
         pool, loop = stack.enter_context(ThreadPoolExecutor(routing.THREADS)), Loop()
         stack.callback(loop.close)

@@ -101,7 +101,7 @@ def test_a_node_that_is_slow_but_in_time_stands_in_for_a_hung_one() -> None:
 
 
 def test_a_rush_fails_no_call_because_one_node_refuses_connections() -> None:
-    router = aio.Router(HashRing(["dead", "alive"]))
+    router = aio.Router(HashRing(["dead", "alive"]), repeatable=True)
 
     async def send(node: str) -> str:
         await asyncio.sleep(0)

@@ -64,7 +64,7 @@ async def _routers(nodes: Nodes, _: AsyncExitStack) -> list[Read]:
     async def read(router: aio.Router, key: str) -> bool:
         return await router.call(key, lambda name: asyncio.wait_for(_http_get(nodes[name].port, key), TRY_S))
 
-    return [partial(read, aio.Router(HashRing(list(nodes)))) for _ in range(CLIENTS)]
+    return [partial(read, aio.Router(HashRing(list(nodes)), repeatable=True)) for _ in range(CLIENTS)]
 
 
 class _Haproxy(Haproxy):
