@@ -21,12 +21,14 @@ from typing import Any, NamedTuple
 import aiohttp
 import httpx
 import psycopg
+import psycopg_pool
 import pymemcache
 import pytest
 import redis
 import requests
 import trio
 import urllib3
+import valkey
 
 import holdfast
 from holdfast import HashRing
@@ -207,14 +209,14 @@ def test_a_host_that_refuses_at_each_of_its_addresses_has_failed(monkeypatch: py
         assert routed(lambda: asyncio.run(asyncio.open_connection("localhost", one.port))) == (True, True)
 
 
-def test_a_full_connection_pool_is_not_blamed_on_the_node() -> None:
+def test_a_full_pool_of_httpx_is_the_callers_problem() -> None:
     limits = httpx.Limits(max_connections=0)
     with server_that("hangs") as target, httpx.Client(trust_env=False, verify=False, limits=limits) as client:
-        assert routed(lambda: client.get(target.url, timeout=0.01)) == (True, False)
+        assert routed(lambda: client.get(target.url, timeout=0.01)) == (False, False)
 
 
 @pytest.mark.parametrize("limit", ["connect", "total"])
-def test_a_full_pool_of_aiohttp_is_not_blamed_on_the_node(limit: str) -> None:
+def test_a_full_pool_of_aiohttp_is_the_callers_problem(limit: str) -> None:
     async def ask(target: Target) -> None:
         async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=1)) as session:
             download = asyncio.ensure_future(session.get(target.url))
@@ -226,14 +228,44 @@ def test_a_full_pool_of_aiohttp_is_not_blamed_on_the_node(limit: str) -> None:
                 await asyncio.wait([download])
 
     with server_that("hangs") as target:
-        assert routed(lambda: asyncio.run(ask(target))) == (True, False)
+        assert routed(lambda: asyncio.run(ask(target))) == (False, False)
 
 
-def test_a_full_blocking_pool_of_redis_is_not_blamed_on_the_node() -> None:
+def with_full_redis(target: Target) -> None:
+    pool = redis.ConnectionPool(host="127.0.0.1", port=target.port, max_connections=1)
+    pool.make_connection()  # as a call that is under way does
+    redis.Redis(connection_pool=pool).ping()
+
+
+def with_full_blocking_redis(target: Target) -> None:
+    pool = redis.BlockingConnectionPool(host="127.0.0.1", port=target.port, max_connections=1, timeout=0.01)
+    pool.pool.get()
+    redis.Redis(connection_pool=pool).ping()
+
+
+def with_full_urllib3(target: Target) -> None:
+    with urllib3.HTTPConnectionPool("127.0.0.1", target.port, maxsize=1, block=True) as pool:
+        assert pool.pool is not None
+        pool.pool.get()
+        pool.request("GET", "/", pool_timeout=0.01)
+
+
+def with_full_pymemcache(target: Target) -> None:
+    client = pymemcache.PooledClient(("127.0.0.1", target.port), max_pool_size=1)
+    client.client_pool.get()
+    client.get("key")
+
+
+FULL_POOLS = with_full_redis, with_full_blocking_redis, with_full_urllib3, with_full_pymemcache
+
+
+@pytest.mark.parametrize("options", [{}, {"retry_on": Exception}, {"unsent_on": Exception}], ids=str)
+@pytest.mark.parametrize("connect", FULL_POOLS)
+def test_a_full_pool_is_the_callers_problem_even_if_an_option_names_its_error(
+    connect: Callable[[Target], None], options: Any
+) -> None:
     with server_that("hangs") as target:
-        pool = redis.BlockingConnectionPool(host="127.0.0.1", port=target.port, max_connections=1, timeout=0.01)
-        pool.pool.get()  # as a call that is under way does
-        assert routed(redis.Redis(connection_pool=pool).ping) == (True, False)
+        assert routed(lambda: connect(target), **options) == (False, False)
 
 
 @contextlib.contextmanager
@@ -362,6 +394,23 @@ def test_an_error_that_a_server_sends_is_a_failure_only_if_it_cannot_serve(error
     assert routed(fail) == (has_failed, has_failed)
 
 
+@pytest.mark.parametrize(
+    "error",
+    [
+        valkey.exceptions.MaxConnectionsError(),
+        valkey.ConnectionError("Too many connections"),
+        valkey.ConnectionError("No connection available."),
+        psycopg_pool.TooManyRequests(),
+    ],
+    ids=repr,
+)
+def test_the_full_pools_of_further_clients_are_the_callers_problem(error: Exception) -> None:
+    def fail() -> None:
+        raise error
+
+    assert routed(fail) == (False, False)
+
+
 def error_like(path: str, *args: object, **fields: object) -> Exception:
     """Return an error in the shape that a client gives it, for the clients that the tests do not install."""
     module, name = path.split(".")
@@ -398,5 +447,6 @@ def test_the_failures_of_further_clients_are_told_from_their_answers(error: Exce
     def fail() -> None:
         raise error
 
-    assert routed(fail) == (meaning != "answer", meaning in ("failure", "timeout"))
+    has_failed = meaning in ("failure", "timeout")
+    assert routed(fail) == (has_failed, has_failed)
     assert (symptom_of(error, None) == "timeout") == (meaning in ("timeout", "full pool"))

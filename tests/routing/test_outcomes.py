@@ -9,6 +9,7 @@ import threading
 from typing import Any
 
 import pytest
+import redis
 
 import holdfast
 from holdfast import HashRing, Misuse, RouteOutcome, aio, current_try
@@ -145,6 +146,48 @@ def test_a_grpc_error_without_a_status_reaches_the_caller_and_blames_no_node(fle
     with pytest.raises(bare):
         fleet.call(fleet.key_of("a"))
     assert (fleet.sent, fleet.router.avoided()) == (["a"], {})
+
+
+# -- a full pool
+
+FULL_POOL = "No connection available."
+
+
+@pytest.mark.parametrize("options", [{}, {"retry_on": redis.ConnectionError}], ids=str)
+def test_a_full_pool_is_raised_and_moves_no_key(fleet: Fleet, options: dict[str, Any]) -> None:
+    fleet.open(**options)
+    fleet.errors["a"] = redis.ConnectionError(FULL_POOL)
+    for _ in range(30):
+        with pytest.raises(redis.ConnectionError, match=FULL_POOL):
+            fleet.call(fleet.key_of("a"))
+    assert (fleet.sent, fleet.events, fleet.router._routes._load) == (["a"] * 30, [], 0)
+
+
+def test_a_trial_that_meets_a_full_pool_goes_where_its_key_is_now(fleet: Fleet) -> None:
+    fleet.put_down("a")
+    stand_in = fleet.call(fleet.key_of("a"))
+    fleet.now += 60
+    fleet.errors["a"] = redis.ConnectionError(FULL_POOL)
+    assert fleet.call(fleet.key_of("a")) == stand_in
+    assert (fleet.sent[-2:], list(fleet.router.avoided())) == (["a", stand_in], ["a"])
+
+
+def test_a_full_pool_ends_a_call_before_its_hedge() -> None:
+    sent: list[str] = []
+
+    def send(node: str) -> None:
+        sent.append(node)
+        raise redis.ConnectionError(FULL_POOL)
+
+    with pytest.raises(redis.ConnectionError):
+        holdfast.Router(HashRing(FIVE), repeatable=True, hedge_s=60).call(1, send)
+    assert len(sent) == 1
+
+
+def test_a_judge_can_fail_over_from_a_full_pool(fleet: Fleet) -> None:
+    fleet.open(judge=lambda found: RouteOutcome("unknown", "unsent") if isinstance(found, Exception) else None)
+    fleet.errors["a"] = redis.ConnectionError(FULL_POOL)
+    assert fleet.call(fleet.key_of("a")) in FIVE[1:]
 
 
 # -- the judge
