@@ -1,6 +1,7 @@
 """Items in the code of a shell: they stay names, whatever characters they have, or are refused."""
 
 import os
+import shlex
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
@@ -121,8 +122,49 @@ def test_ssh_joins_its_arguments_to_code_so_each_item_must_be_plain(line: str) -
         ["sh", "-c", "{}"],
         ["sh", "-c", 'gzip "$1"', "sh", "{}"],
         ["rsync", "-e", "ssh", "{}.x", "host:"],
-        ["tar", "-c", "/etc/ssh", "{}.x"],
+        ["timeout", "9", "/usr/bin/rsync", "-avze", "ssh", "--partial", "./{}", "host:{}"],
+        ["rsync", "--rsh", "ssh", "-a", "{}.x", "host:"],
+        ["rsync", "-e", "ssh -p 2222", "{}.x", "host:"],
+        ["grep", "ssh", "logs/{}"],
+        ["grep", "-c", "ssh", "{}"],
     ],
 )
 def test_commands_without_an_item_in_code_are_left_alone(argv: list[str]) -> None:
     assert JobCommand(tuple(argv)).arguments([b"a $b"]) == [one.replace("{}", "a $b").encode() for one in argv]
+
+
+def test_a_folder_named_ssh_is_no_program(tmp_path: Path) -> None:
+    (tmp_path / "ssh").mkdir()
+    command = JobCommand(("tar", "-c", str(tmp_path / "ssh"), "{}.x", "{}.y"))
+    assert command.arguments([b"a $b"])[-1] == b"a $b.y"
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "flock file ssh host gzip {}",
+        "taskset -c 0 /usr/bin/ssh host gzip {}",
+        "holdfast run host -- ssh host gzip {}",
+        "./unknown-wrapper ssh host 'gzip {}'",
+        "sshpass -e ssh host gzip {}",
+        "flock rsync ssh host gzip {}",
+        "flock file ssh host sh -c 'gzip {}'",
+        "taskset 1 flock file -c 'ssh host gzip {}'",
+        "tmux new 'ssh host gzip {}'",
+        "autossh -M 0 host gzip {}",
+        """sh -c 'echo {}; "$@"' sh ssh host gzip {}""",
+        "sh -c 'rsync -e ssh {} host: && ssh host gzip {}'",
+        """sh -c 'rsync -e "ssh -o ProxyCommand={}" file host:'""",
+    ],
+)
+def test_special_characters_are_refused_whatever_starts_ssh(line: str) -> None:
+    command = JobCommand(tuple(shlex.split(line)))
+    assert command.arguments([b"a"]) == [word.encode() for word in shlex.split(line.replace("{}", "a"))]
+    with pytest.raises(Misuse, match="the shell in your command would read it as code"):
+        command.arguments([b"a;b"])
+
+
+@pytest.mark.parametrize("option", ["-e ssh", "-avze ssh", "--rsh=ssh", "-a -e 'ssh -p 22'", '-e "ssh -p 22"'])
+def test_a_script_may_give_any_item_to_rsync_over_ssh(option: str) -> None:
+    code = f"""rsync() {{ for last; do :; done; printf %s "$last"; }}; rsync {option} {{}}"""
+    assert run(["sh", "-c", code], "a; $b").outputs == ("a; $b",)

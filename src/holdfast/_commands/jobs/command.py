@@ -31,7 +31,7 @@ WINDOWS_BYTES = 32_000
 class JobCommand:
     """A template such as ``gzip {}``, which is run without a shell for up to ``batch`` items.
 
-    Spaces and quotes in items are safe, even in ``sh -c 'gzip {}'``. But ``sh -c {}`` runs each item as a script. With
+    An item is passed as one word, even in ``sh -c 'gzip {}'``. But ``sh -c {}`` runs each item as a script. With
     ``collect``, the output is recorded instead of printed. A run that takes longer than ``timeout_s`` has failed.
     """
 
