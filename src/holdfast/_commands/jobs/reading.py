@@ -33,7 +33,7 @@ def _read(given: JobInput, stream: BufferedIOBase, name: str, tell: Callable[[st
     try:
         with stream:
             blocks = input_blocks(stream, name, LINE_BYTES, if_print0="use --null (-0)")
-            lines = checked_blocks(blocks, "item", tell, any_bytes=True)
+            lines = checked_blocks(map(_without_blank_lines, blocks), "item", tell, any_bytes=True)
             for block in null_blocks(stream, name) if null else lines:
                 given.add(block)
     except OSError as trouble:
@@ -41,6 +41,10 @@ def _read(given: JobInput, stream: BufferedIOBase, name: str, tell: Callable[[st
     except Exception as trouble:
         error = trouble
     given.finish(error)
+
+
+def _without_blank_lines(lines: list[bytes]) -> list[bytes]:
+    return [line for line in lines if line.strip(b" \t")]
 
 
 def _own_stream(stream: IO[bytes]) -> BufferedIOBase:
