@@ -6,11 +6,12 @@ import json
 import subprocess
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 import pytest
 
 from holdfast.lab.servers import eventually
-from tests.support.releases import PREVIOUS, launcher, since
+from tests.support.releases import PREVIOUS, RELEASES, launcher, since
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
 
@@ -75,3 +76,32 @@ def test_a_job_that_one_release_accepts_as_incomplete_is_finished_for_both(
     assert second.status() == "incomplete"
     assert second.status("--accept-incomplete") == "finished before"
     assert Each(launcher(PREVIOUS), redis_url).status() == "finished before"
+
+
+def test_the_folder_of_a_job_is_still_known_after_the_previous_release_has_worked_on_it(
+    redis_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ours = Each((), redis_url)
+    previous = Each(launcher(PREVIOUS), redis_url)
+    picky = ("--retry", "0", "--", "test", "{}", "!=", "bad")
+    ours.output(*picky, items="a\n")
+    previous.output(*picky, items="a\nb\n")
+    previous.output(*picky, items="a\nb\nbad\n")  # it rewrites the notes for the failure
+    assert ours.done() == ["a", "b"]
+    monkeypatch.chdir(tmp_path)
+    ours.output(*picky, items="a\nc\n")
+    assert ours.done() == ["a", "b"]
+    ours.output("--continue", *picky, items="a\nc\n")
+    assert previous.done() == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_job_without_a_recorded_folder_goes_on_in_any(
+    release: str, redis_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Each(launcher(release), redis_url).output(*ECHO, items="a\n")
+    monkeypatch.chdir(tmp_path)
+    ours = Each((), redis_url)
+    assert ours.done() == ["a"]
+    assert ours.status(items="a\nb\n") == "finished"
+    assert ours.done() == ["a", "b"]

@@ -56,10 +56,11 @@ class Fleet:
         timeout_s: float | None = None,
         given: JobInput | None = None,
         printer: OutputPrinter | None = None,
+        accepts_changes: bool = True,  # tests make items wait or fail by giving members different commands
         **settings: Any,
     ) -> JobMember:
         command = JobCommand(tuple(argv) or self.logging(), batch, collect, timeout_s)
-        chosen = JobSettings(workers, partitions, **settings)
+        chosen = JobSettings(workers, partitions, accepts_changes=accepts_changes, **settings)
         items = JobInput(lines) if given is None else given
         return JobMember(
             self.store(name, ttl_s, engine), command, chosen, items, tell=self.said.append, printer=printer

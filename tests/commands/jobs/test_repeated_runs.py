@@ -9,7 +9,6 @@ import pytest
 
 from holdfast._commands.jobs.dry_run import planned_commands
 from holdfast._commands.jobs.job_input import JobInput
-from holdfast._commands.jobs.records import NOTES
 from holdfast.errors import Misuse
 from tests.support.job_members import JOB, Fleet, lines, until
 
@@ -44,31 +43,6 @@ def test_again_says_that_it_only_continues_an_unfinished_job(fleet: Fleet) -> No
     assert fleet.member(lines(3), again=True).run().done == 3
     (warning,) = fleet.said
     assert "--again restarts only a finished job" in warning
-
-
-def test_another_command_for_a_finished_job_runs_nothing_and_says_why(fleet: Fleet) -> None:
-    fleet.member(lines(3)).run()
-    same = fleet.member(lines(3)).run()
-    other = fleet.member(lines(3), ("echo", "{}")).run()
-    assert "by another CMD" not in same.why
-    assert "nothing was run: 3 items were already done, by another CMD; use --again" in other.why
-    more = fleet.member(lines(4), ("true", "{}")).run()
-    assert more.done == 1
-    assert fleet.said == [
-        (
-            "3 items are already done, by an earlier run of this job with a different command; "
-            "your command runs only for the remaining items"
-        )
-    ]
-    fleet.member(lines(3), ("true", "{}"), again=True).run()
-    assert "by another CMD" not in fleet.member(lines(3), ("true", "{}")).run().why
-
-
-def test_a_job_of_an_older_release_has_no_notes_and_is_used_as_it_is(fleet: Fleet) -> None:
-    fleet.member(lines(3), fleet.logging('test "$1" != "item 1"'), retry=0, workers=1).run()
-    del fleet.engine.cells[f"each2:job:{JOB}"].entries[NOTES]
-    assert fleet.member(lines(3), ("true", "{}")).run().status == "finished"
-    assert "another CMD" not in fleet.member(lines(3), ("echo", "{}")).run().why
 
 
 # -- the output of a batch

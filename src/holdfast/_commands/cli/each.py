@@ -66,29 +66,31 @@ Run CMD once for each line of input. All processes that run the same JOB share t
 Start this in as many processes and on as many machines as you like, at any time. Each process owns a share of the
 items. When a process joins, ends or dies, only a part of the items changes its owner.
 
-An item is a line of input; empty lines are ignored. With --null, an item ends at a NUL byte, as find -print0 writes it.
-Work begins while the input is still written. A line that is given twice is run twice. But if several processes are
-given the same list, its items are run only once. Input from a terminal is not read: such a process waits for another
-one that brings items, and helps it.
+An item is a line of input; lines that are empty or have only spaces and tabs are ignored. With --null, an item ends at
+a NUL byte, as find -print0 writes it. Work begins while the input is still written. A line that is given twice is run
+twice. But if several processes are given the same list, its items are run only once. Input from a terminal is not read:
+such a process waits for another one that brings items, and helps it.
 
-An argument {} is replaced by the item. No shell is involved, so spaces and quotes are safe. In the code of a shell, as
-in sh -c 'gzip {}', the item becomes a quoted variable, or is refused: it is never read as code. With --batch N, {} is
-replaced by up to N items, as xargs does; if a batch fails, its items are tried again one by one. CMD gets an empty
-input, and a fencing token in HOLDFAST_TOKEN.
+An argument {} is replaced by the item. CMD is started without a shell, so it gets the item as one argument, with its
+spaces and quotes. In sh -c 'gzip {}', the item is passed as a quoted variable. Where holdfast sees that a shell would
+parse the item, as behind ssh or eval, it refuses items with special characters. What CMD does with its arguments is up
+to CMD: python -c '{}' runs the item as code. With --batch N, {} is replaced by up to N items, as xargs does; if a batch
+fails, its items are tried again one by one. CMD gets an empty input, and a fencing token in HOLDFAST_TOKEN.
 
 Completions are recorded on the engine. If a process dies, others take over its items. If all processes are killed, the
 same command line continues where they stopped. CMD runs AT LEAST ONCE for each item: an item is run again if its
 process crashed or lost the engine while CMD was running. EXACTLY ONE completion is recorded for each item: a process
 that was paused until its lease expired cannot record a late result. If you run a finished job again, only new lines are
-run; with --again, all lines are.
+run; with --again, all lines are. Once an item is done, the job refuses another CMD, and input from another working
+directory on the same machine, unless you give --continue, or --again restarts the job.
 
 An item that fails is tried again (see --retry), and so is one that takes longer than --timeout. If the item still
 fails, the job stops, and the next run tries the item again. With --keep-going, the item goes on the dead-letter list
 instead, and the job goes on. --dead prints that list, and --retry-dead runs its items again.
 
 \b
-Exit codes: 0 all items are done; 1 an item failed, or a list was cut short; 126 CMD cannot be executed;
-127 CMD not found; 130 ended by Ctrl-C; 143 ended by SIGTERM.
+Exit codes: 0 all items are done; 1 an item failed, or a list was cut short; 2 wrong usage, or another CMD or folder;
+126 CMD cannot be executed; 127 CMD not found; 130 ended by Ctrl-C; 143 ended by SIGTERM.
 """
 
 
@@ -163,6 +165,11 @@ def access_of(options: Options) -> Access:
 @flag_option(
     "--again",
     help="Run a finished job again from the start: delete its recorded results, and run all lines of the input.",
+)
+@flag_option(
+    "--continue",
+    "accepts_changes",
+    help="Go on with the job although CMD or the working directory has changed. Items that are done are not run again.",
 )
 @flag_option("--accept-incomplete", help="Let the job finish although a list of its items was cut short.")
 @click.option(

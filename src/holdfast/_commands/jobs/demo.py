@@ -210,6 +210,7 @@ class _Demo:
         command = ["sh", "-c", COMMAND % FREE_BATCHES, str(self.folder), str(number), *hasher, "{}"]
         options = ["--namespace", self.namespace, "--input", str(self.folder / "files"), "--json", "--collect"]
         options += ["--workers", "1", "--batch", str(BATCH), "--ttl", str(TTL_S)]
+        options.append("--continue")  # each worker's command has its own number
         # Other users could read a password in an argument, so the URL is passed in the environment.
         environment = {**os.environ, "HOLDFAST_URL": self.url}
         with open(self.folder / f"err.{number}", "wb") as errors, open(self.folder / f"out.{number}", "wb") as out:

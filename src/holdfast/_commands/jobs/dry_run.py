@@ -9,6 +9,7 @@ from ...errors import Misuse
 from .command import JobCommand
 from .items import JobItem, take_batch
 from .job_input import JobInput
+from .origin import RunOrigin
 from .publishing import read_block
 from .records import PARTITIONS, JobRecords
 from .report import JobSettings
@@ -48,6 +49,8 @@ def _planned_items(
         yield from (given.items_except((), partition, partitions) for partition in range(partitions))
         return
     records.check_partitions(state, settings.partitions)
+    if not settings.accepts_changes:
+        records.check_origin(state, RunOrigin.here(command.digest, has_input=bool(given)))
     for partition in range(state.partitions):
         yield _pending_items(records, state, job, given, partition=partition, retry_dead=settings.retry_dead)
 

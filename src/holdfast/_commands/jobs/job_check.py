@@ -13,6 +13,7 @@ from ..._util.thread_queue import ThreadQueue
 from ...errors import OutcomeUnknown, Unavailable
 from .command import JobCommand
 from .job_input import JobInput
+from .origin import RunOrigin
 from .publishing import is_published
 from .records import JobRecords
 from .report import JobSettings, JobSummary
@@ -61,6 +62,11 @@ class JobCheck:
         self._seen: JobState | None = None
         self._has_open_lists = False
 
+    @property
+    def origin(self) -> RunOrigin:
+        """This process's command and folder. It is known after `wait_for_input`."""
+        return RunOrigin.here(self._command.digest, has_input=bool(self._given))
+
     def wait_for_input(self) -> None:
         """Wait for the first item, and then briefly for the rest."""
         given = self._given
@@ -83,7 +89,10 @@ class JobCheck:
                 return
 
     def has_work(self) -> bool:
-        """Return whether there is work, after waiting up to ``settings.wait_s`` for another process to bring some."""
+        """Return whether there is work, after waiting up to ``settings.wait_s`` for another process to bring some.
+
+        Raises `Misuse` if there is none only because the items were done by another command, or in another folder.
+        """
         if self._summary.signal:
             return False
         is_idle = self._is_idle()
@@ -97,6 +106,13 @@ class JobCheck:
             self._summary.status = "finished"
             self._summary.why = ""
             self._summary.failures.clear()
+        elif self._seen is not None and not self._summary.signal:
+            # Not before the wait, in which another process may restart the job with this command. A process that has
+            # work is checked as it joins, under the job's lock.
+            if self._settings.accepts_changes:
+                self._records.accept_origin(self._seen, self.origin)
+            else:
+                self._records.check_origin(self._seen, self.origin)
         return not is_idle
 
     def _is_idle(self) -> bool:
@@ -166,8 +182,6 @@ class JobCheck:
                 "again from scratch"
             )
         elif counters.items:
-            is_another = self._records.notes(state).has_other_command(self._command.digest)
-            by_whom = ", by another CMD" if is_another else ""
             done = count(counters.done, "item was", "items were")
             failed = f", and {summary.failed} failed" if summary.failed else ""
-            summary.why = f"nothing was run: {done} already done{by_whom}{failed}; use --again to rerun the whole job"
+            summary.why = f"nothing was run: {done} already done{failed}; use --again to rerun the whole job"

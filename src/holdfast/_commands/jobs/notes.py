@@ -20,7 +20,7 @@ class JobNotes(NamedTuple):
 
     generation: int
     command: str = ""
-    """The digest of the command that began the generation; empty in the stored jobs of releases without notes."""
+    """The digest of the last command that the job accepted; empty in the stored jobs of releases without notes."""
     failed: Mapping[str, int] = {}
     """The exit codes of the items that stopped the job, by id."""
     session: int = 0
@@ -39,9 +39,6 @@ class JobNotes(NamedTuple):
 
     def dump(self) -> bytes:
         return json.dumps(self._asdict()).encode()
-
-    def has_other_command(self, command: str) -> bool:
-        return self.command not in ("", command)
 
     def left_out(self, state: JobState) -> frozenset[str]:
         """Return the ids of the failed items that the current run does not retry."""

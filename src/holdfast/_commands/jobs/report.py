@@ -16,6 +16,7 @@ class JobSettings:
     """The settings of one member, named as the options of ``holdfast each``.
 
     ``wait_s`` is how long it waits while the job is empty, and with ``wait_finished`` also once it is finished.
+    ``accepts_changes`` is ``--continue``.
     """
 
     workers: int
@@ -23,6 +24,7 @@ class JobSettings:
     retry: int = 2
     keep_going: bool = False
     again: bool = False
+    accepts_changes: bool = False
     retry_dead: bool = False
     wait_s: float = 0.0
     wait_finished: bool = False
