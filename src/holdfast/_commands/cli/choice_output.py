@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
@@ -78,5 +77,5 @@ def choice_as_dict(
 
 
 def show_json(document: object) -> None:
-    """Print a JSON document. On Windows it is ASCII, because a pipe there has a code page and JSON must be UTF-8."""
-    click.echo(json.dumps(document, indent=2, ensure_ascii=os.name == "nt"))
+    """Print a JSON document. It is ASCII, because JSON must be UTF-8, and stdout may have another encoding."""
+    click.echo(json.dumps(document, indent=2))

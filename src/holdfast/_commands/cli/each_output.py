@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shlex
+import sys
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
@@ -23,6 +24,7 @@ from ..jobs.report import JobSummary
 from ..jobs.state import JobCounters
 from .output import printable, say
 from .progress import BarKeeper, progress_bar
+from .streams import is_terminal
 
 GNU_PARALLEL_SYNTAX = re.compile(r"(?<!\$)\{(?:\.|/|//|/\.)\}|^::::?$")
 
@@ -172,11 +174,28 @@ def print_in_order(records: Iterator[dict[str, Any]], items: JobInput) -> None:
 
 def print_commands(commands: Iterator[list[bytes]]) -> None:
     """Print command lines, quoted for a shell, and how many there are."""
+    quote = quoted_for_terminal if is_terminal(sys.stdout) else shlex.quote
     printed = 0
     for arguments in commands:
-        click.echo(os.fsencode(shlex.join(map(os.fsdecode, arguments))))
+        click.echo(os.fsencode(" ".join(quote(os.fsdecode(argument)) for argument in arguments)))
         printed += 1
     say(f"{count(printed, 'command')} printed, but none was run because of --dry-run")
+
+
+def quoted_for_terminal(word: str) -> str:
+    """Quote ``word`` for a shell, without control characters. Shells read ``$'\\033'`` back as the same bytes."""
+    if word.isprintable():
+        return shlex.quote(word)
+    return "$'" + "".join(map(_escaped, word)) + "'"
+
+
+def _escaped(char: str) -> str:
+    if char in "\\'":
+        return "\\" + char
+    if char.isprintable():
+        return char
+    # An octal escape ends after three digits. Some shells take any number of digits for a hexadecimal one.
+    return {"\n": "\\n", "\t": "\\t"}.get(char) or "".join(f"\\{byte:03o}" for byte in os.fsencode(char))
 
 
 def job_exit_code(summary: JobSummary) -> int:

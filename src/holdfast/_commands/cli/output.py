@@ -24,7 +24,7 @@ UNSAFE = 78
 EXIT_CODES = (
     (0, "success"),
     (1, "`holdfast each` had a failed item or a cut list, `demo` failed a check, or `evict` found no holder"),
-    (2, "the command line is wrong, or it asks for a feature that the engine lacks"),
+    (2, "the command line is wrong, does not fit the job of `each`, or asks for a feature that the engine lacks"),
     (UNAVAILABLE, "the engine cannot be reached"),
     (
         NOT_ACQUIRED,
@@ -56,6 +56,11 @@ def exit_code(error: HoldfastError) -> int:
 def say(line: str) -> None:
     """Print a message to the user as one line on stderr."""
     click.echo(f"holdfast: {printable(line)}", err=True)
+
+
+def show_line(line: str) -> None:
+    """Print a line with a user's text, such as a path. A terminal gets it `printable`, and a pipe gets its bytes."""
+    click.echo(printable(line) if is_terminal(sys.stdout) else os.fsencode(line))
 
 
 def show_table(table: Any) -> None:

@@ -97,7 +97,7 @@ class StatusTables:
     def _state_of_leader(self, election: ElectionStatus) -> str:
         if self._is_held_back and election.since_s is None:  # it has not recorded that it leads
             return "admitted"
-        return election.state or "leads"
+        return printable(election.state) or "leads"
 
     def groups(self, groups: Sequence[GroupStatus]) -> Iterator[RenderableType]:
         table = self._table("name", "who", "health", "since", "token", wide=("payload",))
@@ -170,7 +170,7 @@ class StatusTables:
         if state == "holds" and self._is_held_back:
             state = "admitted"
         if lock.kind == MARK:
-            state = lock.name.partition(":")[0]
+            state = printable(lock.name.partition(":")[0])
         since = span(claim.age_s) if _has_age(lock, claim) else "unknown"
         never_ends = lock.kind == PLAIN_LOCK and claim.remaining_s >= NEVER_EXPIRES_S
         ends_in = "never" if never_ends else span(claim.remaining_s)

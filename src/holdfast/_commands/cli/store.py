@@ -20,6 +20,7 @@ from ...sync import Client
 from . import store_data
 from .engine_options import engine_options, looking_options
 from .formatting import span
+from .keys import for_output
 from .output import printable, say, show_table, show_text
 from .parameters import flag_option, number_option, time_option
 from .progress import progress_lines
@@ -324,8 +325,14 @@ def _show_metrics(found: StoreStatus) -> None:
     for metric, names in gauges.items():
         click.echo(f"# TYPE {metric} gauge")
         for node in found.nodes:
-            store, name = (json.dumps(text, ensure_ascii=False) for text in (found.map.name, node.name))
-            click.echo(f"{metric}{{store={store},node={name}}} {int(node.name in names)}")
+            labels = f"store={_label_value(found.map.name)},node={_label_value(node.name)}"
+            line = f"{metric}{{{labels}}} {int(node.name in names)}"
+            click.echo(for_output([line.encode()])[0])  # The format is UTF-8 under every locale.
+
+
+def _label_value(text: str) -> str:
+    """Quote ``text`` for Prometheus, which knows only these three escapes, and rejects the others of JSON."""
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n") + '"'
 
 
 def _show_status(found: StoreStatus) -> None:

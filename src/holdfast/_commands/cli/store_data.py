@@ -33,6 +33,7 @@ from .parameters import FILE, flag_option
 from .progress import PROGRESS_S, progress_lines
 from .questions import at_a_terminal
 from .store_options import static_nodes
+from .streams import is_terminal
 from .verbs import Verb
 
 WITHIN_S = 30.0
@@ -110,11 +111,16 @@ def _opened(client: Client | None, name: str, map: StoreMap | None) -> ShardedSt
 def keys(store: ShardedStore, prefix: str, as_json: bool) -> None:
     """List the keys of a store that begin with PREFIX, one on each line. Other programs can keep
     using the store meanwhile.
+
+    A pipe or file gets the bytes of each key, unless the key has a line end. Use --json for such keys.
     """
     for key in store.scan(prefix):
-        click.echo(
-            json.dumps(dump.as_text("key", key)) if as_json else printable(key.decode(errors="backslashreplace"))
-        )
+        if as_json:
+            click.echo(json.dumps(dump.as_text("key", key)))
+        elif is_terminal(sys.stdout) or b"\n" in key or b"\r" in key:  # A line end would make two keys of one.
+            click.echo(printable(key.decode(errors="backslashreplace")))
+        else:
+            click.echo(key)
 
 
 @click.command("count", cls=Verb, short_help="Count the keys of a store.")

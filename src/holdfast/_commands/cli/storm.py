@@ -30,7 +30,7 @@ from ...lab.storm.storm import StormOutcome, impossible_faults, run, unsupported
 from ...lab.storm.targets import SITES, TTL_S, StormTarget, existing_target, started_target
 from ...lab.storm.workloads import WORKLOADS
 from ..processes.signals import ENDING, handling
-from .output import say
+from .output import say, show_line
 from .parameters import URL, DurationType, flag_option, list_option, names_of, number_option, time_option
 from .questions import at_a_terminal
 from .verbs import Verb
@@ -207,7 +207,7 @@ def storm_rivals(rivals: list[str], request: StormRequest, folder: Path) -> bool
         faults = tuple(name for name in request.faults or ENDURED if name != "none")
         plan = StormPlan(("counter",), faults, request.seconds, request.members, request.seed)
         kept_guarantees = beside(rivals, plan, request.ttl_s, folder, check, say, click.echo)
-    click.echo(f"the report: {report.write(folder)}")
+    show_line(f"the report: {report.write(folder)}")
     return kept_guarantees
 
 
@@ -235,7 +235,7 @@ def storm_engines(named: Sequence[str], request: StormRequest, folder: Path, *, 
                 outcome = run(plan, target, engine_folder, check, say)
                 outcomes.append(outcome)
                 show(outcome)
-    click.echo(f"the report: {report.write(folder)}")
+    show_line(f"the report: {report.write(folder)}")
     return all(outcome.ok for outcome in outcomes)
 
 
@@ -361,4 +361,4 @@ def show(outcome: StormOutcome) -> None:
             if verdict.counts:
                 found = ", ".join(f"{count} × {kind}" for kind, count in verdict.counts.items())
                 click.echo(f"              for comparison, the same writes to a file without fencing: {found}")
-    click.echo(f"  written to {outcome.folder}")
+    show_line(f"  written to {outcome.folder}")
