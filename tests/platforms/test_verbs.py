@@ -104,7 +104,7 @@ def test_doctor_reports_on_the_engine_and_the_machine(commands: Commands) -> Non
 @on_each_engine
 def test_the_console_serves_its_page(commands: Commands) -> None:
     serving = commands.start("console", "--listen", "127.0.0.1:0", "--no-browser", stderr=subprocess.STDOUT)
-    port = int(line_with("http://localhost:", serving).partition("http://localhost:")[2].partition("/")[0])
+    port = int(line_with("http://127.0.0.1:", serving).partition("http://127.0.0.1:")[2].partition("/")[0])
     direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     with direct.open(f"http://127.0.0.1:{port}/", timeout=100) as page:
         assert b"holdfast" in page.read()

@@ -70,7 +70,7 @@ def test_another_sites_page_can_neither_read_nor_write(ask: Open) -> None:
         assert console.get("/", headers={"origin": origin}).status_code == 403
         assert console.post("/evict", json=claim, headers={**KNOWN, "origin": origin}).status_code == 403
     assert console.post("/view", json=SEE).status_code == 403  # no browser leaves it out
-    assert console.post("/view", json=SEE, headers=HERE).status_code == 204
+    assert console.post("/view", json=SEE, headers=KNOWN).status_code == 204
 
 
 def test_a_browser_may_run_and_ask_for_nothing_but_what_is_here(ask: Open) -> None:
@@ -80,8 +80,8 @@ def test_a_browser_may_run_and_ask_for_nothing_but_what_is_here(ask: Open) -> No
     assert "http" not in policy
 
 
-def test_beyond_loopback_nothing_is_shown_without_the_token(ask: Open) -> None:
-    console = ask(closed=True)
+def test_nothing_is_shown_without_the_token(ask: Open) -> None:
+    console = ask()
     assert console.get("/events").status_code == 401
     assert console.get("/events", headers={"authorization": "Bearer wrong"}).status_code == 401
     assert console.post("/view", json=SEE, headers=HERE).status_code == 401
@@ -111,7 +111,7 @@ def test_a_change_needs_the_token_and_names_one_claim(ask: Open, client: holdfas
 def test_the_owner_of_a_record_of_once_is_named_without_digests(ask: Open, client: holdfast.sync.Client) -> None:
     client.once("order", same_arguments=True).call(lambda order: None, {"item": 1})
     console = ask()
-    with console.stream("GET", "/events") as events:
+    with console.stream("GET", "/events", headers=KNOWN) as events:
         listed = next(line for line in events.iter_lines() if "done:order" in line and '"owner"' in line)
     assert client.session.owner in listed
     assert "fields#" not in listed
@@ -120,7 +120,7 @@ def test_the_owner_of_a_record_of_once_is_named_without_digests(ask: Open, clien
 def test_what_is_no_question_is_refused_in_words(ask: Open) -> None:
     console = ask()
     for body in ("", "[]", "null", '{"page": 1, "addresses": []}', "[" * 100_000, "x" * 200_000, "9" * 10_000):
-        answer = console.post("/view", content=body, headers=HERE)
+        answer = console.post("/view", content=body, headers=KNOWN)
         assert answer.status_code in (400, 413)
         assert answer.json()["error"]
 
@@ -145,37 +145,32 @@ def test_the_console_listens_beyond_loopback_with_a_token_only(monkeypatch: pyte
     monkeypatch.setenv(TOKEN, SECRET)
     opened = listen("0.0.0.0:0", ConsoleSettings(engine=""))
     opened.socket.close()
-    assert (opened.settings.closed, opened.settings.token) == (True, SECRET)
+    assert opened.settings.token == SECRET
 
 
 def test_a_newline_after_the_token_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(TOKEN, f"{SECRET}\n")
     opened = listen("127.0.0.1:0", ConsoleSettings(engine=""))
     opened.socket.close()
-    assert (opened.settings.closed, opened.settings.token) == (True, SECRET)
+    assert opened.settings.token == SECRET
 
 
-def test_on_loopback_looking_is_free_and_changes_get_a_token(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv(TOKEN, raising=False)
+@pytest.mark.parametrize("variable", ["", " \n"])
+def test_the_address_has_a_new_random_token(monkeypatch: pytest.MonkeyPatch, variable: str) -> None:
+    monkeypatch.setenv(TOKEN, variable)
+    tokens = set()
     for where in (":0", "localhost:0", "127.0.0.1:0"):
-        opened = listen(where, ConsoleSettings(engine="", changes=True))
-        opened.socket.close()
-        assert opened.url.startswith("http://localhost:")
-        assert (opened.settings.closed, len(opened.settings.token)) == (False, 32)
+        opened = listen(where, ConsoleSettings(engine=""))
+        with opened.socket:
+            assert opened.url == f"http://127.0.0.1:{opened.socket.getsockname()[1]}/#token={opened.settings.token}"
+        assert opened.settings.token not in repr(opened)
+        tokens.add(opened.settings.token)
+    assert [len(token) for token in tokens] == [32, 32, 32]
+
+
+def test_a_port_must_be_a_number() -> None:
     with pytest.raises(Misuse, match="HOST:PORT"):
         listen("localhost:http", ConsoleSettings(engine=""))
-
-
-def test_behind_a_proxy_the_token_is_needed_for_reading_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv(TOKEN, raising=False)
-    opened = listen("127.0.0.1:0", ConsoleSettings(engine="", names=["console.example.org"]))
-    opened.socket.close()
-    assert (opened.settings.closed, len(opened.settings.token)) == (True, 32)
-    assert opened.settings.token not in repr(opened)
-    monkeypatch.setenv(TOKEN, SECRET)
-    opened = listen("127.0.0.1:0", ConsoleSettings(engine=""))
-    opened.socket.close()
-    assert (opened.settings.closed, opened.settings.token) == (True, SECRET)
 
 
 def test_half_a_surrogate_pair_is_a_bad_request(ask: Open) -> None:

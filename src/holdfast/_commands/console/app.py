@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
+import secrets
 from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -53,17 +54,16 @@ class ConsoleSettings:
     """The settings of the web console.
 
     - ``engine``: the engine's name, as the page shows it.
-    - ``token``: the access token. A browser must send it to change anything, such as to evict a lock's holder.
-    - ``closed``: if true, even viewing the status requires the access token.
+    - ``token``: the access token, by default a random one. A browser must send it to see or change anything.
+    - ``changes``: if true, users may evict holders, hand over elections and drain nodes.
     - ``names``: the host names that are allowed in the console's URL, besides localhost and IP addresses.
     - ``stores``: the names of the key-value stores that the page shows.
     - ``probe``: if true, the console acquires a test lock each second, to measure how long that takes.
     """
 
     engine: str
-    token: str = field(default="", repr=False)
+    token: str = field(default_factory=lambda: secrets.token_hex(16), repr=False)
     changes: bool = False
-    closed: bool = False
     names: Collection[str] = ()
     stores: Sequence[str] = ()
     probe: bool = False
@@ -112,13 +112,13 @@ class Console:
 
     async def events(self, request: Request) -> Response:
         """Stream the status and every later change as server-sent events."""
-        self._check(request, self._settings.closed)
+        self._check_token(request)
         updates = self._hub.follow(request.query_params.get("page", ""))
         return StreamingResponse(updates, media_type="text/event-stream")
 
     async def view(self, request: Request) -> Response:
         """Note which locks are on a page's screen, so that they are read every second."""
-        self._check(request, self._settings.closed)
+        self._check_token(request)
         body = await _read_body(request, page=str, addresses=list)
         self._hub.set_view(body["page"], [address for address in body["addresses"] if _is_lock(address)])
         return Response(status_code=204)
@@ -174,10 +174,10 @@ class Console:
         """Raise an HTTP error if the console is read-only, or the access token is missing or wrong."""
         if not self._settings.changes:
             raise HTTPException(403, "this console allows no changes: start it with holdfast console --changes")
-        self._check(request, needs_token=True)
+        self._check_token(request)
 
-    def _check(self, request: Request, needs_token: bool) -> None:
-        if needs_token and not has_token(request.headers, self._settings.token):
+    def _check_token(self, request: Request) -> None:
+        if not has_token(request.headers, self._settings.token):
             raise HTTPException(401, "the token is missing or wrong")
 
 

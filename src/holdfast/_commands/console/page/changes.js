@@ -100,9 +100,9 @@ export async function drain(store, node) {
   if (done) notify(`draining ${node}`);
 }
 
-// Ask for the access token until the server accepts it. This is for consoles that need the token even for viewing.
+// Ask for the access token until the server accepts it.
 export async function ask_for_token() {
   const check = () => request("view", { page: "", addresses: [] });
-  const text = "The console has it in the environment variable HOLDFAST_CONSOLE_TOKEN.";
+  const text = "Open the address that the console has printed. If it was started with HOLDFAST_CONSOLE_TOKEN, enter that token.";
   while (!(await confirm("This console needs a token", text, "Continue", check)));
 }

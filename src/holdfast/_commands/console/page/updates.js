@@ -11,6 +11,19 @@ export const token = {
   set: (value) => sessionStorage.setItem("token", value),
 };
 
+// The address that the console prints ends with "#token=…". Store that token, and remove it from the address bar.
+// Return whether the address had one.
+function take_token_from_address() {
+  const [, given] = location.hash.match(/^#token=(.+)/) ?? [];
+  if (!given) return false;
+  token.set(given);
+  history.replaceState(null, "", location.pathname + location.search);
+  return true;
+}
+take_token_from_address();
+// A restarted console's address differs only in the fragment, so a tab that gets it does not load the page by itself.
+addEventListener("hashchange", () => { if (take_token_from_address()) location.reload(); });
+
 // Send a POST request with a JSON body and an access token.
 export const post = (path, body, bearer = token.get()) =>
   fetch(path, { method: "POST", body: JSON.stringify(body), headers: { Authorization: `Bearer ${bearer}` } });
