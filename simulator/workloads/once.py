@@ -8,7 +8,7 @@ from datetime import UTC
 from typing import Any
 
 from holdfast.contract import Capabilities
-from holdfast.core.once import marks
+from holdfast.core.once import queued
 from holdfast.errors import Misuse, NoResult
 from holdfast.lab.checkers import Verdict, progress
 from holdfast.lab.history import Event
@@ -199,43 +199,79 @@ class Once(Marking):
 
 
 class QueuedOnce(Marking):
-    """As Celery's `queued_once`: a host queues a message unless one is marked, and a worker removes its mark."""
+    """As Celery's `queued_once`: a host sends a message unless one waits, and a worker frees its key.
+
+    One send in four fails. In some runs, keys with different parts collide.
+    """
 
     protocol = "queued-once"
 
     async def round(self, host: Host) -> bool:
         key, session = host.key(), host.session
-        with Call(host, "queue", key) as call:
-            mark = await marks.set_mark(session, key, keep_s(host.plan), call.id.encode())
-            if not isinstance(mark, str):
-                call.result["result"] = mark.payload.decode()
-                return True
-            host.note("queued_message", key=key, id=call.id)
-            for _ in range(2):  # before the task and after it
-                await do_work(host)
-                host.note("started", key=key, id=call.id)
-                await marks.remove_mark(session, key, mark)
-            host.note("unmarked", key=key, id=call.id)
+        part_end = host.random.randint(1, 2) if host.plan.seed % 3 == 0 else 1
+        with Call(host, "queue", key, part_end=part_end) as call:
+            mark = await queued.mark_key(session, key, [part_end], keep_s(host.plan), call.id)
+            if waiting_id := await queued.find_sent_task(session, mark):
+                call.result["result"] = waiting_id
+            else:
+                await self._send(host, call, mark)
         return call.error != "Unavailable"
 
+    async def _send(self, host: Host, call: Call, mark: queued.KeyMark) -> None:
+        session = host.session
+        until = host.runtime.now() + keep_s(host.plan)
+        host.note("sending", key=call.key, id=call.id)
+        await do_work(host)
+        if host.random.random() < 0.25:
+            if mark.is_own:
+                await queued.free_key(session, mark)
+            return
+        host.note("queued_message", key=call.key, id=call.id)
+        has_quick_worker = host.random.random() < 0.25
+        if has_quick_worker:
+            await self._run_task(host, call, mark)
+        await queued.confirm_send(session, mark, call.id, until)
+        if not has_quick_worker:
+            if mark.is_own:
+                # A task with less than the engine's shortest TTL left gets no receipt.
+                lasts_s = keep_s(host.plan) * (1 - DRIFT) - session.engine.capabilities.min_ttl_s
+                host.note("confirmed", key=call.key, id=call.id, mark=mark.id, lasts_s=lasts_s)
+            await self._run_task(host, call, mark)
+
+    async def _run_task(self, host: Host, call: Call, mark: queued.KeyMark) -> None:
+        for _ in range(2):  # before the task and after it
+            await do_work(host)
+            host.note("started", key=call.key, id=call.id, mark=mark.id)
+            await queued.free_key(host.session, mark)
+        host.note("unmarked", key=call.key, id=call.id)
+
     def check(self, plan: Plan, events: list[Event], verdict: Verdict) -> None:
-        calls: dict[str, Event] = {}
-        waiting: dict[str, Event] = {}
+        calls = {event["id"]: event for event in events if event["what"] == "call"}
+        parts = {id: (call["key"], call["part_end"]) for id, call in calls.items()}
+        sent: set[str] = set()
+        started_marks: set[str] = set()
+        confirmations: list[Event] = []
         unmarked: dict[str, Event] = {}
         for event in events:
             what, id = event["what"], event.get("id", "")
-            if what == "call":
-                calls[id] = event
-            elif what == "queued_message":
+            if what == "sending":
                 verdict.checked += 1
-                for one in waiting.values():
-                    if one["key"] == event["key"] and event["at"] < one["at"] + keep_s(plan) * (1 - DRIFT):
-                        verdict.add("twice", f"{event['key']} is queued twice", one, event)
-                waiting[id] = calls[id]
+                for earlier in confirmations:
+                    is_duplicate = parts[earlier["id"]] == parts[id] and earlier["at"] < calls[id]["at"]
+                    expires_at = calls[earlier["id"]]["at"] + earlier["lasts_s"]
+                    if is_duplicate and earlier["mark"] not in started_marks and event["at"] < expires_at:
+                        verdict.add("twice", f"{event['key']} is queued twice", earlier, event)
+            elif what == "queued_message":
+                sent.add(id)
+            elif what == "confirmed":
+                confirmations.append(event)
             elif what == "started":
-                waiting.pop(id, None)
+                started_marks.add(event["mark"])
             elif what == "unmarked":
                 unmarked[id] = event
-            elif (handled := unmarked.get(event.get("result", ""))) and handled["at"] < calls[id]["at"]:
-                text = f"{id} was not queued, because of a message that had been handled"
-                verdict.add("not queued", text, handled, event)
+            elif waiting_id := event.get("result"):
+                if waiting_id not in sent or parts[waiting_id] != parts[id]:
+                    verdict.add("not sent", f"{id} was dropped, but no message with its parts had been sent", event)
+                elif (handled := unmarked.get(waiting_id)) and handled["at"] < calls[id]["at"]:
+                    text = f"{id} was not queued, because of a message that had been handled"
+                    verdict.add("not queued", text, handled, event)

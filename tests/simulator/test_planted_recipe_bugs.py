@@ -27,7 +27,7 @@ from holdfast.core.groups.roster import Roster
 from holdfast.core.locks import both, several
 from holdfast.core.locks.kept_lease import KeptLease
 from holdfast.core.locks.lease import LeaseBase
-from holdfast.core.once import marks
+from holdfast.core.once import queued
 from holdfast.core.partitions import assignment, loads, preferences
 from holdfast.core.partitions.assigner import Assigner
 from holdfast.core.partitions.membership import Membership
@@ -70,7 +70,10 @@ BUGS = {
         "once", "once: twice", once.KeyRun, "begin", "if await self.is_done()", "if False"
     ),
     "a task removes the mark of the next": Bug(
-        "queued-once", "once: twice", marks, "remove_mark", " or claim_id not in (None, found.id)", ""
+        "queued-once", "once: twice", queued, "free_key", "mark.name, mark.id)", "mark.name)"
+    ),
+    "a duplicate is dropped for a send that is undecided": Bug(
+        "queued-once", "once: not sent", queued, "find_sent_task", "mark.receipt_name", "mark.name"
     ),
     "a request reaches later leaders": Bug(
         "hand-over", "hand-over: stale", hand_over, "_wait_for_request", "== claim_state.claim.id", ""
