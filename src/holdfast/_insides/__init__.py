@@ -63,8 +63,8 @@ Other libraries:
   Buys: holdfast does not wait for the transaction of a ``TestCase``, which never commits.
   Fallback: each transaction counts as the application's.
 - `sqlalchemy_statements` reads the targets, clauses and options of a statement, and the parts of a merged result.
-  Buys: no ORM statement changes `Fenced` rows unchecked; a query leaves unrelated rows that `once` returned alone.
-  Fallback: the statement is refused or fails; all rows count as related. SQLAlchemy has an upper bound.
+  Buys: no ORM statement changes `Fenced` rows unchecked.
+  Fallback: the statement is refused or fails. SQLAlchemy has an upper bound.
 - `botocore_pools` replaces the connection classes of holdfast's own boto3 clients.
   Buys: DynamoDB and S3 get holdfast's look-up of names and its time limit for connecting.
   Fallback: botocore opens its sockets by itself.

@@ -1,4 +1,4 @@
-"""Tells which rows a statement of SQLAlchemy changes or loads. A missing private name raises `AttributeError`.
+"""Tells which rows a statement of SQLAlchemy changes. A missing private name raises `AttributeError`.
 
 SQLAlchemy is not imported even for its types, or PyInstaller would bundle it with every program.
 """
@@ -66,12 +66,3 @@ def executions(result: Any, statement: Any) -> Iterator[tuple[Any, Any, Any]]:
         if (context := getattr(cursor, "context", None)) is not None:
             sent = context.invoked_statement
             yield context, options_of(sent), sent._where_criteria[len(statement._where_criteria) :]
-
-
-def joined_by_options(statement: Any) -> Iterator[Any]:
-    """Yield the mappers that ``joinedload`` and ``contains_eager`` add to a query, and None for a wildcard."""
-    for option in statement._with_options:
-        for step in getattr(option, "context", [option]):  # a chain of options has several steps
-            if ("lazy", "joined") in (getattr(step, "strategy", None) or ()):
-                target = step.path[-1]
-                yield None if isinstance(target, str) else target.mapper
