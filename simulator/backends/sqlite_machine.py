@@ -173,6 +173,9 @@ class Connection:
     def is_open(self) -> bool:
         return self.file != NO_FILE
 
+    def sync_log(self) -> None:
+        """Do nothing, since a simulated power cut loses neither cells nor marks."""
+
     def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float) -> T:
         machine = self._machine
         db = machine.db

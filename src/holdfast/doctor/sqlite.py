@@ -13,7 +13,7 @@ CORRECTED = ((3, 44, 6), (3, 50, 7))
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    return of_nodes(facts.nodes, file_system, version, rights, permissions, space, log, layout, synchronous)
+    return of_nodes(facts.nodes, file_system, version, rights, permissions, space, log, layout)
 
 
 @called("file system")
@@ -114,17 +114,4 @@ def layout(node: NodeFacts) -> Finding | None:
         ),
         "holdfast refuses to open the file",
         "use the same release of holdfast in all programs that share the file",
-    )
-
-
-def synchronous(node: NodeFacts) -> Finding:
-    if node.says.get("synchronous") == "full":
-        return fine("SQLite syncs each write to the disk, for the clients that have synchronous=full in their URL")
-    return note(
-        "SQLite does not sync each write to the disk (holdfast sets this for speed)",
-        (
-            "after a power failure, the last writes to cells and the last records of once may be missing. "
-            "Locks are not affected, since a restart ends them anyway"
-        ),
-        "if that matters, add ?synchronous=full to the URL of every client",
     )

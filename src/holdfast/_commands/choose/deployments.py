@@ -134,7 +134,7 @@ DEPLOYMENTS = (
                 FORGETS,
                 (
                     "a power failure also kills every holder, so all locks are free afterwards; cells "
-                    "may have lost their last writes, unless the URL has synchronous=full"
+                    "and records of once are kept"
                 ),
             ),
             "node": _alone("the machine"),

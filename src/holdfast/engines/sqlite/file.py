@@ -162,7 +162,7 @@ def open_file(path: Path) -> sqlite3.Connection:
     connection = sqlite3.Connection(path, timeout=0, isolation_level=None, check_same_thread=False)
     try:
         # Only a crash of the machine loses commits then, and it ends their holders too. Tokens still rise, since they
-        # come from the wall clock.
+        # come from the wall clock. `SqliteFile.sync_log` saves the commits that have to outlast a crash.
         connection.execute("PRAGMA synchronous = NORMAL")
         connection.execute(SAFE_CHECKPOINTS)
         # `SqliteFile` runs all checkpoints itself, because SQLite's would not lock `CHECKPOINT`.
@@ -193,7 +193,22 @@ def sync_commits(connection: sqlite3.Connection, path: Path) -> None:
     """Make each commit of a connection to the file at ``path`` wait for the disk."""
     connection.execute("PRAGMA synchronous = FULL")
     connection.execute("PRAGMA fullfsync = ON")  # on macOS, a plain fsync leaves the data in the drive's cache
-    # SQLite syncs the file's own folder. But that folder may be new too, and so may those above it.
+    sync_folders(path)
+
+
+def sync_file(path: str) -> None:
+    """Wait until a file's content is on the disk. Raises `OSError`."""
+    with open(path, "rb+", buffering=0) as file:  # Windows syncs only a file that is open for writing
+        if sys.platform == "linux":
+            os.fdatasync(file)
+        elif sys.platform == "darwin":
+            macos.sync_to_drive(file.fileno())
+        else:
+            os.fsync(file)
+
+
+def sync_folders(path: Path) -> None:
+    """Sync the folders that lead to a SQLite file, which may be new. SQLite syncs only the file's own folder."""
     for folder in Path(os.path.realpath(path)).parent.parents:
         with contextlib.suppress(OSError):  # Windows opens no folder, and one that we cannot read is not of our making
             descriptor = os.open(folder, os.O_RDONLY)

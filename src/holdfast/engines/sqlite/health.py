@@ -25,7 +25,6 @@ def read_facts(engine: SqliteEngine, timeout_s: float, measure_s: float) -> Engi
     path = engine.path
     says: dict[str, str] = {"sqlite_version": sqlite3.sqlite_version, "file": "missing"}
     unread = {"round trip": "timing a lock operation would write to the SQLite file, and holdfast doctor never writes"}
-    says["synchronous"] = "full" if engine.system.syncs else "normal"
     _add_disk(path, says)
     if path.exists():
         if not path.is_file():

@@ -1,4 +1,4 @@
-"""What macOS tells only through its programs, where Linux has files in /proc.
+"""What macOS tells only through its programs, where Linux has files in /proc, and how it syncs a file.
 
 This file is imported with the engine, since a first lock may be taken in a signal handler, where an import can fail.
 """
@@ -8,8 +8,15 @@ from __future__ import annotations
 import os
 import re
 import subprocess
+import sys
 
 from ...errors import Unsupported
+
+if sys.platform != "win32":
+    import fcntl
+
+F_FULLFSYNC = 51
+"""The number of that command. Python names it only on macOS."""
 
 
 def boot_id() -> str:
@@ -26,6 +33,14 @@ def boot_id() -> str:
 def mounts() -> list[tuple[str, str]]:
     """Return each mount point with the type of its file system, or nothing if they cannot be listed."""
     return re.findall(r" on (.+) \(([^,)]+)", _output("/sbin/mount"))
+
+
+def sync_to_drive(descriptor: int) -> None:
+    """Sync a file. A plain fsync would leave the data in the drive's cache. Raises `OSError`."""
+    try:
+        fcntl.fcntl(descriptor, F_FULLFSYNC)
+    except OSError:  # not every file system has the command
+        os.fsync(descriptor)
 
 
 def _output(*command: str) -> str:
