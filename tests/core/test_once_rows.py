@@ -133,8 +133,7 @@ def test_a_row_that_was_deleted_meanwhile_gives_duplicates_no_result(hf, session
     assert not session.in_transaction()
 
 
-def test_a_model_is_not_stored_with_the_empty_dump_of_its_expired_row(hf, session):
+def test_a_model_that_pydantic_dumps_is_stored_with_the_columns_of_its_expired_row(hf, session):
     search = Search(order=save(session, Order(cents=7)), pattern="a+")
-    with pytest.raises(holdfast.NoResult):
-        copy_for_duplicates(hf, search)
+    assert copy_for_duplicates(hf, search).order.cents == 7
     assert inspect(search.order).unloaded == set(Order.model_fields)
