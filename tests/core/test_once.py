@@ -420,19 +420,6 @@ def test_nothing_has_a_missing_name(hf: Any, missing: object) -> None:
             getattr(hf, make)(missing, 2)
 
 
-def test_two_functions_with_one_name_get_a_warning(hf: Any, caplog: pytest.LogCaptureFixture) -> None:
-    def charge(id: int) -> None: ...
-
-    def ship(order: int) -> None: ...
-
-    for _ in range(2):
-        hf.once("order:{id}")(charge)
-    hf.once("ship:{order}")(ship)
-    assert not caplog.records
-    hf.once("order:{order}")(ship)
-    assert "share the name 'order:{order}'" in caplog.text
-
-
 # -- arguments and results
 
 Price = make_dataclass("Price", ["amount"])
@@ -544,7 +531,8 @@ def test_a_generator_behind_another_decorator_is_refused(api: Api, recipe: str, 
         guard = hf.lock("a") if recipe == "lock" else getattr(hf, recipe)("a", DAY_S)
         with pytest.raises(Misuse, match="after its lock is released"):
             await go(guard(functools.wraps(inner)(api.function(lambda: inner())))())  # noqa: PLW0108
-        assert await go(guard(api.function(lambda: 1))()) == 1
+        work = api.function(lambda: 1)
+        assert await go(guard(work)() if recipe == "lock" else guard.call(work)) == 1
 
     api.run(scenario)
 

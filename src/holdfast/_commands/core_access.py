@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from ..core.leadership_record import LeadershipRecord
     from ..core.once import PeriodRun, Periods, periods
     from ..core.once.arguments import BEFORE_OUTLINE, BEFORE_WHOLE
+    from ..core.once.names import BEFORE_ENDS
     from ..core.partitions.assigner import reassign
     from ..core.partitions.assignment import Assignment
     from ..core.partitions.membership import MemberInfo, member_turnstile, partition_turnstile
@@ -56,6 +57,7 @@ else:
         "core.leadership_record": "LeadershipRecord",
         "core.once": "PeriodRun Periods periods",
         "core.once.arguments": "BEFORE_OUTLINE BEFORE_WHOLE",
+        "core.once.names": "BEFORE_ENDS",
         "core.partitions.assigner": "reassign",
         "core.partitions.assignment": "Assignment",
         "core.partitions.membership": "MemberInfo member_turnstile partition_turnstile",
@@ -71,6 +73,7 @@ else:
 
 
 __all__ = [
+    "BEFORE_ENDS",
     "BEFORE_OUTLINE",
     "BEFORE_WHOLE",
     "EXPECTED_SHARE",

@@ -1,31 +1,159 @@
-"""Checks of the names that `Client.once` and `Client.once_per` get."""
+"""The names that `Client.once` and `Client.once_per` get: tuples, checks, and parts that run together.
+
+A template's parts are stored as they are, so ``{team}-{user}`` has one name for several calls. Its record therefore
+says where the parts end. A mark has that after its owner's name, where earlier releases do not look:
+``OWNER parts#5,9``. A record that does not say it matches any parts.
+"""
 
 from __future__ import annotations
 
+import functools
+import inspect
+import os
 import re
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+from uuid import UUID
 from weakref import WeakKeyDictionary
 
-from ...errors import Misuse
-from .run import log
+from ...errors import KeyReused, Misuse, shown
+from ..locks.names import FilledName, shape_of
 
-_users = WeakKeyDictionary[object, dict[tuple[type, str], str]]()
+KeyParts = tuple[str | int | UUID, ...]
+
+BEFORE_ENDS = " parts#"
+REMEMBERED_KEYS = 10_000
+"""For how many keys a client remembers the decorated function. A program may decorate one for each request."""
+
+_ENDS = re.compile(BEFORE_ENDS + r"([0-9]+(?:,[0-9]+)+)")
+_ADDRESS_END = re.compile(r"( at 0x[0-9a-fA-F]+)>")
 
 
-def note_user(client: object, recipe: type, name: str, function: Any) -> None:
-    """Warn if two functions are decorated with one name. That may be meant, as for two ways to do the same work."""
-    title = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '')}"
-    first = _users.setdefault(client, {}).setdefault((recipe, re.sub(r"\{[^}]*\}", "{}", name)), title)
-    if first != title:
-        log.warning(
-            "%s and %s share the name %r, so a run of one skips the other: give each its own, "
-            "but only when its finished work cannot be retried, since a new name has no records",
-            first,
-            title,
-            name,
+def join_parts(parts: tuple[object, ...]) -> str:
+    """Return the name for a key that is a tuple. Raises `Misuse`."""
+    if not parts:
+        raise Misuse("a key that is a tuple needs at least one part")
+    return ":".join(_escape(_text_of(part, index)) for index, part in enumerate(parts))
+
+
+def _text_of(part: object, index: int) -> str:
+    if isinstance(part, bool) or not isinstance(part, str | int | UUID):
+        raise Misuse(
+            f"part {index + 1} of the key is {shown(part)}, but must be text, an integer or a UUID: "
+            "use a value that identifies the work, such as order.id"
         )
+    try:
+        text = format(part)  # as an f-string does, so that a program keeps its records when it changes to tuples
+    except ValueError:
+        raise Misuse(f"part {index + 1} of the key is an integer with too many digits") from None
+    if not text:
+        raise Misuse(f"part {index + 1} of the key is empty, so all such calls would count as one: give each a key")
+    return text
+
+
+def _escape(text: str) -> str:
+    """Return a part as it is stored. This is a stored format: any change lets finished keys run again."""
+    text = text.replace("\\", "\\\\").replace(":", "\\:")
+    # A name must not have what looks like a memory address, or half of a surrogate pair. A client may send both.
+    text = _ADDRESS_END.sub(r"\1\\>", text)
+    return text.encode(errors="backslashreplace").decode()
+
+
+def ends_note(key: FilledName) -> str:
+    """Return the text by which a mark says where the parts of ``key`` end."""
+    return BEFORE_ENDS + ",".join(map(str, key.ends)) if key.ends else ""
+
+
+def ends_in(text: str) -> list[int]:
+    """Return the ends that `ends_note` has put into ``text``, if any."""
+    found = _ENDS.search(text)
+    return [int(end) for end in found[1].split(",")] if found else []
+
+
+def refuse_collision(key: FilledName, recorded_ends: Sequence[int]) -> None:
+    """Raise `KeyReused` if the record of ``key`` is that of other parts."""
+    if key.collides_with(recorded_ends):
+        raise KeyReused(
+            f"{key.text!r} has run for the parts {key.parts(recorded_ends)}, but this call has {key.parts(key.ends)}: "
+            "use call() with a tuple as the key, whose parts cannot run together. A key whose stored text changes "
+            "has no records, so first see that finished work is not retried"
+        )
+
+
+class _Definition(NamedTuple):
+    """Where a decorated function is defined. This keeps neither the function nor its closure alive."""
+
+    module: str
+    name: str
+    file: str
+    line: int
+    module_spec: object
+    """A reload gives the module a new spec."""
+
+    def __str__(self) -> str:
+        title = f"{self.module}.{self.name}"
+        return f"{title} in line {self.line}" if self.name.endswith("<lambda>") else title
+
+    def is_same_function(self, other: _Definition) -> bool:
+        """Return whether both are one function, which a reload, a notebook or a factory may have defined again."""
+        if self.name != other.name:
+            return False
+        if self.module != other.module:  # a script that is also imported has two module names
+            return bool(self.file and other.file) and os.path.realpath(self.file) == os.path.realpath(other.file)
+        # Only their lines tell two lambdas apart. After a reload, or in another cell of a notebook, lines say nothing.
+        is_same_source = self.file == other.file and self.module_spec is other.module_spec
+        return not (self.name.endswith("<lambda>") and is_same_source and self.line != other.line)
+
+
+def _definition_of(function: Any) -> _Definition:
+    function = inspect.unwrap(function)
+    while isinstance(function, functools.partial):
+        function = inspect.unwrap(function.func)
+    named = function if hasattr(function, "__qualname__") else type(function)  # a callable object has no name
+    code = getattr(function, "__code__", None)
+    return _Definition(
+        module=getattr(named, "__module__", ""),
+        name=named.__qualname__,
+        file=code.co_filename if code else "",
+        line=code.co_firstlineno if code else 0,
+        module_spec=getattr(function, "__globals__", {}).get("__spec__"),
+    )
+
+
+_users = WeakKeyDictionary[object, dict[tuple[str, tuple[str, ...]], _Definition]]()
+
+
+def note_user(client: object, recipe: str, name: str, function: Callable[..., Any]) -> None:
+    """Note that the method ``recipe`` of ``client`` decorates ``function``. Raises `Misuse` if another has ``name``."""
+    definition = _definition_of(function)
+    # Django's `method_decorator` first applies each decorator to a dummy function, which is never called.
+    if definition.module == "django.utils.decorators":
+        return
+    users = _users.setdefault(client, {})
+    key = (recipe, shape_of(name))
+    earlier = users.get(key, definition)
+    if not earlier.is_same_function(definition):
+        shared_call = "once(key).call(...)" if recipe == "once" else "once_per(name, period_s).call(...)"
+        raise Misuse(
+            f"{earlier} and {definition} are both decorated with {name!r}, so a run of one would skip the other. "
+            f"If they do the same work, {shared_call} keeps "
+            "the shared key and its records. Otherwise give each its own key, but only when its finished work cannot "
+            "be retried, since a new key has no records"
+        )
+    if key in users or len(users) < REMEMBERED_KEYS:
+        users[key] = definition
 
 
 def refuse_placeholders(name: str) -> None:
     if re.search(r"\{[A-Za-z_][\w.]*[}\[!:]", name):
-        raise Misuse(f"only a decorator fills the placeholder in {name!r}: for call(), use an f-string")
+        raise Misuse(
+            f"only a decorator fills the placeholder in {name!r}: for call(), use a tuple as the key, such as "
+            '("order", order_id), whose text may also contain braces'
+        )
+
+
+def tuple_as_template(name: str) -> Misuse:
+    return Misuse(
+        f"a decorator needs text as its key, since all calls would share the tuple that gives {name!r}: write "
+        'placeholders, as in "order:{order_id}", or use call() with the tuple'
+    )
