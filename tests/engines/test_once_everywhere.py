@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import holdfast
-from holdfast import NoResult, Unsupported
+from holdfast import KeyReused, NoResult, Unsupported
 from holdfast.core.once import results
 from holdfast.core.once.arguments import LONGEST_OUTLINE
 from holdfast.engines.sqlite import turnstile
@@ -87,3 +87,15 @@ def test_sqlite_deletes_expired_keys_that_never_come_again(tmp_path: Path, monke
                 return not db.execute("SELECT 1 FROM turnstile WHERE address LIKE '%:old'").fetchall()
 
         eventually(is_deleted, 60, "the expired key stays in the file")
+
+
+@pytest.mark.parametrize("engine", ["sqlite", "redis", "etcd", "postgres", "mysql", "zookeeper"])
+def test_different_parts_of_a_key_never_share_a_record(request: pytest.FixtureRequest, engine: str) -> None:
+    with holdfast.connect(str(request.getfixturevalue(f"{engine}_url"))) as hf:
+        invite = hf.once("invite:{team}:{user}")(lambda team, user: user)
+        assert invite("a:b", "c") == invite("a:b", "c") == "c"
+        with pytest.raises(KeyReused):
+            invite("a", "b:c")
+        keys = [("a:b", "c"), ("a", "b:c"), ("a\\", "b", "c"), ("{a}", "\0/\ud800")]
+        for _ in range(2):
+            assert [hf.once(key).call(int, number) for number, key in enumerate(keys)] == [0, 1, 2, 3]

@@ -6,7 +6,8 @@ import sys
 
 import pytest
 
-from tests.support.releases import launcher, since
+import holdfast
+from tests.support.releases import PREVIOUS, launcher, since
 
 IMPORTS = """
 import collections, enum, functools, ipaddress, pathlib, re, uuid, zoneinfo
@@ -142,3 +143,33 @@ def test_a_retry_with_an_expired_row_matches_the_record_of_0_2_0(tmp_path):
     url = f"sqlite:///{tmp_path}/once.db"
     assert run(launcher("0.2.0"), EXPIRED_ARGUMENT, url, "first") == ["first", "reused"]
     assert run((), EXPIRED_ARGUMENT, url, "second") == ["first", "reused"]
+
+
+KEYS_WITH_PARTS = """
+import json, sys
+import holdfast
+url, answer, calls = json.load(sys.stdin)
+def invite(team, user):
+    return answer
+answers = []
+with holdfast.connect(url) as hf:
+    guards = [
+        hf.once("plain:{team}:{user}", at_most_once=True),
+        hf.once("compared:{team}:{user}", same_arguments=True),
+        hf.once_per("periodic:{team}:{user}", 300 * 86_400, slack_s=3600),
+    ]
+    for call in calls:
+        answers.append([guard(invite)(*call) for guard in guards])
+print(json.dumps(answers))
+"""
+
+
+@pytest.mark.parametrize("is_roll_back", [False, True])
+def test_keys_with_several_parts_stay_finished_across_releases(is_roll_back, tmp_path):
+    url = f"sqlite:///{tmp_path}/once.db"
+    first, second = ((), launcher(PREVIOUS)) if is_roll_back else (launcher(PREVIOUS), ())
+    calls = [["a", 7], ["a:b", "c"]]
+    assert run(first, KEYS_WITH_PARTS, url, "first", calls) == [["first", "first", "first"]] * 2
+    assert run(second, KEYS_WITH_PARTS, url, "second", calls) == [["first", "first", None]] * 2
+    with holdfast.connect(url) as hf:
+        assert hf.once(("plain", "a", 7)).call(pytest.fail) == "first"
