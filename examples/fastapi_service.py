@@ -19,7 +19,7 @@ from holdfast.integrations.starlette import client, exception_handlers, lifespan
 
 HF = Annotated[aio.Client, Depends(client)]
 Item = Literal["tea", "coffee"]
-Key = Annotated[str, Header(max_length=200, pattern="^[^{}]+$")]  # other keys get a 422
+Key = Annotated[str, Header(min_length=1, max_length=200)]  # other keys get a 422
 STOCK = 100
 MOST_WAITERS = 200  # for each item and worker, at 400 orders a second
 places = {item: asyncio.Semaphore(MOST_WAITERS) for item in get_args(Item)}
@@ -62,7 +62,7 @@ async def sell(hf: aio.Client, item: Item, key: str) -> int:
 async def order(item: Item, idempotency_key: Key, hf: HF):
     if places[item].locked():  # in a flash sale, more waiters would only time out
         raise HTTPException(503, "too many orders", {"Retry-After": "1"})
-    once = hf.once(f"order:{idempotency_key}", same_arguments=["item"], timeout_s=5)
+    once = hf.once(("order", idempotency_key), same_arguments=["item"], timeout_s=5)
     async with places[item]:
         return {"left": await once.call(sell, hf, item, idempotency_key)}
 
@@ -74,7 +74,7 @@ async def look_up_price(item: Item) -> int:
 
 @app.get("/prices/{item}")
 async def price(item: Item, hf: HF):  # a cache: one worker fills it, and the others wait
-    return {"cents": await hf.once(f"price:{item}", keep_s=60, timeout_s=5).call(look_up_price, item)}
+    return {"cents": await hf.once(("price", item), keep_s=60, timeout_s=5).call(look_up_price, item)}
 
 
 @app.get("/report")
