@@ -11,11 +11,13 @@ import functools
 import inspect
 import os
 import re
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
+from ..._util.decorators import is_dummy
 from ...errors import KeyReused, Misuse, shown
 from ..locks.names import FilledName, shape_of
 
@@ -86,38 +88,28 @@ class _Definition(NamedTuple):
     module: str
     name: str
     file: str
-    line: int
-    module_spec: object
-    """A reload gives the module a new spec."""
+    """The module's file, or "" if it has none."""
 
     def __str__(self) -> str:
-        title = f"{self.module}.{self.name}"
-        return f"{title} in line {self.line}" if self.name.endswith("<lambda>") else title
+        return f"{self.module}.{self.name}"
 
     def is_same_function(self, other: _Definition) -> bool:
         """Return whether both are one function, which a reload, a notebook or a factory may have defined again."""
         if self.name != other.name:
             return False
-        if self.module != other.module:  # a script that is also imported has two module names
-            return bool(self.file and other.file) and os.path.realpath(self.file) == os.path.realpath(other.file)
-        # Only their lines tell two lambdas apart. After a reload, or in another cell of a notebook, lines say nothing.
-        is_same_source = self.file == other.file and self.module_spec is other.module_spec
-        return not (self.name.endswith("<lambda>") and is_same_source and self.line != other.line)
+        if self.module == other.module:
+            return True
+        # A script that is also imported has two module names.
+        return bool(self.file and other.file) and os.path.realpath(self.file) == os.path.realpath(other.file)
 
 
 def _definition_of(function: Any) -> _Definition:
     function = inspect.unwrap(function)
     while isinstance(function, functools.partial):
         function = inspect.unwrap(function.func)
-    named = function if hasattr(function, "__qualname__") else type(function)  # a callable object has no name
-    code = getattr(function, "__code__", None)
-    return _Definition(
-        module=getattr(named, "__module__", ""),
-        name=named.__qualname__,
-        file=code.co_filename if code else "",
-        line=code.co_firstlineno if code else 0,
-        module_spec=getattr(function, "__globals__", {}).get("__spec__"),
-    )
+    named = function if hasattr(function, "__qualname__") else function.__class__  # a callable object has no name
+    module = getattr(named, "__module__", "")
+    return _Definition(module, named.__qualname__, getattr(sys.modules.get(module), "__file__", None) or "")
 
 
 _users = WeakKeyDictionary[object, dict[tuple[str, tuple[str, ...]], _Definition]]()
@@ -125,10 +117,9 @@ _users = WeakKeyDictionary[object, dict[tuple[str, tuple[str, ...]], _Definition
 
 def note_user(client: object, recipe: str, name: str, function: Callable[..., Any]) -> None:
     """Note that the method ``recipe`` of ``client`` decorates ``function``. Raises `Misuse` if another has ``name``."""
-    definition = _definition_of(function)
-    # Django's `method_decorator` first applies each decorator to a dummy function, which is never called.
-    if definition.module == "django.utils.decorators":
+    if is_dummy(function):
         return
+    definition = _definition_of(function)
     users = _users.setdefault(client, {})
     key = (recipe, shape_of(name))
     earlier = users.get(key, definition)
