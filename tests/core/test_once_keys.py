@@ -243,10 +243,10 @@ def test_two_functions_with_one_key_are_refused(hf: Any, recipe: str, other: Any
     assert make("order:{order}", LONG_S)(functools.partial(charge))(7) == "charged"
 
 
-def test_two_lambdas_with_one_key_are_refused(hf: Any) -> None:
-    hf.once("order:{id}")(lambda id: "charged")
-    with pytest.raises(Misuse, match="<lambda> in line"):
-        hf.once("order:{order}")(lambda order: "refunded")
+def test_the_names_of_placeholders_do_not_tell_keys_apart(hf: Any) -> None:
+    hf.once("order:{order}")(charge)
+    with pytest.raises(Misuse, match="both decorated"):
+        hf.once("order:{id}")(lambda id: "refunded")
 
 
 def test_functions_that_cannot_skip_each_other_are_accepted(hf: Any) -> None:
