@@ -244,8 +244,9 @@ def test_a_function_that_asks_for_its_own_value_does_not_wait_for_itself(cache: 
         async with ours.ahf:
             return await cache.aget_or_set("async", outer)
 
-    assert cache.get_or_set("blocking", lambda: cache.get_or_set("blocking", lambda: 1) + 1) == 2
-    assert asyncio.run(ask()) == 2
+    # The inner call stores its value first, as with Django's own backends.
+    assert cache.get_or_set("blocking", lambda: cache.get_or_set("blocking", lambda: 1) + 1) == 1
+    assert asyncio.run(ask()) == 1
 
 
 def test_a_lock_of_the_cache_is_named_after_its_key(cache: Any) -> None:
@@ -259,17 +260,57 @@ def test_a_lock_of_the_cache_is_named_after_its_key(cache: Any) -> None:
 
 
 @pytest.mark.parametrize("cache", [{}], indirect=True)
-def test_others_wait_for_a_value_as_long_as_it_takes(cache: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    waits: list[float] = []
-    get_or_fill = type(cache.store).get_or_fill
-
-    def note(*args: Any, wait_s: float = 10.0, **options: Any) -> bytes:
-        waits.append(wait_s)
-        return get_or_fill(*args, wait_s=wait_s, **options)
-
-    monkeypatch.setattr(type(cache.store), "get_or_fill", note)
+def test_others_wait_a_minute_for_a_value(cache: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    get_or_fill = Mock(wraps=cache.store.get_or_fill)
+    monkeypatch.setattr(type(cache.store), "get_or_fill", get_or_fill)
     assert cache.get_or_set("report", lambda: 7) == 7
-    assert waits == [3600.0]
+    assert get_or_fill.call_args.kwargs["wait_s"] == 60
+
+
+def _get_or_set(cache: Any, key: str, default: Any, *, is_async: bool) -> Any:
+    async def ask() -> Any:
+        async with ours.ahf:
+            return await cache.aget_or_set(key, default)
+
+    return asyncio.run(ask()) if is_async else cache.get_or_set(key, default)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_value_that_is_set_during_the_computation_stays(cache: Any, is_async: bool) -> None:
+    def compute() -> str:
+        cache.set("price", "new", None)
+        return "old"
+
+    assert _get_or_set(cache, "price", compute, is_async=is_async) == "new"
+    assert (cache.get("price"), cache.ttl("price")) == ("new", None)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_caller_computes_the_value_itself_if_another_one_hangs(sqlite_url: str, is_async: bool) -> None:
+    has_begun = threading.Event()
+    may_end = threading.Event()
+
+    def hang() -> str:
+        has_begun.set()
+        may_end.wait()
+        return "late"
+
+    options = {"fill_wait_s": timedelta(seconds=0.1), "within_s": 30.0}
+    cache = ShardedCache(f"memory://hang{next(numbers)}", {"OPTIONS": options})
+    with clients({"URL": sqlite_url}), cache.store, ThreadPoolExecutor(1) as pool:
+        hanging = pool.submit(cache.get_or_set, "report", hang)
+        try:
+            assert has_begun.wait(60)
+            assert _get_or_set(cache, "report", lambda: "own", is_async=is_async) == "own"
+        finally:
+            may_end.set()
+        assert hanging.result() == cache.get("report") == "own"
+
+
+@pytest.mark.parametrize("wait_s", [-1, None, "60", True, float("nan")])
+def test_a_bad_fill_wait_is_refused_at_once(wait_s: Any) -> None:
+    with pytest.raises(InvalidCacheBackendError, match="fill_wait_s must be a number of seconds"):
+        ShardedCache("memory://", {"OPTIONS": {"fill_wait_s": wait_s}})
 
 
 def test_checks_say_which_changes_are_not_atomic(tmp_path: Path) -> None:
@@ -325,7 +366,7 @@ def test_an_ignored_outage_is_a_logged_miss(
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-@pytest.mark.parametrize("failing", ["get", "set"])
+@pytest.mark.parametrize("failing", ["get", "_add"])
 def test_an_ignored_outage_neither_repeats_a_function_nor_hides_its_error(
     tolerant: Any, failing: str, is_async: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import inspect
 import os
@@ -456,6 +457,22 @@ def test_a_value_that_many_callers_want_is_computed_once(
         thread.join()
     assert found == [b"made"] * 10
     assert len(made) == 1
+
+
+@pytest.mark.quick_on("aio")
+def test_a_fill_does_not_overwrite_a_value_that_was_set_meanwhile(api_name: str, new_store: Any) -> None:
+    store = new_store()
+    other = new_store()
+
+    def fill() -> bytes:
+        other.set("k", b"newer")
+        return b"outdated"
+
+    async def fill_async() -> bytes:
+        return await asyncio.to_thread(fill)
+
+    assert store.get_or_fill("k", fill if api_name == "sync" else fill_async) == b"newer"
+    assert store.get("k") == b"newer"
 
 
 @pytest.mark.quick_on("aio")
