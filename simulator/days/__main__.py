@@ -66,7 +66,7 @@ def _run_races(seeds: range) -> int:
     early_reads = sum(outcome.early_reads for outcome in outcomes)
     print(f"races: {red} of {len(seeds)} days are red")
     print(f"  {errors} of {calls} calls raised an error")
-    print(f"  on {inexact_deletes} keys, a delete that raced with a write returned the wrong result")
+    print(f"  on {inexact_deletes} keys, a delete returned False although it replaced the value of a racing set")
     print(f"  on {early_reads} keys, a read missed another process's write that had reached only one node")
     return red
 

@@ -5,8 +5,8 @@ have had no effect. After `OutcomeUnknown`, it may take effect at any later time
 
 The cache differs from one Redis in two ways. A key whose results are right but for these is counted, and is no failure:
 
-* **Django's ``delete`` reads, and then writes.** If it overlaps another process's write, its result may be wrong. Its
-  effect is still checked.
+* **A ``delete`` also replaces an earlier ``set`` that is still on its way.** It has not seen that value, so it may
+  return False. Its effect is still checked, and True has no such excuse.
 * **A write returns once one node has it.** While a ``set`` or ``delete`` that has returned is on its way to the other
   node, another process can read the earlier value there. The writer's own reads have no such excuse.
 """
@@ -103,10 +103,10 @@ def judge(history: list[Event]) -> Outcome:
 
 
 def _is_raced_delete(operation: HistoryOperation, operations: list[HistoryOperation]) -> bool:
-    """Return whether this is a ``delete`` during which another process may have added or removed the key."""
-    if operation.op != "delete":
+    """Return whether this is a ``delete`` that found no value while another process's ``set`` was under way."""
+    if operation.op != "delete" or operation.answer is not False:
         return False
-    writes = (other for other in _of_others(operation, operations) if _may_add_or_remove(other))
+    writes = (other for other in _of_others(operation, operations) if other.op == "set")
     earlier = (write for write in writes if write.call["at"] < _end(operation)["at"])
     return any(write.outcome == UNKNOWN or _is_unfinished(write, operation.call) for write in earlier)
 
@@ -122,10 +122,6 @@ def _is_early_read(operation: HistoryOperation, operations: list[HistoryOperatio
 
 def _of_others(operation: HistoryOperation, operations: list[HistoryOperation]) -> list[HistoryOperation]:
     return [other for other in operations if other.call["who"] != operation.call["who"]]
-
-
-def _may_add_or_remove(operation: HistoryOperation) -> bool:
-    return operation.op in ("set", "delete") or (operation.op == "add" and operation.answer is not False)
 
 
 def _is_unfinished(write: HistoryOperation, moment: Event) -> bool:

@@ -26,7 +26,7 @@ def test_racing_calls_get_the_results_of_one_redis(first: int) -> None:
     assert sum(outcome.errors for outcome in outcomes.values()) < calls / 10
 
 
-@pytest.mark.parametrize("seed", [256, 367, 447, 528, 781, 819])
+@pytest.mark.parametrize("seed", [18, 192, 256, 331, 367, 447, 528, 781, 819])
 def test_days_that_have_shown_a_fault_show_none(seed: int) -> None:
     assert not run(draw(seed)).failures
 
@@ -72,8 +72,10 @@ WRONG = {
     "a count is given twice": call("p", "incr", (2, 5), 8) + call("q", "incr", (3, 4), 8),
     "a touch misses the key": call("q", "touch", (2, 3), False),
     "two deletes in turn find the key": call("p", "delete", (2, 3), True) + call("q", "delete", (4, 5), True),
+    "two deletes at once find the key": call("p", "delete", (2, 5), True) + call("q", "delete", (3, 4), True),
+    "two deletes at once miss the key": call("p", "delete", (2, 5), False) + call("q", "delete", (3, 4), False),
     "raced deletes leave the key": (
-        call("p", "delete", (2, 5), True) + call("q", "delete", (3, 4), True) + call("q", "touch", (6, 7), True)
+        call("p", "delete", (2, 5), True) + call("q", "delete", (3, 4), False) + call("q", "touch", (6, 7), True)
     ),
     "a writer misses its own write": call("p", "set", (2, 3), None, value=8, late_s=9) + call("p", "get", (4, 5), 7),
     "a read misses a write that has arrived": call("q", "set", (2, 3), None, value=8) + call("p", "get", (4, 5), 7),
@@ -85,8 +87,9 @@ def test_the_checker_reports_a_wrong_result(case: str) -> None:
     assert judge(ADDED + WRONG[case]).failures
 
 
-def test_two_deletes_at_once_that_both_find_the_key_are_counted() -> None:
-    outcome = judge(ADDED + call("p", "delete", (2, 5), True) + call("q", "delete", (3, 4), True))
+def test_a_delete_that_replaces_an_unseen_set_is_counted() -> None:
+    raced = call("p", "set", (2, 5), None, value=8) + call("q", "delete", (3, 4), False)
+    outcome = judge(raced + call("q", "touch", (6, 7), False))
     assert not outcome.failures
     assert outcome.inexact_deletes == 1
 

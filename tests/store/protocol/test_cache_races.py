@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
 from typing import Any
 
@@ -178,3 +179,60 @@ def test_an_update_whose_copy_is_overtaken_does_not_wait_for_a_third_node():
     updater.exchange = exchange
     assert add(updater)
     assert was_enough == [True]
+
+
+def remove(client: Client) -> bool:
+    return client.run(client.registers.remove(KEY, client.until()))
+
+
+def before_round(client: Client, number: int, action: Callable[[], object]) -> None:
+    """Call ``action`` before the client's round with this number, counted from 0."""
+    usual_exchange = client.exchange
+    numbers = itertools.count()
+
+    def exchange(round: Round) -> Any:
+        if next(numbers) == number:
+            action()
+        return usual_exchange(round)
+
+    client.exchange = exchange
+
+
+@pytest.mark.parametrize("number", [0, 1, 2])
+def test_only_one_of_two_removals_finds_the_value(nodes, number):
+    first, second = nodes.client(1), nodes.client(2)
+    write(first, b"token")
+    results = []
+    before_round(first, number, lambda: results.append(remove(second)))
+    results.append(remove(first))
+    assert sorted(results) == [False, True]
+    assert get(first) is None
+
+
+@pytest.mark.parametrize("had_value", [False, True])
+def test_a_removal_spares_a_value_that_was_added_after_it(nodes, had_value):
+    holder, successor = nodes.client(1), nodes.client(2)
+    if had_value:
+        assert add(holder)
+    nodes.now_s += 1
+    before_round(holder, 2, lambda: add(successor))
+    assert remove(holder) == had_value
+    assert get(successor) == b"added"
+
+
+@pytest.mark.parametrize("earlier", [None, b"earlier"])
+@pytest.mark.parametrize("away", [0, 1])
+def test_a_removal_outranks_a_value_on_a_node_that_is_down(nodes, away, earlier):
+    writer, remover = nodes.client(1), nodes.client(2)
+    if earlier:
+        write(writer, earlier)
+    names = replicas(nodes)
+    nodes.now_s += 1
+    nodes.deaf = {names[1 - away]}
+    write(writer, b"unseen")
+    nodes.now_s += 1
+    nodes.deaf = set()
+    nodes.down = {names[away]}
+    assert remove(remover) == bool(earlier)
+    nodes.down = set()
+    assert add(nodes.client(3)), "an update reads both nodes, and the tombstone is the newer record"

@@ -49,11 +49,15 @@ still win against imported values, whose IDs are smaller.
 
 
 def update(
-    run: OperationRun, key: RecordKey, change: Callable[[Record, WriteStamp], Record | None]
+    run: OperationRun,
+    key: RecordKey,
+    change: Callable[[Record, WriteStamp], Record | None],
+    least_counter: int | None = None,
 ) -> Operation[Record | None]:
     """Read ``key``, and write ``change(record, next_stamp)``. Retry if another client has changed it in between.
 
-    If ``change`` returns None, write nothing and return None.
+    If ``change`` returns None, write nothing and return None. With ``least_counter``, the record ends up with a stamp
+    of at least that counter, so it also replaces older values that this update could not read.
     """
     reserve_s = min(needed_s(run.context, key.partition), run.left_s / 2)
     tries = 0
@@ -85,7 +89,8 @@ def update(
             if record is None:
                 return None
             # With this fence, the primary refuses every other write that has the same counter.
-            record = record._replace(fence=WriteStamp(stamp.token, stamp.counter + 1, MOST))
+            fence = WriteStamp(stamp.token, max(stamp.counter + 1, least_counter or 0), MOST)
+            record = record._replace(fence=fence)
             is_unchanged = True
             if _has_open_promise(present):
                 # A `cas` may still write at its fence, and this update would replace that value unread. Closing the
@@ -93,6 +98,8 @@ def update(
                 closing = present._replace(fence=_closed(highest))
                 is_unchanged = yield from _write_to(run, primary, key, closing, refusals)
             if is_unchanged and (yield from _write_to(run, primary, key, record, refusals)):
+                if least_counter is not None:
+                    return (yield from _write_at_fence(run, key, record))
                 copies = (_CacheReplicaWrite if run.is_cache else _ReplicaWrite)(key, record, primary, run)
                 yield from run.settle(copies)
                 if not copies.settled:
@@ -107,6 +114,18 @@ def update(
             raise Unavailable(
                 f"store {run.context.map.name!r}: the update timed out and nothing was written, since {why}"
             )
+
+
+def _write_at_fence(run: OperationRun, key: RecordKey, record: Record) -> Operation[Record]:
+    """Write a record that the primary has accepted to all replicas, with its fence as its stamp."""
+    # Later updates count on from that fence, so this write cannot undo them. A stamp fresh from the clock could: it
+    # would delete a key that another client has added since the primary accepted the record.
+    raised = record._replace(stamp=record.fence)
+    try:
+        yield from run.write([(key, raised)])
+    except Unavailable as error:
+        raise OutcomeUnknown(f"one node has stored the write, but too few have confirmed it: {error}") from None
+    return raised
 
 
 def _closed(fence: WriteStamp) -> WriteStamp:
