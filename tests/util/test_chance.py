@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import ast
-import random
+import subprocess
+import sys
 from pathlib import Path
 
 import holdfast
@@ -43,8 +44,18 @@ def test_no_module_uses_the_global_generator():
     assert {file: lines for file, lines in found.items() if lines} == {}
 
 
+PROGRAM = """
+import random, sys
+import holdfast
+
+before = random.getstate()
+with holdfast.connect(sys.argv[1]) as hf, hf.lock("x"):
+    pass
+print(random.getstate() == before)
+"""
+
+
 def test_locks_leave_the_programs_sequence_as_it_was(tmp_path):
-    before = random.getstate()
-    with holdfast.connect(f"sqlite:///{tmp_path}/locks.db") as hf, hf.lock("x"):
-        pass
-    assert random.getstate() == before
+    # In this process, other tests' threads may draw at any time, as pymongo's monitor does for each heartbeat.
+    command = [sys.executable, "-c", PROGRAM, f"sqlite:///{tmp_path}/locks.db"]
+    assert subprocess.check_output(command, text=True) == "True\n"
