@@ -6,9 +6,23 @@ the types in `interface`. `rows` reads and makes the rows that `once` stores as 
 
 from __future__ import annotations
 
+import sys
+
 from .django_transactions import django_transaction
 from .interface import Transaction
 from .sqlalchemy_sessions import session_transaction
+
+_SESSION_CLASSES = {
+    "sqlalchemy.orm": ("Session", "scoped_session"),
+    "sqlalchemy.ext.asyncio": ("AsyncSession", "async_scoped_session"),
+}
+
+
+def is_session(value: object) -> bool:
+    """Return whether a value is a session of SQLAlchemy, of any kind."""
+    # Another thread may still be importing a module. Until it has the class, there are no instances.
+    found = (getattr(sys.modules.get(module), name, ()) for module, names in _SESSION_CLASSES.items() for name in names)
+    return issubclass(type(value), tuple(found))
 
 
 def transaction_of(given: object, *, blocks: bool) -> Transaction | None:
