@@ -74,7 +74,8 @@ async def look_up_price(item: Item) -> int:
 
 @app.get("/prices/{item}")
 async def price(item: Item, hf: HF):  # a cache: one worker fills it, and the others wait
-    return {"cents": await hf.once(("price", item), keep_s=60, timeout_s=5).call(look_up_price, item)}
+    once = hf.once(("price", item), keep_s=60, same_arguments=True, timeout_s=5)
+    return {"cents": await once.call(look_up_price, item)}
 
 
 @app.get("/report")

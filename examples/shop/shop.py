@@ -50,7 +50,7 @@ class Shop:
     async def web(self, port: str) -> None:
         # The provider books every request that it gets. Without at_most_once, a retry would charge again after a
         # process has died between the charge and its record. The key is kept until long after a night has settled it.
-        @self.hf.once("charge:{key}", keep_s=7 * 86_400, at_most_once=True, ttl_s=TTL_S)
+        @self.hf.once("charge:{key}", keep_s=7 * 86_400, at_most_once=True, same_arguments=True, ttl_s=TTL_S)
         async def charge(key: str, cents: int) -> int:
             return await self.ask("POST", f"{PAYMENTS}/charges", json={"order": key, "cents": cents})
 

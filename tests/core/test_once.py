@@ -157,7 +157,8 @@ def test_a_duplicate_gets_the_stored_result_until_it_expires(api: Api, result: A
 @both_apis
 def test_a_failed_key_runs_again_unless_at_most_once(api: Api) -> None:
     async def scenario(hf: Any) -> None:
-        retried, strict, works = hf.once("a"), hf.once("b", at_most_once=True), api.function(lambda: 1)
+        retried, works = hf.once("a"), api.function(lambda: 1)
+        strict = hf.once("b", at_most_once=True, same_arguments=False)
         for once in (retried, strict):
             with pytest.raises(ZeroDivisionError):
                 await go(once.call(api.function(lambda: 1 / 0)))
@@ -385,8 +386,9 @@ def test_a_period_inside_its_own_lock_is_refused(hf: Any, at_most_once: bool, ti
 @pytest.mark.parametrize("recipe", ["once", "once_per"])
 @pytest.mark.parametrize("missing", [None, "", b""])
 def test_a_missing_part_of_a_key_is_refused_unless_it_is_meant(hf: Any, recipe: str, missing: object) -> None:
+    options = {"same_arguments": False} if recipe == "once" else {}
     for name in "{user}:{key}", "{user}:{order.key}":
-        pay = getattr(hf, recipe)(name, DAY_S)(lambda user, key, order: "paid")
+        pay = getattr(hf, recipe)(name, DAY_S, **options)(lambda user, key, order: "paid")
         with pytest.raises(Misuse, match="would count as one"):
             pay("ada", missing, SimpleNamespace(key=missing))
         assert pay(name, 0, SimpleNamespace(key=0)) == "paid"

@@ -265,7 +265,7 @@ def test_records_are_shared_with_an_earlier_release(deploy, tmp_path, release):
         for key, (before, _) in requests.items():
             assert is_accepted(hf, f"new:{key}", deploy(before))
         for key, (before, _) in results.items():
-            hf.once(f"new:{key}").call(lambda source: deploy(source).value, before)
+            hf.once(f"new:{key}", same_arguments=False).call(lambda source: deploy(source).value, before)
         sources = [{key: before for key, (before, _) in cases.items()} for cases in (requests, results)]
         prefixes = ["", "new:"] if release == PREVIOUS else [""]  # only that release has to read today's records
         orders = json.dumps([unpack(release), url, IMPORTS, prefixes, *sources])

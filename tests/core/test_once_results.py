@@ -168,7 +168,7 @@ def test_a_loss_of_the_lease_after_the_record_costs_no_result(hf, monkeypatch):
 
 
 def test_a_duplicate_that_lacks_the_class_of_the_result_runs_nothing(hf, monkeypatch):
-    hf.once("a").call(Price, Decimal(1))
+    hf.once("a", same_arguments=False).call(Price, Decimal(1))
     monkeypatch.delattr(sys.modules[__name__], "Price")
     with pytest.raises(NoResult, match="has not imported the class Price"):
         hf.once("a").call(pytest.fail)

@@ -298,7 +298,7 @@ def test_once_follows_the_transaction_of_a_wrapped_session(way: str, engine: Any
         with contextlib.closing(given), wrapped(way, given) as wrapper:
             for end in ("rollback", "commit", "close"):
                 given.execute(STOCK.select())
-                hf.once(f"order:{key}", keep_s=60, transaction=wrapper).call(calls.append, end)
+                hf.once(f"order:{key}", keep_s=60, transaction=wrapper, same_arguments=False).call(calls.append, end)
                 getattr(given, end)()
         assert calls == ["rollback", "commit"]
 

@@ -71,7 +71,7 @@ def test_a_booking_exists_once_after_a_caught_error_and_retries(
 ) -> None:
     caplog = request.getfixturevalue("caplog")
     database: Database = request.getfixturevalue(f"with_{library}")
-    once = hf.once("event", transaction=database.session)
+    once = hf.once("event", same_arguments=False, transaction=database.session)
 
     def catch_error(place: str) -> None:
         if place == error_comes:
@@ -114,7 +114,7 @@ def test_the_same_holds_with_asyncio(address: URL, driver: str, work_commits: bo
             await session.execute(text(CREATE))
             await session.commit()
             for fails in True, False, False:
-                await hf.once("event", transaction=session).call(book, fails)
+                await hf.once("event", transaction=session, same_arguments=False).call(book, fails)
                 await session.commit()
             count = await session.scalar(text(COUNT))
         await engine.dispose()

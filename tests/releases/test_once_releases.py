@@ -86,10 +86,10 @@ seen = {}
 with holdfast.connect(url) as hf:
     for key, (before, after) in cases.items():
         if stores:
-            hf.once(key).call(deploy, before)
+            hf.once(key).call(lambda: deploy(before))
         deploy(after)
         try:
-            result = hf.once(key).call(sys.exit, "ran again")
+            result = hf.once(key).call(lambda: sys.exit("ran again"))
         except holdfast.NoResult:
             seen[key] = None
             continue

@@ -27,6 +27,10 @@ SHORT = {
     "ahf": f"holdfast.aio.connect({URL!r}, patience_s=3.0)",
 }
 
+_ONCE = getattr(getattr(holdfast, "Client", None), "once", lambda: None)  # the first releases have neither
+IGNORE_ARGUMENTS = {"same_arguments": False} if "same_arguments" in inspect.signature(_ONCE).parameters else {}
+"""The options with which `once` compares no arguments, as it did by default up to 0.6.1."""
+
 
 def make(expression: str) -> Any:
     """Evaluate an expression. It may use `SHORT`, `URL`, `NODES`, and ``module(path)`` for a module of holdfast."""

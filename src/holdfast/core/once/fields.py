@@ -1,12 +1,24 @@
-"""The fields of dataclasses and pydantic models, in one form."""
+"""Which values are data, and the fields of dataclasses and pydantic models, in one form."""
 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable
+import inspect
+from collections import UserDict
+from collections.abc import Callable, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import MISSING
+from enum import Enum
+from numbers import Number
+from types import MappingProxyType, NoneType
 from typing import Any, NamedTuple
 
+from ..._insides.interruptions import raise_interruption
+
+# Not every `Mapping` is data: the requests of Starlette and aiohttp are mappings.
+_DATA_TYPES: tuple[type, ...] = (NoneType, Number, Sequence, AbstractSet, dict, UserDict, MappingProxyType, Enum)
+# Models of pydantic 1 and msgspec cannot be compared. As data they are refused, where skipping them would be silent.
+_MODULES_OF_DATA = ("datetime", "decimal", "uuid", "pydantic.main", "pydantic.v1.main", "msgspec")
 _MODULES_OF_TEXT_TYPES = ("ipaddress", "pathlib", "pydantic.networks")
 
 
@@ -35,6 +47,26 @@ def is_text_type(kind: type) -> bool:
         return kind.__name__.endswith("Url")
     to_text: object = kind.__str__
     return kind.__module__.startswith(_MODULES_OF_TEXT_TYPES) and to_text is not object.__str__
+
+
+def is_data(value: object) -> bool:
+    """Return whether a value is data, unlike a session or a request.
+
+    Only its class counts. A dict with one value that cannot be compared must be refused, and not skipped whole.
+    """
+    try:
+        kind = value.__class__
+        return (
+            issubclass(kind, _DATA_TYPES)
+            or any(base.__module__ in _MODULES_OF_DATA for base in kind.__mro__)
+            or has_fields(kind)
+            or is_text_type(kind)
+            # Some clients, and mocks, have an attribute of every name, but not a method.
+            or any(inspect.ismethod(getattr(value, name, None)) for name in ("model_dump", "get_secret_value"))
+        )
+    except Exception as error:  # a proxy may have nothing to stand for here
+        raise_interruption(error)
+        return False
 
 
 def declared_fields(kind: Any) -> dict[str, DeclaredField]:
