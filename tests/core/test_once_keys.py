@@ -165,9 +165,9 @@ def test_the_stored_form_of_a_tuple_never_changes() -> None:
 
 
 def test_a_tuple_can_be_forgotten(hf: Any) -> None:
-    hf.once(("order", "a:b")).call(charge, 1)
+    hf.once(("order", "a:b"), same_arguments=False).call(charge, 1)
     assert hf.once(("order", "a:b")).forget()
-    assert hf.once(("order", "a:b")).call(refund, 1) == "refunded"
+    assert hf.once(("order", "a:b"), same_arguments=False).call(refund, 1) == "refunded"
 
 
 def test_a_pickled_guard_remembers_that_its_key_is_a_tuple(tmp_path: Path) -> None:

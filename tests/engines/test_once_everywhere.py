@@ -98,4 +98,9 @@ def test_different_parts_of_a_key_never_share_a_record(request: pytest.FixtureRe
             invite("a", "b:c")
         keys = [("a:b", "c"), ("a", "b:c"), ("a\\", "b", "c"), ("{a}", "\0/\ud800")]
         for _ in range(2):
-            assert [hf.once(key).call(int, number) for number, key in enumerate(keys)] == [0, 1, 2, 3]
+            assert [hf.once(key, same_arguments=False).call(int, number) for number, key in enumerate(keys)] == [
+                0,
+                1,
+                2,
+                3,
+            ]
