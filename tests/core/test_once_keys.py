@@ -144,7 +144,7 @@ def test_the_text_of_a_tuple_may_contain_anything(api: Api, recipe: str) -> None
     async def scenario(hf: Any) -> None:
         for number, text in enumerate(texts):
             guard = getattr(hf, recipe)(("order", text), LONG_S)
-            assert await go(guard.call(api.function(lambda value: value), number)) == number
+            assert await go(guard.call(api.function(lambda value=number: value))) == number
             assert await go(guard.call(api.function(lambda: "again"))) == (number if recipe == "once" else None)
 
     api.run(scenario)
@@ -172,7 +172,7 @@ def test_a_tuple_can_be_forgotten(hf: Any) -> None:
 
 def test_a_pickled_guard_remembers_that_its_key_is_a_tuple(tmp_path: Path) -> None:
     with holdfast.connect(f"sqlite:///{tmp_path}/once.db") as hf:
-        copy = pickle.loads(pickle.dumps(hf.once(("order", "{id}"))))
+        copy = pickle.loads(pickle.dumps(hf.once(("order", "{id}"), same_arguments=True)))
         with copy._client:
             assert copy.call(charge, 1) == "charged"
 

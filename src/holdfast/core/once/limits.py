@@ -67,7 +67,7 @@ def _parts_of(value: Any) -> Iterable[object]:
     if has_fields(kind):
         is_row = hasattr(kind, "__mapper__")  # whose expired columns must stay unloaded for the first digest
         for name in declared_fields(kind):
-            yield vars(value).get(name) if is_row else getattr(value, name, None)
+            yield value.__dict__.get(name) if is_row else getattr(value, name, None)
         if is_model(kind) and value.model_extra:
             yield value.model_extra
     elif issubclass(kind, dict):
@@ -79,5 +79,5 @@ def _parts_of(value: Any) -> Iterable[object]:
         # Comparing reads a set twice, first to sort it. So the work doubles with each set inside a set.
         yield from value
         yield from value
-    elif hasattr(kind, "get_secret_value"):
+    elif hasattr(value, "get_secret_value"):
         yield value.get_secret_value()
