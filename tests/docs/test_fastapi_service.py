@@ -42,11 +42,12 @@ def order(http, key, item="tea"):
 def test_a_bad_or_reused_key_is_the_clients_error(service):
     with served(service["app"]) as http:
         assert order(http, b"\xff" * 200).json() == {"left": 99}
-        for key in ("k" * 201, "k" * 5000, "", "{item}"):
+        for key in ("k" * 201, "k" * 5000, ""):
             assert order(http, key).status_code == 422
         assert http.post("/orders/tea").status_code == 422
         assert order(http, "a").json() == {"left": 98}
         assert order(http, "a", "coffee").status_code == 422
+        assert order(http, "{item}").json() == {"left": 97}
 
 
 def test_a_sale_that_was_not_recorded_is_not_repeated_and_stock_runs_out(service):

@@ -237,7 +237,7 @@ def test_an_asyncio_session_records_at_its_commit() -> None:
 
 @pytest.mark.parametrize("wrong", [True, "default", sessionmaker(), AsyncSession()], ids=lambda _: "")
 def test_anything_else_is_refused_as_a_transaction(hf: Any, wrong: object) -> None:
-    with pytest.raises(Misuse, match="must be an SQLAlchemy Session"):
+    with pytest.raises(Misuse, match="has no 'default'" if wrong == "default" else "must be an SQLAlchemy Session"):
         hf.once("a", transaction=wrong).call(pytest.fail)
 
 
