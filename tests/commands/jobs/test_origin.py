@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -51,6 +52,25 @@ def test_input_from_another_folder_is_refused(fleet: Fleet, monkeypatch: pytest.
     assert f"for input from the folder {first!r}, not {os.getcwd()!r}" in str(refused.value)
     assert run(fleet, []).status == "finished before"  # a helper may be anywhere
     assert fleet.ran == lines(3)
+
+
+def test_a_running_job_refuses_another_folder_before_an_item_is_done(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    gate = fleet.gate()
+    waiting = fleet.logging(gate.line)
+    first = fleet.start(fleet.member(lines(3), waiting, accepts_changes=False))
+    until(lambda: bool(fleet.ran))
+    monkeypatch.chdir(fleet.folder)
+    with ThreadPoolExecutor() as threads:
+        second = threads.submit(run, fleet, lines(3), waiting)
+        try:
+            until(second.done)
+        finally:
+            gate.open()
+    with pytest.raises(Misuse, match=r"is running for input from the folder .*--continue"):
+        second.result()
+    assert first.result().done == 3
 
 
 def test_each_machine_has_its_own_folder(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
