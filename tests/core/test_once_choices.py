@@ -10,11 +10,12 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
+import attrs
 import pytest
 from pydantic import BaseModel, SecretStr, computed_field
 from sqlalchemy import create_engine, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker
-from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 from starlette.requests import Request
 
 from holdfast import KeyReused, Misuse, NoResult, aio
@@ -282,3 +283,25 @@ def test_a_result_beyond_a_limit_is_returned_and_its_run_is_recorded(hf, case):
 def test_a_result_with_a_large_exponent_is_stored_as_its_text(hf):
     result = Box(content=Decimal("1e9999999"))
     assert hf.once("a").call(lambda: result) == hf.once("a").call(pytest.fail) == result
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class MappedUser(Base):
+    __tablename__ = "users"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+@attrs.define
+class AttrsUser:
+    id: int
+
+
+@pytest.mark.parametrize("choice", [{}, {"same_arguments": True}])
+@pytest.mark.parametrize("user", [MappedUser(id=1), AttrsUser(1), (name for name in "a"), {"id": 1}.values()])
+def test_data_that_cannot_be_compared_is_refused_and_not_skipped(hf, user, choice):
+    pay = hf.once("pay:{key}", **choice)(lambda key, user: "receipt")
+    with pytest.raises(Misuse, match="same_arguments"):
+        pay("k", user)

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from celery import Celery
 from django.db import connection, connections, transaction
+from django.db.migrations.recorder import MigrationRecorder
 from django.http import HttpResponse
 from django.test import Client, override_settings
 from django.urls import path
@@ -490,3 +491,10 @@ def test_a_transaction_does_not_wait_for_its_own_lock_to_get_a_lease_that_expire
             hf.lock("invoice:1", **options).acquire()
         assert hf.lock("invoice:1", **options).try_acquire() is None
     assert taken() == []
+
+
+@pytest.mark.parametrize("choice", [{}, {"same_arguments": True}])
+def test_once_does_not_take_a_row_for_a_session(hf: Any, choice: Any) -> None:
+    user = MigrationRecorder.Migration(id=1)  # a model that needs no installed application
+    with pytest.raises(holdfast.Misuse, match="same_arguments"):
+        hf.once("pay:{key}", **choice)(lambda key, user: "receipt")("k", user)

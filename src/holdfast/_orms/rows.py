@@ -18,6 +18,11 @@ def is_table(model: Any) -> bool:
     return bool(model.model_config.get("table"))
 
 
+def is_mapped(kind: type) -> bool:
+    """Return whether the instances of a class are rows of Django or SQLAlchemy."""
+    return hasattr(kind, "__mapper__") or any(base.__module__ == "django.db.models.base" for base in kind.__mro__)
+
+
 def refuse_mapped(dataclass: type) -> None:
     """Raise `TypeError` if SQLAlchemy maps a dataclass to a table."""
     if hasattr(dataclass, "__mapper__"):

@@ -5,15 +5,16 @@ from __future__ import annotations
 import dataclasses
 import inspect
 from collections import UserDict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, ValuesView
 from collections.abc import Set as AbstractSet
 from dataclasses import MISSING
 from enum import Enum
 from numbers import Number
-from types import MappingProxyType, NoneType
+from types import GeneratorType, MappingProxyType, NoneType
 from typing import Any, NamedTuple
 
 from ..._insides.interruptions import raise_interruption
+from ..._orms import rows
 
 # Not every `Mapping` is data: the requests of Starlette and aiohttp are mappings.
 _DATA_TYPES: tuple[type, ...] = (NoneType, Number, Sequence, AbstractSet, dict, UserDict, MappingProxyType, Enum)
@@ -49,6 +50,12 @@ def is_text_type(kind: type) -> bool:
     return kind.__module__.startswith(_MODULES_OF_TEXT_TYPES) and to_text is not object.__str__
 
 
+def _is_data_without_digest(kind: type) -> bool:
+    """Return whether a class holds data that cannot be compared. To skip it would give one user another's result."""
+    is_of_attrs = hasattr(kind, "__attrs_attrs__")
+    return is_of_attrs or rows.is_mapped(kind) or issubclass(kind, GeneratorType | ValuesView)
+
+
 def is_data(value: object) -> bool:
     """Return whether a value is data, unlike a session or a request.
 
@@ -58,6 +65,7 @@ def is_data(value: object) -> bool:
         kind = value.__class__
         return (
             issubclass(kind, _DATA_TYPES)
+            or _is_data_without_digest(kind)
             or any(base.__module__ in _MODULES_OF_DATA for base in kind.__mro__)
             or has_fields(kind)
             or is_text_type(kind)
