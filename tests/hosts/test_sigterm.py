@@ -96,6 +96,10 @@ def test_a_server_that_exits_holds_nothing(redis_url: str, tmp_path: Path, name:
     if name in ("uvicorn with workers", "uvicorn that reloads"):
         # These import the application under uvicorn's own handler, which ends them by the signal's default action.
         assert all(held)
+    elif name == "uvicorn" and "ddtrace" in sys.modules:
+        # holdfast installs no handler beside ddtrace's, which also ends the process by the default action.
+        assert all(held)
+        code = -signal.SIGTERM
     else:
         assert held == ((), ())
     assert server.master.returncode == code
