@@ -43,7 +43,7 @@ fill_table(const Nodes *nodes, uint32_t *entries, uint32_t size)
     }
 }
 
-/* Read and validate the nodes' relative weights. Each must be between 0 and 1, and at least one must be above 0. */
+/* Read and validate the nodes' shares of the weight. Each must be between 0 and 1, and at least one must be above 0. */
 static int
 take_shares(Nodes *nodes, PyObject *given)
 {

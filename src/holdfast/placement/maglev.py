@@ -93,7 +93,7 @@ class Maglev(Placement):
 
 
 def _filled(size: int, order: list[str], slots: list[int], shares: list[float]) -> array[int]:
-    """Build the table. The lists have an item for each node: its name, its slot and its relative weight."""
+    """Build the table. The lists have an item for each node: its name, its slot and its share of all weight."""
     at = array("I", [xxh64(name.encode(), 0) % size for name in order])
     steps = array("I", [xxh64(name.encode(), 1) % (size - 1) + 1 for name in order])
     are_equal = min(shares) == max(shares)

@@ -33,6 +33,10 @@ MAX_POINTS = 1 << 20
 """The most points that one node may have."""
 MAX_RING_POINTS = 1 << 24
 """The most points that a ring may have in all. It then needs about 500 MB while it is built."""
+USUAL_POINTS = 160
+"""The points of a node of weight 1, by default."""
+SMALL_WEIGHT = 0.25
+"""With the usual points, the shares of nodes below this weight vary over twice as much as at weight 1."""
 
 
 class HashRing(Placement):
@@ -41,6 +45,9 @@ class HashRing(Placement):
     ``nodes`` are names, or a mapping from names to weights or to `Node` objects. ``points`` is the number of points on
     the ring for a node of weight 1. With more points, the nodes' shares are more even, but the ring needs more memory.
     The order of the nodes does not matter.
+
+    A node gets ``points`` times its weight, so keep the weights near 1 or above. If most are so small that the shares
+    become uneven, a warning is logged. Changing ``points``, or scaling all weights by one factor, moves keys.
 
     Lookups take no lock: each sees the nodes before or after a change, never a mixture. Wrong arguments raise `Misuse`.
     """
@@ -52,12 +59,13 @@ class HashRing(Placement):
         self,
         nodes: Iterable[str] | Mapping[str, float | Node] = (),
         *,
-        points: int = 160,
+        points: int = USUAL_POINTS,
         hash: str = DEFAULT_HASH,
     ) -> None:
         hint = "it is the number of virtual nodes that each node gets on the hash ring"
         check_whole("points", points, 1, MAX_POINTS, hint=hint)
         self._points = points
+        self._has_warned = False
         super().__init__(nodes, hash=hash)
         if hash == "fnv1a_64":
             warn_of_uneven_hash(type(self).__name__, hash)
@@ -148,6 +156,25 @@ class HashRing(Placement):
         removed = self._node_points(change.name, after, before)
         return cast(Ring, old.finder).changed(change.slot, added, removed, names)
 
+    def _restore(self, names: tuple[str | None, ...], nodes: dict[str, Node]) -> None:
+        super()._restore(names, nodes)
+        self._warn_if_lopsided(nodes)
+
+    def _publish(self, old: Table, names: tuple[str | None, ...], nodes: dict[str, Node], change: SlotChange) -> None:
+        super()._publish(old, names, nodes, change)
+        if change.new is not None and change.new.weight < SMALL_WEIGHT:
+            self._warn_if_lopsided(nodes)
+
+    def _warn_if_lopsided(self, nodes: Mapping[str, Node]) -> None:
+        """Warn if small weights leave most nodes with few points. A few light nodes, such as canaries, are normal."""
+        if self._has_warned or len(nodes) < 2:
+            return
+        weights = sorted(node.weight for node in nodes.values())
+        median = weights[len(weights) // 2]
+        if median < SMALL_WEIGHT and self._points * median < USUAL_POINTS * SMALL_WEIGHT:
+            self._has_warned = True
+            warn_of_small_weights(_remedy(weights, median, self._points))
+
     def _check_size(self, nodes: Mapping[str, Node]) -> None:
         """Raise `Misuse` if the hash ring would have too many points."""
         # Rounding adds at most one point for each node. This bound is quicker to compute than the exact number.
@@ -158,7 +185,8 @@ class HashRing(Placement):
                 raise Misuse(
                     f"the hash ring is too large: with points={self._points}, its {len(nodes):,} nodes and "
                     f"their weights make {total:,} points (virtual nodes), but a ring has {MAX_RING_POINTS:,} "
-                    "at most: use fewer points, or scale all weights down"
+                    "at most: use fewer points, or scale all weights down. If the ring already places data, either "
+                    "change moves keys"
                 )
 
     def _node_points(self, name: str, start: int, stop: int) -> array[int]:
@@ -177,8 +205,8 @@ class HashRing(Placement):
         if weight > MAX_POINTS / self._points:
             raise Misuse(
                 f"the weight {weight:g} of node {name!r} with points={self._points} would give it more than "
-                f"{MAX_POINTS} points on the hash ring: weights are relative, so divide them all by the same "
-                "number"
+                f"{MAX_POINTS} points on the hash ring: use fewer points, or divide all weights by the same number. "
+                "If the ring already places data, either change moves keys"
             )
         return weight
 
@@ -191,6 +219,31 @@ def _point_before(points: Sequence[int], key_hash: int) -> int:
     """Return the highest of the sorted ``points`` below ``key_hash``, or -1."""
     index = bisect_left(points, key_hash)
     return points[index - 1] if index else -1
+
+
+def _remedy(weights: Sequence[float], median: float, points: int) -> str:
+    """Return advice that gives a node of the ``median`` weight about the usual points, within the limits of a ring."""
+    # Two digits are exact enough, and easy to type.
+    enough = float(f"{USUAL_POINTS / median:.2g}")
+    fits = enough * max(weights) <= MAX_POINTS and enough * sum(weights) + len(weights) <= MAX_RING_POINTS
+    if not fits:
+        return "use Rendezvous or Maglev, which take weights of any size"
+    if enough > MAX_POINTS:
+        return f"multiply all weights by {enough / points:.0f}"
+    return f"pass points={enough:.0f}"
+
+
+@cache
+def warn_of_small_weights(remedy: str) -> None:
+    """Log, once in a process for each remedy, that a ring's nodes have too few points."""
+    with import_gate.importing():
+        import logging
+
+    logging.getLogger("holdfast.placement").warning(
+        "HashRing spreads keys unevenly with such small weights: a node gets points= times its weight, so most nodes "
+        "have few points on the ring. For new data, %s. If the ring already places data, that change moves keys",
+        remedy,
+    )
 
 
 @cache
