@@ -11,12 +11,14 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import boto3  # pyright: ignore[reportMissingTypeStubs]
+from botocore import UNSIGNED  # pyright: ignore[reportMissingTypeStubs]
 from botocore import exceptions as boto  # pyright: ignore[reportMissingTypeStubs]
 from botocore.config import Config  # pyright: ignore[reportMissingTypeStubs]
 from botocore.credentials import RefreshableCredentials  # pyright: ignore[reportMissingTypeStubs]
 from botocore.parsers import ResponseParserError  # pyright: ignore[reportMissingTypeStubs]
 from urllib3.exceptions import HTTPError
 
+from ...._printable import printable
 from ...._transport.tls import reason
 from ...._transport.urls import BackendUrl
 from ...._util.clock import monotonic
@@ -71,6 +73,8 @@ BROKEN = (
 
 ERRORS = (boto.BotoCoreError, boto.ClientError, *NO_CREDENTIALS_YET, *BROKEN)
 
+AWS_DOMAINS = (".amazonaws.com", ".amazonaws.com.cn", ".api.aws")
+
 _ENDPOINT = re.compile(r"https?://(\[[\w:.%]*:[\w:.%]*\][^][]*|[^][]+)")
 
 
@@ -88,6 +92,8 @@ class AwsClients:
 
     Their own retries are off, because holdfast must know whether a failed request may have been executed. ``rights``
     names the permissions that holdfast needs. ``is_own`` tells a success of the service from what a proxy may send.
+
+    The attributes ``where`` and ``access`` describe the endpoint in use, even if boto3's own settings have chosen it.
     """
 
     def __init__(
@@ -103,7 +109,6 @@ class AwsClients:
         self._given: Any = unwrapped(session, "client")
         self._session: Any = self._given
         self._settings = settings
-        self._where = where
         self._rights = rights
         self._is_own = is_own
         self._clients: dict[int, Any] = {}
@@ -112,9 +117,24 @@ class AwsClients:
         self._credentials: Any = None
         self._signing_session: Any = None  # the one that `_credentials` are from
         self._mutex = threading.RLock()  # boto3's sessions, unlike its clients, are not thread-safe
-        has_tls = not where.startswith("http://")
-        host = urlsplit(where).hostname or where
-        self.access = ServerAccess((host,), login=True, encrypted=has_tls, verified=has_tls)
+        endpoint = settings.get("endpoint") or self._endpoint_of_boto3()
+        parts = urlsplit(endpoint)
+        self.host = parts.hostname or where
+        has_tls = parts.scheme != "http"
+        self.access = ServerAccess((self.host,), login=True, encrypted=has_tls, verified=has_tls)
+        self.where = f"{where} at {printable(endpoint)}" if endpoint and "endpoint" not in settings else where
+
+    def _endpoint_of_boto3(self) -> str:
+        """Return the endpoint that boto3 chooses, as by ``AWS_ENDPOINT_URL``, or "" if its settings are faulty."""
+        # With these options, boto3 looks for no credentials and asks no metadata service, so nothing is sent.
+        config = Config(signature_version=UNSIGNED, defaults_mode="legacy")
+        try:
+            client = self._client_with(config)
+        except (*ERRORS, ValueError):  # the first call reports it
+            self._session = self._given  # a session keeps the settings that it has read
+            return ""
+        with contextlib.closing(client):
+            return str(client.meta.endpoint_url)
 
     def call(self, method: str, timeout_s: float, expected: Collection[str], **arguments: Any) -> Any:
         """Call a method of the boto3 client, and return the reply, with its ``Body`` as text.
@@ -123,7 +143,7 @@ class AwsClients:
         again if the connection was closed, as servers do with idle ones. A write then fails only as `OutcomeUnknown`.
         """
         if (left_s := self._paused_until - monotonic()) > 0:
-            raise Throttled(f"{self._where} has asked for a pause, of which {left_s:.1f} s are left", left_s)
+            raise Throttled(f"{self.where} has asked for a pause, of which {left_s:.1f} s are left", left_s)
         context = copy_context()
         context.run(aws_dialing.connect_s.set, max(timeout_s, LEAST_CONNECT_S))
 
@@ -139,7 +159,7 @@ class AwsClients:
             return in_own_thread(send, max(timeout_s, TIMEOUTS_S[0]))
         except Overdue:
             kind = Unavailable if method in READS else OutcomeUnknown
-            raise kind(f"{self._where} did not answer in time, or boto3 is still fetching new credentials") from None
+            raise kind(f"{self.where} did not answer in time, or boto3 is still fetching new credentials") from None
 
     def _send(self, method: str, timeout_s: float, expected: Collection[str], arguments: Mapping[str, Any]) -> Any:
         writes = method not in READS
@@ -158,7 +178,7 @@ class AwsClients:
                 if isinstance(error, boto.ConnectionClosedError) and attempts < ATTEMPTS:
                     continue
                 code = code_of(error)
-                if client and code in CONDITION_FAILED and "endpoint" in self._settings:
+                if client and code in CONDITION_FAILED and not self.host.endswith(AWS_DOMAINS):
                     client.close()  # MinIO closes this connection without a warning
                 failure = self.converted(error, self._rights, writes)
                 if writes and attempts > 1:  # an earlier attempt may have been executed
@@ -196,8 +216,6 @@ class AwsClients:
         return client
 
     def _new(self, wait_s: int) -> Any:
-        if self._session is None:
-            self._session = boto3.Session(profile_name=self._settings.get("profile"))
         config = Config(
             connect_timeout=wait_s,
             read_timeout=wait_s,
@@ -209,15 +227,20 @@ class AwsClients:
             response_checksum_validation="when_required",
             s3={"addressing_style": self._settings.get("addressing", "auto")},
         )
-        client = self._session.client(
+        client = self._client_with(config)
+        client.meta.events.register("before-sign.s3.PutObject", _send_at_once)
+        aws_dialing.install(client)
+        return client
+
+    def _client_with(self, config: Any) -> Any:
+        if self._session is None:
+            self._session = boto3.Session(profile_name=self._settings.get("profile"))
+        return self._session.client(
             self._service,
             region_name=self._settings.get("region"),
             endpoint_url=self._settings.get("endpoint"),
             config=config,
         )
-        client.meta.events.register("before-sign.s3.PutObject", _send_at_once)
-        aws_dialing.install(client)
-        return client
 
     def forget(self) -> None:
         """Discard the clients without closing their connections."""
@@ -235,7 +258,7 @@ class AwsClients:
     def _outage(self, reply: Mapping[str, Any], writes: bool) -> HoldfastError:
         """Return the error for a reply that is not the service's own, such as a proxy's."""
         text = (
-            f"{self._where} did not answer itself; check the address, and any proxy in front of it: "
+            f"{self.where} did not answer itself; check the address, and any proxy in front of it: "
             f"HTTP status {_status(reply)}"
         )
         return OutcomeUnknown(text) if writes else Throttled(text, 0.5)
@@ -244,7 +267,7 @@ class AwsClients:
         """Return the error of a `DocumentStore` for one of `ERRORS`, and prepare for the next call."""
         reply = _reply_in(error)
         code = code_of(error)
-        text = f"{self._where}: {reply.get('Error', {}).get('Message') or reason(_socket_error(error) or error)}"
+        text = f"{self.where}: {reply.get('Error', {}).get('Message') or reason(_socket_error(error) or error)}"
         status = _status(reply)
         headers = headers_of(reply)
         if pause_s := pause_of(headers.get("retry-after", ""), headers.get("date")):

@@ -82,9 +82,11 @@ class DynamoStore(ServerStore):
         settings = {name: value for name, value in settings.items() if value}
         self.table = table
         self._creates = create
-        self._where = settings.get("endpoint") or f"DynamoDB in {settings.get('region', 'the default region')}"
-        self._clients = aws.AwsClients("dynamodb", session, settings, where=self._where, rights=RIGHTS, is_own=_is_own)
-        self._identity = f"dynamodb:{self._where}/{self.table}"
+        place = settings.get("endpoint") or f"DynamoDB in {settings.get('region', 'the default region')}"
+        self._clients = aws.AwsClients("dynamodb", session, settings, where=place, rights=RIGHTS, is_own=_is_own)
+        self._where = self._clients.where
+        # `attach` compares identities, so they do not depend on boto3's settings, which may differ between machines.
+        self._identity = f"dynamodb:{place}/{self.table}"
         self.access = self._clients.access
 
     def read(self, key: str, timeout_s: float) -> Document | None:

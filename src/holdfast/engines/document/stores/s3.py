@@ -1,18 +1,22 @@
 """S3, or a compatible service, as a backend: one object for each document.
 
 Many such services have conditional writes but no conditional deletions, so a deleted document is an empty object.
+
+HTTP puts an ETag in quotes, but older releases of Ceph compare ``If-Match`` with the ETag without them, and so refuse
+each update. A client sends quotes until it has seen the server do that: see `S3Store._replace`.
 """
 
 from __future__ import annotations
 
 import base64
 import hashlib
+import os
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
-from ....errors import Misuse, Unavailable, Unsupported, shown
+from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, shown
 from ..names import LAYOUT_KEY
 from ..store import Document
 from . import aws
@@ -32,6 +36,9 @@ MISSING = ("NoSuchKey", "404")
 SLOW = ("r2.cloudflarestorage.com",)
 """The S3-compatible services that allow at most one write per second to each object."""
 
+DIRECTORY_BUCKETS = ("--x-s3", "--xa-s3")
+"""The endings that AWS reserves for the names of directory buckets and of their access points."""
+
 EMPTY_KEPT = 4096
 """How many ETags of empty objects a client remembers."""
 
@@ -43,6 +50,8 @@ class S3Store(ServerStore):
 
     ``session`` is a `boto3.Session`, or a URL like ``s3://bucket/folder?region=eu-west-1``. ``addressing`` is boto3's
     addressing style for the bucket: "path", "virtual" or "auto". ``sse`` and ``kms_key`` ask S3 for encryption.
+
+    Raises `Unsupported` for a directory bucket (S3 Express One Zone).
     """
 
     name = "s3"
@@ -77,6 +86,11 @@ class S3Store(ServerStore):
             raise Misuse(
                 f"{shown(bucket)} is not a valid S3 bucket name; the URL must have the form s3://BUCKET/FOLDER"
             )
+        if bucket.endswith(DIRECTORY_BUCKETS):
+            raise Unsupported(
+                f"{bucket} is a directory bucket (S3 Express One Zone), which does not list objects in order, as "
+                "holdfast needs: use a general purpose bucket"
+            )
         settings = {name: value for name, value in settings.items() if value}
         addressing = settings.get("addressing", "auto")
         if addressing not in ("auto", "path", "virtual"):
@@ -89,13 +103,17 @@ class S3Store(ServerStore):
             self._encryption["SSEKMSKeyId"] = kms_key
         self.bucket = bucket
         self._prefix = f"{folder or 'holdfast'}/"
-        self._where = settings.get("endpoint", "S3")
-        self._clients = aws.AwsClients("s3", session, settings, where=self._where, rights=RIGHTS, is_own=self._is_own)
-        self._identity = f"s3:{self._where}/{self.bucket}/{self._prefix}"
+        place = settings.get("endpoint", "S3")
+        self._clients = aws.AwsClients("s3", session, settings, where=place, rights=RIGHTS, is_own=self._is_own)
+        self._where = self._clients.where
+        # `attach` compares identities, so they do not depend on boto3's settings, which may differ between machines.
+        self._identity = f"s3:{place}/{self.bucket}/{self._prefix}"
         self.access = self._clients.access
-        if self._where.rstrip("/").endswith(SLOW):
+        if self._clients.host.endswith(SLOW):
             self.write_every_s = 1.0
         self._has_ids = False
+        self._takes_quotes: bool | None = None
+        """Whether ``If-Match`` works with quotes. None until a write with that condition has succeeded."""
         self._empty: dict[str, str] = {}
         """The ETags of the empty objects that this client has read, by key."""
 
@@ -121,7 +139,46 @@ class S3Store(ServerStore):
         """
         if version is None:
             version = self._empty.pop(key, None)
-        condition = {"IfNoneMatch": "*"} if version is None else {"IfMatch": version}
+        if version is None:
+            return self._put(key, text, timeout_s, IfNoneMatch="*")
+        return self._replace(key, text, version, timeout_s)
+
+    def _replace(self, key: str, text: str, etag: str, timeout_s: float) -> str | None:
+        """Replace an object if it has ``etag``, and learn from the first success whether the server takes quotes."""
+        bare = etag.strip('"')
+        takes_quotes = self._takes_quotes  # read once, since another thread may set it
+        if takes_quotes is not None:
+            return self._put(key, text, timeout_s, IfMatch=etag if takes_quotes else bare)
+        if (new := self._put(key, text, timeout_s, IfMatch=etag)) is not None:
+            self._takes_quotes = True
+            return new
+        # An unchanged ETag does not prove that the quotes are at fault: all empty objects have the same one, so the
+        # document may have been created and deleted in between. A server that ignores a malformed condition would
+        # then overwrite a holder's claim. So the condition is tried on a key that nobody uses first.
+        if not self._has_etag(key, bare, timeout_s) or not self._enforces_bare(bare, timeout_s):
+            return None
+        if (new := self._put(key, text, timeout_s, IfMatch=bare)) is not None:
+            self._takes_quotes = False
+        return new
+
+    def _has_etag(self, key: str, bare: str, timeout_s: float) -> bool:
+        try:
+            found = self._call("get_object", timeout_s, *MISSING, Key=self._prefix + key)
+        except aws.RefusalError:
+            return False
+        return bool(found["ETag"].strip('"') == bare)
+
+    def _enforces_bare(self, bare: str, timeout_s: float) -> bool:
+        """Return whether an ETag without quotes keeps the server from writing an object that does not exist."""
+        try:
+            return self._put(f"probe.{os.urandom(6).hex()}", "", timeout_s, IfMatch=bare) is None
+        except (Unavailable, OutcomeUnknown):
+            raise
+        except HoldfastError:  # the server rejects the header as malformed
+            return False
+
+    def _put(self, key: str, text: str, timeout_s: float, **condition: str) -> str | None:
+        """Write an object, and return its new ETag, or None if the condition has failed."""
         body = text.encode()
         # A bucket with Object Lock refuses objects without a checksum, and all compatible servers know MD5.
         checksum = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
@@ -130,7 +187,7 @@ class S3Store(ServerStore):
             found = self._call("put_object", timeout_s, *MISSING, *aws.CONDITION_FAILED, **arguments)
         except aws.RefusalError:
             return None
-        return found["ETag"]
+        return str(found["ETag"])
 
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
         return self.write(key, "", version, timeout_s) is not None
@@ -162,7 +219,10 @@ class S3Store(ServerStore):
             if refusal.code == "NoSuchBucket":
                 raise Misuse(f"{self._where} has no bucket {self.bucket}: create it first") from None
             lacks = "conditional writes" + " or the encryption that was asked for" * bool(self._encryption)
-            raise Unsupported(f"{self._where} does not support {lacks}, so it cannot keep locks") from None
+            answer = refusal.reply["Error"].get("Message") or refusal.code
+            raise Unsupported(
+                f"{self._where} does not support {lacks}, so it cannot keep locks; it answered: {answer}"
+            ) from None
 
     def _is_own(self, reply: Mapping[str, Any]) -> bool:
         """Return whether S3 sent a reply. A web server has ETags too, and not every compatible server has ids."""
