@@ -76,14 +76,17 @@ class Cell:
         Call this only when nobody writes to the cell any more. Unlike a write, it does not check that you hold the
         cell's lock. It also erases the fence, so a former holder could write to the cell again.
         """
-        session = self._client.session
-        return await session.call(session.engine.drop(self._name))
+        return await cells.drop(self._client.session, self._name)
 
 
 class OpenCell(cells.OpenCellBase):
     """A handle through which the holder of a lock writes a cell. `Cell.open` returns it.
 
     As soon as a later holder of the lock calls `Cell.open`, all methods of this handle raise `StaleToken`.
+
+    A restart or failover of the engine can lose a write, or the opening, and spare the lease. The next call then ends
+    the lease as lost, and raises an error that is both a `LeaseLost` and a `StaleToken`. The lock stays taken until the
+    lease's block has ended. Without a block, it stays taken until `Lease.release`, for at most ``ttl_s``.
     """
 
     __slots__ = ("__dict__", "_lock", "_session")

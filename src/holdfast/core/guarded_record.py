@@ -73,7 +73,8 @@ class GuardedRecord(NamedTuple):
             finally:
                 if not claim_state.ended:
                     await session.undo(claim_state)
+                session.renewer.release_unused(claim_state)  # a lost write has ended the lease, but not its claim
             await runtime.sleep(0.1 * runtime.random())
 
     async def drop(self, session: Session) -> bool:
-        return await session.call(session.engine.drop(self.lock.address))
+        return await cells.drop(session, self.lock.address)

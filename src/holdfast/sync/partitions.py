@@ -174,6 +174,9 @@ class PartitionLease(Lease):
 
         Raises `StaleToken` or `LeaseLost` if another member now owns the partition. If the engine does not answer,
         raises `Unavailable` or `OutcomeUnknown`, like `OpenCell.put`.
+
+        Raises `LeaseLost` if the engine has lost an earlier checkpoint. The partition is then revoked and assigned
+        again, and `load` returns the checkpoint that has survived.
         """
         with self._lock:
             drive(cells.put(self._session, self._open(), checkpoint, []))
@@ -208,9 +211,9 @@ class PartitionLease(Lease):
         self._share.report_load(self.partition, self._claim_state, load)
 
     def _open(self) -> cells.CellOpening:
-        """Return the opening of the checkpoint's cell. Only the first call sends a request."""
+        """Return the opening of the checkpoint's cell. Only the first call sends a request, or one after a drop."""
         self._session.refuse_fork()
-        if self._opened is None:
+        if self._opened is None or self._opened.is_dropped:
             self._opened = drive(
                 cells.open_cell(self._session, self._claim_state.turnstile.address, self._held_claim_state())
             )
