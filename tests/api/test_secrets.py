@@ -182,9 +182,10 @@ def test_a_refused_password_is_not_shown(redis_server: RedisServer) -> None:
 
 
 def test_a_refused_login_of_etcd_is_not_shown(etcd_server: EtcdServer) -> None:
-    url = etcd_server.url.replace("://", f"://u:{SECRET}@")  # the server has authentication off, and says so
+    etcd_server.require_login("known", "other")
+    url = etcd_server.url.replace("://", f"://u:{SECRET}@")
     for call in (use, lambda url: asyncio.run(use_async(url))):
-        with pytest.raises(Misuse, match="has authentication off") as caught:
+        with pytest.raises(Misuse, match="refused the password") as caught:
             call(url)
         assert leaks(caught.value) == []
 

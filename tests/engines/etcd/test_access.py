@@ -20,6 +20,7 @@ from holdfast import Misuse, Unavailable, Unsupported, aio, connect
 from holdfast._transport.grpc.hpack import literal
 from holdfast.doctor import examine
 from holdfast.engines import engine_for
+from holdfast.engines.etcd.health import read_facts
 from holdfast.hooks import Event
 from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers import eventually
@@ -29,6 +30,7 @@ from holdfast.model import Change
 from tests.support.client_control import renew_now
 from tests.support.name_server import NameServer
 from tests.support.observer import Observer
+from tests.support.redis_live import renewed
 from tests.support.zookeeper_live import Waiter
 
 pytestmark = pytest.mark.live
@@ -139,9 +141,26 @@ def test_leases_and_waiters_go_on_after_an_administrator_changed_users(
         waiter.lease.release()
 
 
-def test_a_login_where_none_is_wanted_is_misuse(etcd_url: str, connect_to: Connect) -> None:
-    with pytest.raises(Misuse, match="has authentication off"):
-        connect_to(etcd_url.replace("://", "://ann:pw@")).lock("x").acquire()
+def test_leases_and_waiters_with_a_login_go_on_when_authentication_is_enabled(
+    etcd_server: EtcdServer, connect_to: Connect, observer: Look
+) -> None:
+    url = with_user(etcd_server, "ann:pw")
+    client, other = connect_to(url), connect_to(url)
+    lease = client.lock("x", ttl_s=60.0).acquire()
+    second = client.lock("y", ttl_s=60.0).acquire()
+    look = observer(url)
+    waiter = Waiter(look, other, ttl_s=60.0)
+    etcd_server.require_login("ann", "pw")
+    renewed(lease, client)
+    lease.release()
+    assert waiter.entered().token > lease.token
+    waiter.lease.release()
+    second.release()
+
+
+def test_the_doctor_does_not_count_a_login_that_etcd_ignores(etcd_url: str) -> None:
+    engine = engine_for(etcd_url.replace("://", "://ann:pw@"))
+    assert not read_facts(engine, 30.0, 0.01).access.login
 
 
 def test_no_password_is_logged_shown_or_told(

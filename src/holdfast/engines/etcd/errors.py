@@ -49,6 +49,10 @@ class LoginExpired(Unavailable):
     """Raised if etcd refused a request because a new login is needed."""
 
 
+class AuthenticationOff(Misuse):
+    """Raised if etcd refused a login because it needs none."""
+
+
 class PermissionDenied(Misuse):
     """Raised if the etcd user of this client is not allowed to make a request."""
 
@@ -89,7 +93,7 @@ _REFUSALS: tuple[tuple[str, type[HoldfastError], str], ...] = (
     ("too many requests", MemberRefused, "{where} is overloaded"),
     ("invalid auth token", LoginExpired, "{where} requires a new login"),
     ("revision of auth store is old", LoginExpired, "{where} requires a new login"),
-    ("authentication is not enabled", Misuse, "{where} has authentication off: remove user:password@ from the URL"),
+    ("authentication is not enabled", AuthenticationOff, "{where} has authentication off"),
     ("authentication failed", Misuse, "{where} refused the password of {who}"),
     ("user name is empty", Misuse, "{where} requires a login: use etcd://user:password@host"),
     ("user name not found", Misuse, "{where} does not know {who}"),

@@ -54,9 +54,10 @@ def read_facts(engine: EtcdEngine, timeout_s: float, measure_s: float) -> Engine
     nodes = [*nodes, NodeFacts("the cluster", trips_s=trips_s, pairs_s=pairs_s)]
     target = engine.target
     tls = target.tls
+    has_login = bool(target.user) and not members.is_authentication_off
     access = ServerAccess(
         tuple(host for host, _ in target.hosts),
-        login=bool(target.user) or (tls is not None and tls.has_certificate),
+        login=has_login or (tls is not None and tls.has_certificate),
         encrypted=tls is not None,
         verified=tls is not None and tls.context().check_hostname,
     )

@@ -20,7 +20,16 @@ from ...continuity import Continuity
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from ..common.cluster_url import address_of
 from .cluster import JoinedCluster
-from .errors import NO_REPLY, LoginExpired, MemberRefused, MemberUnsure, NotJoined, PermissionDenied, too_old
+from .errors import (
+    NO_REPLY,
+    AuthenticationOff,
+    LoginExpired,
+    MemberRefused,
+    MemberUnsure,
+    NotJoined,
+    PermissionDenied,
+    too_old,
+)
 from .replies import TxnResponse, checked
 from .requests import MEMBERS, PING, VERSION, EtcdRequest, authenticate
 from .target import EtcdTarget
@@ -55,6 +64,7 @@ class ClusterMembers:
         # A new client asks a majority in turn. It begins so far back that it ends at the first address, and stays.
         self.current = -(len(self.names) // 2) % len(self.names)
         self.login = b""
+        self.is_authentication_off = False  # whether etcd said so at the last login
         self.stalled_at = math.inf  # when the first request since the last success timed out
         self.on_switch: Callable[[], None] = lambda: None
         self._turn = 0  # how often the client has gone on to the next member
@@ -76,12 +86,17 @@ class ClusterMembers:
             if now > self.stalled_at + STALLED_S:
                 # A simple token names an index of the Raft log, and etcd answers only when it has reached that index.
                 # A restored cluster may never do so.
-                self.login = b""
+                self.drop_login()
                 self.stalled_at = math.inf
+
+    def drop_login(self) -> None:
+        """Have the next request log in first, even if etcd needed no login before."""
+        self.login = b""
+        self.is_authentication_off = False
 
     @property
     def needs_login(self) -> bool:
-        return bool(self.target.user and not self.login)
+        return bool(self.target.user and not self.login and not self.is_authentication_off)
 
     def is_ready(self, connection: MemberConnection) -> bool:
         """Return whether ``connection`` needs no handshake."""
@@ -124,7 +139,7 @@ class ClusterMembers:
         if isinstance(reply, LoginExpired) or not isinstance(reply, HoldfastError):
             self.cluster.continuity.is_reached = True
         if isinstance(reply, LoginExpired):
-            self.login = b""
+            self.drop_login()
             yield from self._log_in()
             (reply,) = yield [request]
         return reply
@@ -135,9 +150,14 @@ class ClusterMembers:
         credentials = self.target.credentials
         used = credentials.current
         (reply,) = yield [authenticate(*used)]
-        if isinstance(reply, Misuse) and credentials.refresh(used):
+        is_refused = isinstance(reply, Misuse) and not isinstance(reply, AuthenticationOff)
+        if is_refused and credentials.refresh(used):
             (reply,) = yield [authenticate(*credentials.current)]
-        self.login = checked(reply)
+        if isinstance(reply, AuthenticationOff):
+            # Clients get their login before `etcdctl auth enable`. After it, etcd refuses a request, and they log in.
+            self.is_authentication_off = True
+        else:
+            self.login = checked(reply)
 
     def connect_error(self, member: int, error: Exception) -> HoldfastError:
         """Return the exception to raise for a failed attempt to connect."""
@@ -257,7 +277,7 @@ class MemberAttempts:
         if any(isinstance(error, LoginExpired) for error in errors):
             if members.login == self._login:
                 # Otherwise another thread or task has already logged in again.
-                members.login = b""
+                members.drop_login()
             self._logins -= 1
             return self._logins > 0 and may_repeat
         if may_repeat and len(members.names) > 1:

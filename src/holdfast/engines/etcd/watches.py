@@ -230,7 +230,7 @@ class KeyWatches:
     def _fail(self, reason: str) -> None:
         """Have all watches start again with a new login. The connection stays, since renewals may be using it."""
         self._refusal = f"etcd refused a watch: {reason or 'no reason given'}"
-        self._calls.members.login = b""
+        self._calls.members.drop_login()
         if self._call is not None:
             self._call.end()
 
