@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Literal, TypeVar, cast, get_args
 
@@ -13,7 +13,7 @@ from ..core.locks.lease import LeaseBase
 from ..core.session import Session
 from ..engines.memory import AsyncMemoryLink, MemoryEngine, MemoryLink
 from ..errors import Misuse, OutcomeUnknown, Unavailable
-from ..model import Turnstile
+from ..model import RATE_LIMITS, Turnstile
 
 T = TypeVar("T")
 
@@ -96,6 +96,14 @@ class ScriptedEngine(MemoryEngine):
                 fault.times_left -= 1
                 return fault
         return None
+
+
+def awaits_rate_limit(claim_states: Mapping[str, ClaimState], mailbox: object) -> bool:
+    """Return whether ``mailbox`` is that of a call which waits for a rate limit. Time alone ends such a wait."""
+    return any(
+        claim_state.mailbox is mailbox and claim_state.turnstile.address.startswith(RATE_LIMITS)
+        for claim_state in list(claim_states.values())
+    )
 
 
 def take_away(lease: LeaseBase) -> None:

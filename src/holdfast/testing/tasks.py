@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Coroutine, Sequence
+from collections.abc import Awaitable, Coroutine, Mapping, Sequence
 from contextvars import Context
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -19,7 +19,7 @@ from ..errors import Misuse
 from ..hooks import Hook
 from ..model import NEVER_S, Signal
 from ..sync import whoami
-from .engine import ScriptedEngine, make_losable, take_away, take_away_named
+from .engine import ScriptedEngine, awaits_rate_limit, make_losable, take_away, take_away_named
 
 T = TypeVar("T")
 
@@ -57,6 +57,8 @@ class AsyncClock:
     - Holdfast sleeps before retrying a request.
     - A task is in a wait that has a timeout, and one second of real time has passed. The clock then skips ahead until
       that wait ends, firing any earlier timers in order.
+
+    A wait for a rate limit counts as a wait with a timeout.
     """
 
     def __init__(self) -> None:
@@ -97,12 +99,17 @@ class AsyncClock:
         """Note that a task is still busy. The clock advances only once all are quiet."""
         self._steps += 1
 
-    async def wait(self, mailbox: FakeTaskMailbox, deadline: float, moves_after_s: float) -> Signal | None:
-        """Return the next signal, or None at ``deadline``. After ``moves_after_s`` real seconds, advance the clock."""
+    async def wait(
+        self, mailbox: FakeTaskMailbox, deadline: float, moves_after_s: float, *, ends_by_time: bool = False
+    ) -> Signal | None:
+        """Return the next signal, or None at ``deadline``. After ``moves_after_s`` real seconds, advance the clock.
+
+        A wait without a deadline advances the clock only if it ``ends_by_time``.
+        """
         wait = object()
         self._waits[wait] = mailbox, deadline
         self._steps += 1
-        moves_at = monotonic() + (moves_after_s if deadline < NEVER_S else NEVER_S)
+        moves_at = monotonic() + (moves_after_s if deadline < NEVER_S or ends_by_time else NEVER_S)
         try:
             while mailbox.is_empty and self._now < deadline:
                 left_s = moves_at - monotonic()
@@ -112,6 +119,8 @@ class AsyncClock:
                         return signal
                 else:
                     await self._step(mailbox, deadline)
+                    if self._next_alarm() == NEVER_S:
+                        moves_at = monotonic() + REAL_S  # no timer is set, so only another task can end the wait
             return None if mailbox.is_empty else await mailbox.get(0.0)
         finally:
             del self._waits[wait]
@@ -121,8 +130,9 @@ class AsyncClock:
         self._is_stepping = True
         try:
             await self._settle(gives_way=True)
-            if not self._is_advancing and mailbox.is_empty and self._now < deadline:
-                self._set(self._next_alarm())
+            still_waits = mailbox.is_empty and self._now < deadline
+            if still_waits and not self._is_advancing and (alarm := self._next_alarm()) < NEVER_S:
+                self._set(alarm)
         finally:
             self._is_stepping = False
 
@@ -158,6 +168,7 @@ class FakeTasks(AsyncioRuntime):
     def __init__(self, engine: ScriptedEngine, clock: AsyncClock) -> None:
         super().__init__(engine.async_link(), clock.now)
         self._clock = clock
+        self.claim_states: Mapping[str, ClaimState] = {}
 
     random = staticmethod(lambda: 0.5)
 
@@ -176,7 +187,8 @@ class FakeTasks(AsyncioRuntime):
 
     async def wait_signal(self, mailbox: Any, deadline: float) -> Signal | None:
         ours = asyncio.current_task() in self._background
-        return await self._clock.wait(mailbox, deadline, NEVER_S if ours else REAL_S)
+        ends_by_time = deadline == NEVER_S and awaits_rate_limit(self.claim_states, mailbox)
+        return await self._clock.wait(mailbox, deadline, NEVER_S if ours else REAL_S, ends_by_time=ends_by_time)
 
     def wait_in_crowd(self, mailbox: Any, deadline: float) -> Awaitable[object]:
         return self.wait_signal(mailbox, deadline)
@@ -214,7 +226,9 @@ class AsyncFakeClient(aio.Client):
 
     def _new_session(self) -> Session:
         runtime = FakeTasks(self.engine, self.clock)
-        return AsyncFakeSession(self.engine, runtime, patience_s=self._patience_s, owner=whoami(), hooks=self._hooks)
+        session = AsyncFakeSession(self.engine, runtime, patience_s=self._patience_s, owner=whoami(), hooks=self._hooks)
+        runtime.claim_states = session.claim_states
+        return session
 
     def other(self) -> AsyncFakeClient:
         """Return a second client, to play the part of another process in a test.

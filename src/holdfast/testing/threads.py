@@ -6,7 +6,7 @@ import contextlib
 import threading
 import weakref
 from collections import deque
-from collections.abc import Callable, Coroutine, Generator, Sequence
+from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
 from contextvars import Context, copy_context
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -24,7 +24,7 @@ from ..errors import Misuse
 from ..hooks import Hook
 from ..model import NEVER_S, Signal
 from .blocked import BlockedThreads
-from .engine import ScriptedEngine, make_losable, take_away, take_away_named
+from .engine import ScriptedEngine, awaits_rate_limit, make_losable, take_away, take_away_named
 
 T = TypeVar("T")
 
@@ -66,6 +66,8 @@ class Clock:
     - Holdfast sleeps before retrying a request, for example to an unavailable server.
     - The test's own thread waits with a timeout, and no other thread is running that could call `advance`.
     - Any thread of the test waits with a timeout, and one second of real time has passed.
+
+    A wait for a rate limit counts as a wait with a timeout.
     """
 
     def __init__(self) -> None:
@@ -112,12 +114,22 @@ class Clock:
         """
         self._users.add(threading.current_thread())
 
-    def wait(self, mailbox: FakeThreadMailbox, deadline: float, moves_after_s: float | None = None) -> Signal | None:
-        """Return the next signal, or None at ``deadline``. After ``moves_after_s`` real seconds, advance the clock."""
+    def wait(
+        self,
+        mailbox: FakeThreadMailbox,
+        deadline: float,
+        moves_after_s: float | None = None,
+        *,
+        ends_by_time: bool = False,
+    ) -> Signal | None:
+        """Return the next signal, or None at ``deadline``. After ``moves_after_s`` real seconds, advance the clock.
+
+        A wait without a deadline advances the clock only if it ``ends_by_time``.
+        """
         with self.changed, self._waiting(mailbox, deadline) as me:
             if moves_after_s is None:
                 moves_after_s = self._patience_s(me)
-            moves_at = monotonic() + (moves_after_s if deadline < NEVER_S else NEVER_S)
+            moves_at = monotonic() + (moves_after_s if deadline < NEVER_S or ends_by_time else NEVER_S)
             while self._is_idle(me):
                 left_s = moves_at - monotonic()
                 if left_s > 0 or self._moving:
@@ -125,8 +137,10 @@ class Clock:
                     continue
                 with self._move():
                     self._settle()
-                    if self._is_idle(me):
-                        self._set(self._next_alarm())
+                    if self._is_idle(me) and (alarm := self._next_alarm()) < NEVER_S:
+                        self._set(alarm)
+                    elif self._is_idle(me):
+                        moves_at = monotonic() + REAL_S  # no timer is set, so only another thread can end the wait
             return mailbox.signals.popleft() if mailbox.signals else None
 
     @contextlib.contextmanager
@@ -236,6 +250,7 @@ class FakeThreads(ThreadRuntime):
     def __init__(self, engine: ScriptedEngine, clock: Clock) -> None:
         super().__init__(engine.blocking_link(), clock.now)
         self._clock = clock
+        self.claim_states: Mapping[str, ClaimState] = {}
 
     random = staticmethod(lambda: 0.5)
 
@@ -253,7 +268,8 @@ class FakeThreads(ThreadRuntime):
         return await super().call(request, timeout_s)
 
     async def wait_signal(self, mailbox: Any, deadline: float) -> Signal | None:
-        return self._clock.wait(mailbox, deadline)
+        ends_by_time = deadline == NEVER_S and awaits_rate_limit(self.claim_states, mailbox)
+        return self._clock.wait(mailbox, deadline, ends_by_time=ends_by_time)
 
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
         with self._clock.joining() as mailbox:
@@ -313,7 +329,9 @@ class FakeClient(sync.Client):
 
     def _new_session(self) -> Session:
         runtime = FakeThreads(self.engine, self.clock)
-        return FakeSession(self.engine, runtime, patience_s=self._patience_s, owner=sync.whoami(), hooks=self._hooks)
+        session = FakeSession(self.engine, runtime, patience_s=self._patience_s, owner=sync.whoami(), hooks=self._hooks)
+        runtime.claim_states = session.claim_states
+        return session
 
     def other(self) -> FakeClient:
         """Return a second fake client, to play the role of another process in a test.
