@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -175,3 +177,26 @@ def test_a_learner_is_passed_over(etcd_server: EtcdServer, tmp_path: Path, conne
         lease.release()
         assert waiter.entered().token > lease.token
         waiter.lease.release()
+
+
+@pytest.mark.slow
+def test_a_waiter_for_a_rate_limit_does_not_wait_for_the_etcd_lease_that_a_new_leader_restarted(
+    etcd_ensemble: EtcdEnsemble, connect: Connect
+) -> None:
+    period_s = 8
+    limit = connect(etcd_ensemble.url, patience_s=30.0).rate_limit("mails", calls=1, per_s=period_s)
+    began = time.monotonic()
+    assert limit.take()
+    leader = etcd_ensemble.leader()
+    (permit,) = leader.request("kv/range", {"key": "AA==", "range_end": "AA=="})["kvs"]
+    successor = next(etcd_ensemble.followers())
+    leader.request("maintenance/transfer-leadership", {"targetID": successor.status()["header"]["member_id"]})
+    eventually(successor.leads)
+    with ThreadPoolExecutor(1) as pool:
+        waiter = pool.submit(limit.wait, 60)
+        # Each keep-alive restarts the etcd lease as a new leader does, so the lease cannot be what ends the call.
+        while not waiter.done():
+            successor.request("lease/keepalive", {"ID": permit["lease"]})
+            time.sleep(0.2)
+        waiter.result()
+    assert time.monotonic() - began >= period_s

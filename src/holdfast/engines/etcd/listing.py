@@ -8,8 +8,9 @@ from urllib.parse import unquote
 
 from ..._util.clock import wall
 from ...core import turnstile as rule
-from ...model import NEVER_S, RATE_LIMITS, ClaimView, Listed, Page, Snapshot, Turnstile, is_named
+from ...model import NEVER_S, ClaimView, Listed, Page, Snapshot, Turnstile, is_named
 from ..common.paging import AFTER_MARKS, span_without_marks
+from . import permits
 from .queue import QueuedClaim, parse_key, queue_of
 from .replies import KeyValue, checked
 from .requests import KeyRange, after, get, time_to_live, txn, under
@@ -31,14 +32,18 @@ def look(state: LinkState, turnstile: Turnstile, is_timed: bool = True) -> Opera
     """Read the claims of a turnstile. ``is_timed`` adds a request for the time left on each lease."""
     keys = state.keys_of(turnstile)
     (reply,) = yield [txn([], [get(keys.claims)], reads=True)]
-    queue = queue_of(checked(reply).responses, keys, reply)
+    checked(reply)
+    queue = permits.counted(reply, keys) if keys.is_rate_limit else queue_of(reply.responses, keys, reply)
+    term = reply.header.term
     leases = list({claim.lease for claim in queue.claims}) if is_timed else []
-    remaining_s: dict[int, int] = {}
+    remaining_s: dict[int, float] = {}
     for start in range(0, len(leases), LEASES_AT_ONCE):
         batch = leases[start : start + LEASES_AT_ONCE]
         replies = yield list(map(time_to_live, batch))
         remaining_s |= {id: checked(reply).ttl_s for id, reply in zip(batch, replies, strict=True)}
-    if is_timed and turnstile.address.startswith(RATE_LIMITS):
+    if is_timed and keys.is_rate_limit:
+        for claim in queue.claims:
+            remaining_s[claim.lease] = min(remaining_s[claim.lease], max(0.0, permits.end_of(claim, term) - wall()))
         # A permit that has moved is on an etcd lease of its own. Its key names only the TTL with which it waited.
         queue.claims = [
             claim._replace(ttl_s=NEVER_S) if claim.changed > claim.token else claim for claim in queue.claims

@@ -29,7 +29,7 @@ from ..._util.chance import chance
 from ...contract import LAYOUT
 from ...core import turnstile as rule
 from ...errors import other_layout
-from ...model import Claim, Turnstile
+from ...model import RATE_LIMITS, Claim, Turnstile
 from .replies import KeyValue, TxnResponse
 from .requests import KeyRange, absent, after, get, under
 
@@ -59,12 +59,22 @@ def space_of(namespace: str) -> bytes:
     return b"holdfast/%b/" % quoted(namespace)
 
 
+class PermitSweep(NamedTuple):
+    """The Raft term in which a link last swept a rate limit, and the time of day when the next permit ends."""
+
+    term: int = 0
+    next_at: float = 0.0
+
+
+_NO_SWEEP = PermitSweep()
+
+
 class TurnstileKeys:
     """The etcd keys of a turnstile."""
 
     __slots__ = (
-        "_free", "_has_collided", "_used", "base", "claims", "last_released", "listing", "newest", "same_capacity",
-        "turnstile", "wanted",
+        "_free", "_has_collided", "_used", "base", "claims", "is_rate_limit", "last_released", "last_sweep", "listing",
+        "newest", "same_capacity", "turnstile", "wanted",
     )  # fmt: skip
 
     def __init__(self, space: bytes, turnstile: Turnstile) -> None:
@@ -73,6 +83,8 @@ class TurnstileKeys:
         self.claims = under(self.base + b"c/")
         self.wanted = self.base + b"w"
         self.last_released = KeyRange(self.base + b"l")
+        self.is_rate_limit = turnstile.address.startswith(RATE_LIMITS)
+        self.last_sweep = _NO_SWEEP
         self.same_capacity: list[bytes] = []
         """The conditions that all claims have this client's capacity. A semaphore may be resized, so it has none."""
         if not turnstile.resizable:
@@ -150,7 +162,7 @@ class QueuedClaim(NamedTuple):
     value: bytes
 
     def details(self) -> Any:
-        """Return a dict with the claim's id, owner, payload and time of entering."""
+        """Return a dict with the claim's id, owner, payload and time of entering. See `permits` for "end"."""
         return json.loads(self.value)
 
 

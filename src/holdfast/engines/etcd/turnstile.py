@@ -13,10 +13,12 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any
 
+from ..._insides.interruptions import raise_interruption
 from ..._util.clock import wall
 from ...core import turnstile as rule
-from ...errors import Misuse, Unavailable
+from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Claim, ClaimStatus, State, Turnstile, WaitingPermit
+from . import permits
 from .errors import EtcdFull
 from .queue import ClaimQueue, QueuedClaim, TurnstileKeys, queue_of
 from .replies import TxnResponse, checked
@@ -58,9 +60,35 @@ class TurnstileOperations:
         self.watcher: ClaimWatcher | None = None
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
+        """Add a claim, and return its status."""
+        keys = self.state.keys_of(turnstile)
+        if keys.is_rate_limit:
+            return self._enter_rate_limit(keys, claim, nowait)
+        return self._add(keys, turnstile, claim, nowait)
+
+    def _enter_rate_limit(self, keys: TurnstileKeys, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
+        """Add a permit. If it is not admitted, delete the permits that have ended."""
+        turnstile = keys.turnstile
+        last_sweep = keys.last_sweep  # read first, since another thread may sweep just after the refusal
+        status = yield from self._add(keys, turnstile, claim, nowait)
+        is_blocked = status.state in (State.BUSY, State.WAITING)
+        if not is_blocked or not permits.is_due(last_sweep, self.state.cluster.latest.term):
+            return status
+        if status.state is State.BUSY:
+            queue = yield from permits.sweep(keys)
+            if queue.fits(claim.weight, turnstile.capacity):
+                return (yield from self._add(keys, turnstile, claim, nowait))
+            return status
+        try:
+            yield from permits.sweep(keys)
+        except HoldfastError as error:
+            # `Unavailable` would tell the caller that the claim was not added. Its next renewal sweeps again.
+            raise_interruption(error)
+        return status
+
+    def _add(self, keys: TurnstileKeys, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
         """Add a claim in a free slot of the queue. Try another slot if a different client was faster."""
         state = self.state
-        keys = state.keys_of(turnstile)
         own = state.own_claim(turnstile, claim.id)
         name = turnstile.address, claim.id
         # An earlier attempt that got no reply may still be executed.
@@ -201,10 +229,10 @@ class TurnstileOperations:
             own.changed = reply.revision
         return own
 
-    def _detach(self, queued: QueuedClaim, claim: Claim) -> Operation[bool]:
+    def _detach(self, keys: TurnstileKeys, queued: QueuedClaim, claim: Claim) -> Operation[bool]:
         """Move a claim to an etcd lease of its own, which nobody renews. Return whether the claim still existed."""
         lease = yield from self.state.grant(max(1, math.ceil(claim.ttl_s)))
-        (reply,) = yield [_move(queued, lease)]
+        (reply,) = yield [_move_permit(queued, claim, lease) if keys.is_rate_limit else _move(queued, lease)]
         return bool(checked(reply).succeeded)
 
     def _status(self, own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, renewed: bool = False) -> ClaimStatus:
@@ -216,7 +244,10 @@ class TurnstileOperations:
             own.waited = True
             if watcher is not None:
                 watcher.watch_waiting(own, queue)
-            status = ClaimStatus(State.WAITING, own.token, check_in_s=queue.check_in_s(queued))
+            check_in_s = queue.check_in_s(queued)
+            if own.keys.is_rate_limit:
+                check_in_s = min(check_in_s, permits.check_every_s(queued.ttl_s))
+            status = ClaimStatus(State.WAITING, own.token, check_in_s=check_in_s)
             own.last_wait = LastWait(queue.blockers(queued), status, watcher)
             return status
         own.admitted = True
@@ -312,7 +343,9 @@ class TurnstileOperations:
         """Extend the etcd leases of claims, and return the status of each claim by its id."""
         state = self.state
         life = state.cluster.life
-        self._note_renewals(items)
+        for keys in self._note_renewals(items):
+            if permits.is_due(keys.last_sweep, state.cluster.latest.term):
+                yield from permits.sweep(keys)
         yield from note_waits(state, items)
         # The member that extends a lease may have lost the leadership, and the renewal is then repeated. A read in its
         # term proves that it still led when both were sent, and a later leader extends all leases itself.
@@ -339,13 +372,20 @@ class TurnstileOperations:
             return {same.own.id: self._confirmed(same, replies[0].revision) for same in expected}
         return (yield from self._statuses(items, reads, _by_read(transactions, replies)))
 
-    def _note_renewals(self, items: Sequence[tuple[Turnstile, Claim]]) -> None:
-        """Record that the claims are being renewed. A claim without an inbox is being detached instead."""
+    def _note_renewals(self, items: Sequence[tuple[Turnstile, Claim]]) -> set[TurnstileKeys]:
+        """Record that the claims are being renewed, and return the rate limits for which one of them waits.
+
+        A claim without an inbox is being detached instead.
+        """
+        rate_limits: set[TurnstileKeys] = set()
         for turnstile, claim in items:
             if (own := self.state.own_claim(turnstile, claim.id)) and claim.inbox:
                 own.renew(now())
                 if own.lease.for_ttl_s > claim.ttl_s:
                     own.changed = 0  # `attach` has shortened the TTL, so `_adopt` has to move the key
+                if own.keys.is_rate_limit and not own.admitted:
+                    rate_limits.add(own.keys)
+        return rate_limits
 
     def _leases_of(
         self, items: Sequence[tuple[Turnstile, Claim]], term: int
@@ -412,7 +452,7 @@ class TurnstileOperations:
                 state.remove(own)
             return ClaimStatus(State.GONE)
         if not claim.inbox:
-            if not (yield from self._detach(queued, claim)):
+            if not (yield from self._detach(keys, queued, claim)):
                 return ClaimStatus(State.GONE)
             if own is not None:
                 state.remove(own)
@@ -467,14 +507,17 @@ def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen
     # A blocking claim needs all claims to agree on the capacity. A try-lock must never wait, so it needs that nobody
     # has entered since it read the queue.
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
-    value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
-        _json(claim.id), _json(claim.owner), base64.b64encode(claim.payload), wall(),
-    )  # fmt: skip
     return txn(
         [absent(own), absent(tombstone), *others],
-        [put(key, value, lease.id), keys.newest],
+        [put(key, _value(claim), lease.id), keys.newest],
         [*keys.listing, get(tombstone, keys_only=True), get(own)],
     )
+
+
+def _value(claim: Claim) -> bytes:
+    return b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
+        _json(claim.id), _json(claim.owner), base64.b64encode(claim.payload), wall(),
+    )  # fmt: skip
 
 
 @lru_cache(maxsize=256)
@@ -484,3 +527,10 @@ def _json(text: str) -> bytes:
 
 def _move(queued: QueuedClaim, lease: EtcdLease, *conditions: bytes) -> EtcdRequest:
     return txn([created_at(KeyRange(queued.key), queued.token), *conditions], [move(queued.key, lease.id)])
+
+
+def _move_permit(queued: QueuedClaim, claim: Claim, lease: EtcdLease) -> EtcdRequest:
+    """Return the transaction that begins a permit's period. It makes the value anew, which saves reading it."""
+    details = json.loads(_value(claim)) | {"end": permits.end_note(claim.ttl_s, lease)}
+    write = put(queued.key, json.dumps(details).encode(), lease.id)
+    return txn([created_at(KeyRange(queued.key), queued.token)], [write])

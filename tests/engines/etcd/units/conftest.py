@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from holdfast.engines.etcd import checks, listing, queue, state, turnstile
+from holdfast.engines.etcd import checks, listing, permits, queue, state, turnstile
 from tests.support.etcd_rig import Etcd, EtcdClient
 
 
@@ -13,8 +13,10 @@ from tests.support.etcd_rig import Etcd, EtcdClient
 def etcd(monkeypatch: pytest.MonkeyPatch) -> Etcd:
     """A model of etcd, whose clock the engine reads. No two clients pick the same slot by chance."""
     model = Etcd()
-    for module, clock in [(checks, "now"), (state, "now"), (turnstile, "now"), (turnstile, "wall"), (listing, "wall")]:
-        monkeypatch.setattr(module, clock, lambda: model.now)
+    for module in (checks, state, turnstile):
+        monkeypatch.setattr(module, "now", lambda: model.now)
+    for module in (listing, permits, turnstile):
+        monkeypatch.setattr(module, "wall", lambda: model.now)
     slots = itertools.count()
     monkeypatch.setattr(queue, "chance", SimpleNamespace(randrange=lambda _: next(slots)))
     return model
