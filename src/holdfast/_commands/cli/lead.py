@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 from typing import Any
 
 import click
@@ -12,7 +13,7 @@ from ..leadership.policy import RestartPolicy
 from ..leadership.runner import LeaderRunner
 from .engine_options import engine_options, ttl_option
 from .output import say
-from .parameters import CMD, FILE, FINITE, DurationType, flag_option, grace_option, number_option, time_option
+from .parameters import CMD, FILE, FINITE, DurationType, flag_option, number_option, time_option
 from .verbs import Verb
 
 HELP = """\
@@ -24,8 +25,9 @@ Keep CMD running on exactly one of the machines that run this command.
   holdfast lead feed --ttl 25 --grace 5 -- sh -c 'echo READY=1 >&$HOLDFAST_READY_FD; exec feed --fence $HOLDFAST_TOKEN'
 
 The machine that joins first is the leader and runs CMD. The others stand by. When the leader stops, dies or cannot
-reach the engine, the machine that has stood by longest takes over. With the --ttl and --grace above, CMD keeps
-running through a failover of an engine that is set up as in docs/high-availability.md.
+reach the engine, the machine that has stood by longest takes over. By default, CMD keeps running through 6 s
+without the engine. With the --ttl and --grace above, it keeps running through a failover of an engine that is set up as
+in docs/high-availability.md.
 
 CMD gets its fencing token in HOLDFAST_TOKEN and NAME in HOLDFAST_NAME. It can report that it is ready as it would to
 systemd (NOTIFY_SOCKET), or by a line on the file descriptor HOLDFAST_READY_FD. When CMD ends, it is started again,
@@ -45,7 +47,14 @@ Exit codes: 0 stopped by SIGTERM; 129 the terminal closed; 130 stopped by Ctrl-C
 @click.argument("name")
 @click.argument("cmd", nargs=-1, required=True, type=CMD)
 @ttl_option
-@grace_option
+@time_option(
+    "--grace",
+    type=FINITE,
+    help=(
+        "Give CMD this much time to exit after SIGTERM, then send SIGKILL.  [default: 10s; if the engine is "
+        "unreachable, at most a third of --ttl]"
+    ),
+)
 @flag_option(
     "--stops-children",
     help="CMD stops its own children, as a Celery worker does: send them SIGTERM only after CMD has ended.",
@@ -131,9 +140,17 @@ Exit codes: 0 stopped by SIGTERM; 129 the terminal closed; 130 stopped by Ctrl-C
 )
 @engine_options
 def command(
-    client: Client, name: str, cmd: tuple[str, ...], ttl: float | None, grace: float, state: str | None, **options: Any
+    client: Client,
+    name: str,
+    cmd: tuple[str, ...],
+    ttl: float | None,
+    grace: float | None,
+    state: str | None,
+    **options: Any,
 ) -> None:
     # Where a lease ends with its connection, a leader that is unsure may have a successor already.
     options["on_unsure"] = options["on_unsure"] or ("stop" if client.capabilities.tied else "keep")
-    policy = RestartPolicy(grace_s=grace, **options)
+    policy = RestartPolicy(**options)
+    if grace is not None:
+        policy = replace(policy, grace_s=grace, keeps_full_grace=True)
     sys.exit(LeaderRunner(client, name, cmd, policy, say, ttl_s=ttl, state_file=state).run())

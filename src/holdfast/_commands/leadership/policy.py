@@ -11,9 +11,11 @@ class RestartPolicy:
     """The options of `holdfast lead`."""
 
     on_unsure: Literal["stop", "keep"] = "stop"
-    """After a failed renewal, "stop" stops the command at once, and "keep" ``grace_s`` before the lease ends."""
+    """After a failed renewal, "stop" stops the command at once, and "keep" as late as its grace allows."""
     grace_s: float = 10.0
     """How long the command may run on after SIGTERM. Then it gets SIGKILL."""
+    keeps_full_grace: bool = False
+    """Whether an outage must leave the command all of ``grace_s``. Otherwise it leaves at most a third of the TTL."""
     stops_children: bool = False
     """Whether the command's other processes get SIGTERM only after it has ended."""
     ready_timeout_s: float | None = None

@@ -68,10 +68,17 @@ class LeadershipTerm:
         left_s = self._leadership.remaining_s
         if not left_s:
             return "lost the lease"
-        needed_to_stop_s = self._policy.grace_s + self.limits.margin_s + self.look_s
-        if state == "UNSURE" and (self._policy.on_unsure == "stop" or left_s <= needed_to_stop_s):
+        if state == "UNSURE" and (self._policy.on_unsure == "stop" or left_s <= self._needed_to_stop_s):
             return "unsure of the lease"
         return ""
+
+    @property
+    def _needed_to_stop_s(self) -> float:
+        """How much of the lease must be left when the command gets SIGTERM in an outage."""
+        if self._policy.keeps_full_grace:
+            return self._policy.grace_s + self.limits.margin_s + self.look_s
+        # The supervisor stops the command at this very time, so nothing is set aside for a late look.
+        return self.limits.outage_grace_s + self.limits.margin_s
 
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
         """Publish the leader's ``state``. Until a call with ``serves``, also add ``step`` to the log of its start."""

@@ -43,7 +43,9 @@ class Limits:
         self.margin_s = min(0.5, ttl_s / 20)
         """How long before the lease's end the command gets SIGKILL."""
         # Of a TTL, up to a third passes before a renewal, and up to a third is the grace. The rest is for retries.
-        self._stop_s = min(grace_s, ttl_s / 3) + 2 * self.margin_s
+        self.outage_grace_s = min(grace_s, ttl_s / 3)
+        """The part of the grace that is left to the command if its lease cannot be renewed."""
+        self._stop_s = self.outage_grace_s + 2 * self.margin_s
 
     @property
     def is_evicted(self) -> bool:
