@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import shutil
 import signal
 import socket
@@ -21,6 +22,14 @@ from tests.support import ROOT
 from tests.support.commands import PROGRAM, Commands, is_running
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="run needs POSIX signals")]
+
+BECOMES_SESSION_LEADER = (
+    "import os, sys; os.setpgid(0, os.getpgid(os.getppid())); os.setsid(); os.execv(sys.argv[1], sys.argv[1:])"
+)
+"""What ``setsid`` does as CMD at a terminal, where CMD leads no group and so needs no fork."""
+
+GIVES_A_TERMINAL = "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))"
+"""What ``script`` does."""
 
 
 @pytest.fixture
@@ -199,6 +208,38 @@ def test_a_run_is_refused_if_any_enclosing_runs_leave_it_no_room(on_sqlite: Comm
     done = on_sqlite.run(*words[len(forgetful) :], "true")
     assert done.code == code
     assert ("lock:x is held by an outer `holdfast run`" in done.err) == bool(code)
+
+
+@pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux says who started whom")
+@pytest.mark.parametrize("detach", ["setsid -f sh worker", "setsid sh worker & :"])
+def test_a_detached_worker_waits_for_the_lock_of_the_job_that_started_it(on_sqlite: Commands, detach: str) -> None:
+    (on_sqlite.folder / "worker").write_text(f"{shlex.join(PROGRAM)} run x -- true; echo $? > new; mv new code")
+    code = on_sqlite.folder / "code"
+    job = on_sqlite.holding("x", script=detach)
+    eventually(lambda: code.exists() or on_sqlite.waiting("x") == 1)
+    assert not code.exists()
+    on_sqlite.open_gate()
+    assert on_sqlite.ended(job).code == 0
+    eventually(code.exists)
+    assert code.read_text() == "0\n"
+
+
+@pytest.mark.skipif(not Path("/proc/thread-self/children").exists(), reason="the kernel does not list children")
+@pytest.mark.parametrize(
+    "starter",
+    [
+        pytest.param(("setsid", "-w"), id="setsid waits"),
+        pytest.param(("sh", "-c", 'setsid "$@"; exit $?', "sh"), id="a shell waits"),
+        pytest.param((sys.executable, "-c", BECOMES_SESSION_LEADER), id="run itself waits"),
+        pytest.param((sys.executable, "-c", GIVES_A_TERMINAL), id="a relay of its terminal waits"),
+    ],
+)
+def test_a_run_in_a_new_session_is_refused_if_the_outer_run_waits_for_it(
+    on_sqlite: Commands, starter: tuple[str, ...]
+) -> None:
+    done = on_sqlite.run("run", "x", "--", *starter, *PROGRAM, "run", "x", "--", "true")
+    assert done.code == 2
+    assert "lock:x is held by an outer `holdfast run`" in done.out + done.err
 
 
 def test_a_run_waits_for_a_program_that_holds_the_lock_and_has_started_it(on_sqlite: Commands, sqlite_url: str) -> None:

@@ -16,6 +16,8 @@ LINES = 2048
 WAITING = 'trap \'\' HUP INT TERM; read _; exec "$PYTHON" -S -c "$CODE"'
 """A shell waits, since it costs a hundredth of Python. Its arguments are nothing that ``pkill -f holdfast`` finds."""
 
+GUARD_COMMAND = ["/bin/sh", "-c", WAITING]
+
 
 class Guard:
     """A process in a session of its own, which waits for the end of a pipe that only this process keeps open.
@@ -32,7 +34,7 @@ class Guard:
             self._notes = mmap.mmap(file.fileno(), 0)
             code = f"import sys; sys.path.append({os.path.dirname(os.path.abspath(__file__))!r}); import process_table"
             self.process = subprocess.Popen(
-                ["/bin/sh", "-c", WAITING],
+                GUARD_COMMAND,
                 env={**os.environ, "PYTHON": sys.executable, "CODE": f"{code}; process_table.guard(1, {since})"},
                 stdin=subprocess.PIPE,
                 stdout=file,

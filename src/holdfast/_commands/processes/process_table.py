@@ -28,6 +28,8 @@ class ProcessState(NamedTuple):
     parent: int = 0
     group: int = 0
     is_stopped: bool = False
+    session: int = 0
+    has_terminal: bool = False
 
 
 def _read(pid: int | str, name: str) -> bytes:
@@ -50,7 +52,13 @@ def look_up(pid: int) -> ProcessState | None:
     if state in b"ZX" and threads < 2:
         return None
     return ProcessState(
-        start=int(fields[19]), pid=pid, parent=int(fields[1]), group=int(fields[2]), is_stopped=state in b"Tt"
+        start=int(fields[19]),
+        pid=pid,
+        parent=int(fields[1]),
+        group=int(fields[2]),
+        is_stopped=state in b"Tt",
+        session=int(fields[3]),
+        has_terminal=int(fields[4]) != 0,
     )
 
 
@@ -189,15 +197,6 @@ def guard(notes: int, since: int) -> None:
         now = time.clock_gettime(time.CLOCK_MONOTONIC)
         left = {family: kill_at for family, kill_at in left.items() if not family.end(table, kills=now >= kill_at)}
         time.sleep(PACE_S)
-
-
-def ancestors() -> list[int]:
-    """Return the process ids of this process's parent, of the parent's parent, and so on. Linux only."""
-    found = list[int]()
-    pid = os.getpid()
-    while (process := look_up(pid)) and (pid := process.parent):
-        found.append(pid)
-    return found
 
 
 def command_line(pid: int) -> list[str]:

@@ -17,8 +17,9 @@ from ...sync.lifetime import ClientBase
 from ...sync.lock import JobLock
 from .. import core_access
 from ..core_access import LockOptions, LockSpec, check_timeout, is_supervised, mutex, ttl_of, writer
+from .ancestors import waiting_ancestors
 from .environment import as_name
-from .process_table import ancestors, command_line
+from .process_table import command_line
 
 JOINING = b"holdfast run: joins those that share the lock"
 """The payload of a claim that holds the mutex only for a moment, on its way to the shared lock."""
@@ -144,7 +145,7 @@ class RunLock:
                 raise Misuse(
                     f"{self._lock.turnstile.address} is held by an outer `holdfast run` (an ancestor "
                     "process), so waiting for it would deadlock: use another lock name, or run the inner "
-                    "command without holdfast"
+                    "command without holdfast. If the outer command does not wait for it, start it with `setsid -f`"
                 )
             if held_back := self._held_back():
                 self._tell(f"waiting for {self._lock.turnstile.address}, which {held_back}")
@@ -161,7 +162,9 @@ class RunLock:
         # The owner alone proves too little: containers can have the same host name and process ids, and a program
         # that holds the lock need not wait for its children.
         outer = {
-            f"{host}:{pid}" for pid in ancestors() if {"run", turnstile.name} <= set(map(as_name, command_line(pid)))
+            f"{host}:{pid}"
+            for pid in waiting_ancestors()
+            if {"run", turnstile.name} <= set(map(as_name, command_line(pid)))
         }
         claims = (
             [claim for claim in self._claims(turnstile) if claim.admitted and claim.owner in outer] if outer else []
