@@ -74,13 +74,14 @@ class RefusingApi:
         headers: dict[str, str] | None = None,
         body: bytes = STATUS,
     ) -> None:
-        """Answer the next requests with an error."""
+        """Answer the next requests with an error. A watch has the method WATCH."""
         self.refusals += [Refusal(methods, status, headers or {}, is_done, body)] * times
 
     def answer(self, client: BaseHTTPRequestHandler, server: KubernetesServer) -> None:
         body = client.rfile.read(int(client.headers.get("Content-Length", 0)))
         is_watch = "watch=1" in client.path
-        refusal = next((one for one in self.refusals if client.command in one.methods and not is_watch), None)
+        method = "WATCH" if is_watch else client.command
+        refusal = next((one for one in self.refusals if method in one.methods), None)
         if refusal is not None:
             self.refusals.remove(refusal)
             self.refused += 1

@@ -90,6 +90,30 @@ def test_no_request_is_sent_during_a_pause_that_was_asked_for(api: RefusingApi, 
     assert api.refused == 1
 
 
+def test_a_pause_that_a_watch_was_asked_for_holds_back_only_watches(
+    api: RefusingApi, store: KubernetesStore, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("DEBUG", "holdfast.kubernetes")
+    api.refuse("WATCH", status=429, headers={"Retry-After": "30"})
+    with contextlib.closing(store.watch(lambda key, document: None)) as watch:
+        watch.follow("a")
+        eventually(lambda: api.refused)
+        watch.follow("b")  # this makes the watch try again at once
+        eventually(lambda: "has asked for a pause" in caplog.text)
+        assert store.write("a", "{}", None, 60) is not None
+    assert api.watches == 1
+
+
+def test_a_pause_that_a_listing_was_asked_for_holds_back_only_listings(
+    api: RefusingApi, store: KubernetesStore
+) -> None:
+    api.refuse("GET", status=429, headers={"Retry-After": "30"})
+    for says in ("refused by the test", "has asked for a pause"):
+        with pytest.raises(Throttled, match=says):
+            store.list("a", "", 60)
+    assert store.write("a", "{}", None, 60) is not None
+
+
 def test_a_watch_that_ends_at_once_is_repeated_with_pauses(api: RefusingApi, store: KubernetesStore) -> None:
     lease = {"kind": "Lease", "metadata": {"name": "holdfast.a", "uid": "1", "resourceVersion": "1"}}
     api.events = [{"type": "ADDED", "object": lease}] * 4

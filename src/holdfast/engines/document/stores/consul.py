@@ -20,7 +20,7 @@ from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...common.facts import ServerAccess
 from ..names import LAYOUT_KEY
 from ..store import Document, Throttled
-from .http_client import MAX_CONNECTIONS, PAUSE_S, HttpAccess, HttpClient, HttpReply
+from .http_client import MAX_CONNECTIONS, PAUSE_S, HttpAccess, HttpClient, HttpReply, Purpose
 from .http_date import seconds_of
 from .server_store import ServerStore
 
@@ -95,7 +95,7 @@ class ConsulStore(ServerStore):
         return self._transact({"Verb": "delete-cas", "Index": version}, key, timeout_s) is not None
 
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
-        reply = self._get(prefix, {"keys": "true"}, timeout_s)
+        reply = self._get(prefix, {"keys": "true"}, timeout_s, "listing")
         with contextlib.suppress(*MALFORMED):
             keys = (str.removeprefix(key, self._folder) for key in (reply.json if reply.status == 200 else ()))
             return sorted(key for key in keys if key > after)
@@ -125,7 +125,7 @@ class ConsulStore(ServerStore):
     def wait(self, key: str, version: Any, timeout_s: float) -> Document | None:
         until = monotonic() + timeout_s
         index = ""
-        reply = self._get(key, {}, REPLY_S, waits=True)
+        reply = self._get(key, {}, REPLY_S, "wait")
         while True:
             found = self._document(reply)
             left_s = until - monotonic()
@@ -137,12 +137,12 @@ class ConsulStore(ServerStore):
             if index == before:  # the last query did not block, as with an index of 0
                 time.sleep(min(PAUSE_S, left_s))
             left_s = timeout_until(until, monotonic())
-            reply = self._get(key, {"index": index, "wait": f"{left_s:.3f}s"}, left_s * 17 / 16 + REPLY_S, waits=True)
+            reply = self._get(key, {"index": index, "wait": f"{left_s:.3f}s"}, left_s * 17 / 16 + REPLY_S, "wait")
 
-    def _get(self, key: str, options: Mapping[str, str], timeout_s: float, *, waits: bool = False) -> HttpReply:
+    def _get(self, key: str, options: Mapping[str, str], timeout_s: float, purpose: Purpose = "document") -> HttpReply:
         """Return Consul's own reply about a key, with status 200 or 404."""
         path = f"/v1/kv/{quote(self._folder + key)}?{urlencode({'consistent': '', **self._place, **options})}"
-        reply = self._send("GET", path, None, timeout_s, waits=waits)
+        reply = self._send("GET", path, None, timeout_s, purpose)
         if reply.status not in (200, 404) or "X-Consul-Index" not in reply.headers:
             raise self._error(reply, is_write=False)
         return reply
@@ -170,15 +170,15 @@ class ConsulStore(ServerStore):
                 return None
         raise self._error(reply, is_write=True)
 
-    def _send(self, method: str, path: str, body: Any, timeout_s: float, *, waits: bool = False) -> HttpReply:
-        if waits and self._is_closed:
+    def _send(self, method: str, path: str, body: Any, timeout_s: float, purpose: Purpose = "document") -> HttpReply:
+        if purpose == "wait" and self._is_closed:
             raise Unavailable(f"the connections to Consul at {self._where} were closed")
         self._is_closed = False
         until = monotonic() + timeout_s
         used = self._credentials.current
-        reply = self._http.exchange(method, path, body, timeout_s, waits=waits)
+        reply = self._http.exchange(method, path, body, timeout_s, purpose=purpose)
         if _is_denied(reply) and self._credentials.refresh(used):
-            reply = self._http.exchange(method, path, body, timeout_until(until, monotonic()), waits=waits)
+            reply = self._http.exchange(method, path, body, timeout_until(until, monotonic()), purpose=purpose)
         return reply
 
     def _error(self, reply: HttpReply, *, is_write: bool) -> HoldfastError:

@@ -12,7 +12,7 @@ import socket
 import ssl
 from abc import ABC, abstractmethod
 from collections.abc import Generator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 from urllib.parse import SplitResult, unquote, urlsplit
 
 from ...._insides.interruptions import raise_interruption
@@ -34,6 +34,11 @@ MAX_CONNECTIONS = 8
 PAUSE_S = 0.5
 """The pause after a refusal without ``Retry-After``."""
 
+Purpose = Literal["document", "listing", "wait"]
+"""What a request is for. A ``Retry-After`` pauses the requests of its purpose, and that of a "document" pauses all.
+
+Kubernetes refuses watches and listings for up to 30 s while its cache is not ready, but still accepts renewals.
+"""
 
 BACKLOG = 512
 """A number of bytes that the framing of HTTP and TLS never reaches by itself."""
@@ -110,7 +115,7 @@ class HttpClient:
         self._gate = connection_gate(str(self))
         self._pool = self._new_pool()
         self._waiting: set[HttpConnection] = set()
-        self._paused_until = 0.0
+        self._paused_until: dict[Purpose, float] = {"document": 0.0, "listing": 0.0, "wait": 0.0}
 
     def __str__(self) -> str:
         return f"{self._service} at {self.access.server}"
@@ -128,27 +133,30 @@ class HttpClient:
             self._gate.failed(error)
             raise Unavailable(f"{self} cannot be reached: {reason(error) or type(error).__name__}") from error
 
-    def _prepare(self, timeout_s: float) -> None:
-        if (left_s := self._paused_until - monotonic()) > 0:
+    def _prepare(self, purpose: Purpose, timeout_s: float) -> None:
+        paused_until = max(self._paused_until["document"], self._paused_until[purpose])
+        if (left_s := paused_until - monotonic()) > 0:
             raise Throttled(f"{self} has asked for a pause, of which {left_s:.1f} s are left", left_s)
         self.access.log_in(timeout_s)
 
     def exchange(
-        self, method: str, path: str, body: Any, timeout_s: float, *, accept: str = "", waits: bool = False
+        self, method: str, path: str, body: Any, timeout_s: float, *, accept: str = "", purpose: Purpose = "document"
     ) -> HttpReply:
         """Send a request with ``body`` as JSON, and return the reply, whatever its status.
 
-        A request that ``waits`` for a change does not queue for a connection, and `close` interrupts it. Raises
+        A "wait" for a change does not queue for a connection, and `close` interrupts it. Raises
         `Unavailable` if nothing was sent, as during the pause that a refusal has asked for, and else an `OSError`.
         """
         until = monotonic() + timeout_s
-        self._prepare(timeout_s)
+        waits = purpose == "wait"
+        self._prepare(purpose, timeout_s)
 
         def send(connection: HttpConnection) -> HttpReply:
             try:
                 if waits:
                     self._waiting.add(connection)
-                return self.finish(connection, connection.start(method, path, body, accept, until - monotonic()))
+                response = connection.start(method, path, body, accept, until - monotonic())
+                return self.finish(connection, response, purpose)
             except OSError as error:
                 self._gate.failed(error)
                 connection.pass_over()
@@ -159,7 +167,7 @@ class HttpClient:
 
         return self._pool.lend(send, max(SHORTEST_TIMEOUT_S, until - monotonic()), not waits)
 
-    def finish(self, connection: HttpConnection, response: http.client.HTTPResponse) -> HttpReply:
+    def finish(self, connection: HttpConnection, response: http.client.HTTPResponse, purpose: Purpose) -> HttpReply:
         """Read the rest of a response, and note the pause that it asks for."""
         try:
             reply = HttpReply(response.status, response.headers, response.read())
@@ -170,7 +178,7 @@ class HttpClient:
         if response.will_close:
             connection.close()
         if reply.status >= 400 and reply.pause_s:
-            self._paused_until = max(self._paused_until, monotonic() + reply.pause_s)
+            self._paused_until[purpose] = max(self._paused_until[purpose], monotonic() + reply.pause_s)
         return reply
 
     def outage(self, reply: HttpReply, *, is_write: bool) -> HoldfastError:
@@ -181,7 +189,7 @@ class HttpClient:
     @contextlib.contextmanager
     def stream(self, timeout_s: float) -> Generator[HttpConnection]:
         """Open a connection outside the pool, for a response that goes on for long."""
-        self._prepare(timeout_s)
+        self._prepare("wait", timeout_s)
         connection = self._connect(timeout_s)
         try:
             self._waiting.add(connection)

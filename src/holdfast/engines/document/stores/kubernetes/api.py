@@ -7,7 +7,7 @@ from typing import Any, NamedTuple, cast
 from ....._util.clock import monotonic
 from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...store import Throttled
-from ..http_client import PAUSE_S, HttpClient, HttpReply
+from ..http_client import PAUSE_S, HttpClient, HttpReply, Purpose
 
 NOT_READY = (403, 500, 503)
 """The statuses of ``/readyz`` while a server starts. It forbids every request until it has loaded its RBAC roles."""
@@ -31,9 +31,10 @@ class ApiServer(HttpClient):
     def request(self, method: str, path: str, body: Any, timeout_s: float, accept: str = "") -> ApiReply:
         """Send a request. Raises a `HoldfastError` unless the server itself tells about Leases, or an `OSError`."""
         until = monotonic() + timeout_s
-        reply = self.exchange(method, path, body, timeout_s, accept=accept)
+        purpose: Purpose = "listing" if _is_listing(path) else "document"
+        reply = self.exchange(method, path, body, timeout_s, accept=accept, purpose=purpose)
         if reply.status in (401, 403) and self._after_refusal(reply, method, until):
-            reply = self.exchange(method, path, body, until - monotonic(), accept=accept)
+            reply = self.exchange(method, path, body, until - monotonic(), accept=accept, purpose=purpose)
         content = fields(reply.json)
         if reply.status in (200, 201) and _answers(method, path, content):
             return ApiReply(content, reply.headers.get("Date"))
@@ -79,11 +80,15 @@ class ApiServer(HttpClient):
         return Throttled(text, reply.pause_s or PAUSE_S)
 
 
+def _is_listing(path: str) -> bool:
+    return "?" in path
+
+
 def _answers(method: str, path: str, content: dict[str, Any]) -> bool:
     """Return whether ``content`` is what an API server returns for a request that succeeded."""
     if path == "/version":
         return "gitVersion" in content
-    if "?" in path:  # a listing
+    if _is_listing(path):
         return content.get("kind") == "Table"
     return is_lease(content) or (method == "DELETE" and fields(content.get("details")).get("kind") == "leases")
 

@@ -161,7 +161,7 @@ class LeaseWatch(DocumentWatch):
                 if response.status != 200:
                     if response.status == 401:
                         self._api.access.refused()
-                    raise self._api.error(self._api.finish(connection, response), is_write=False)
+                    raise self._api.error(self._api.finish(connection, response, "wait"), is_write=False)
                 connection.wait_for_data(STREAM_S + CONNECT_S)
                 # While more events are waiting to be read, only the last change of each Lease is kept and parsed.
                 latest: dict[bytes, bytes] = {}
