@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -115,6 +117,32 @@ def test_a_client_that_has_seen_the_primary_does_not_read_from_a_replica(pair: P
     store.close()
     with pytest.raises(holdfast.Unavailable, match="read-only"):
         store.read("x", 60)
+
+
+@pytest.mark.live
+@pytest.mark.slow
+def test_a_reader_of_aurora_is_not_taken_for_a_new_primary(tmp_path: Path) -> None:
+    """Such a reader has another server id and ``innodb_read_only``, but not ``read_only``."""
+    with MySqlServer(tmp_path, "--server-id=1") as server:
+
+        def restart_with(*options: str) -> None:
+            ask(server, "SHUTDOWN")  # InnoDB cannot recover from a crash while it is read-only
+            server.process.wait(60)
+            server.options = options
+            server.restart()
+
+        with contextlib.closing(MySqlStore(server.url)) as store:
+            store.write("x", "text", None, 60)
+            store.close()
+            restart_with("--server-id=2", "--innodb-read-only")
+            with mock.patch.object(type(store.continuity), "lost") as lost:
+                with pytest.raises(holdfast.Unavailable, match="read-only"):
+                    store.read("x", 60)
+                lost.assert_not_called()
+        with contextlib.closing(MySqlStore(server.url)) as newcomer:
+            assert newcomer.settings(60)["innodb_read_only"] == "ON"
+            with contextlib.closing(newcomer.advisory_locks(60)) as locks:
+                assert locks.wait_and_read("mine", "ahead", "x", 1) is None
 
 
 def test_gtids_are_sorted_by_the_server_that_wrote_them() -> None:

@@ -12,7 +12,7 @@ from .....errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...hand_over_locks import Conflict, HandOverLocks
 from ...store import AdvisoryLocks, Document, DocumentStore
 from ..server_store import version_of
-from .connection import MySqlConnection
+from .connection import ASK_READ_ONLY, MySqlConnection, is_any_on
 from .statements import READ, REPLACE
 
 REPLY_S = 5.0
@@ -68,11 +68,11 @@ class BatchedNamedLocks(NamedLocks, HandOverLocks):
 
     def wait_and_read(self, mine: str, ahead: str, key: str, timeout_s: float) -> Document | None:
         waiting, names = self._begin_wait(mine, ahead, timeout_s)
-        statements = f"{waiting}; {self._read}; SELECT @@read_only"
+        statements = f"{waiting}; {self._read}; {ASK_READ_ONLY}"
         _, rows = self._send(statements, (*names, key), timeout_s + REPLY_S)
-        _, *documents, (read_only,) = rows
+        _, *documents, read_only = rows
         # A former primary goes on answering reads.
-        return Document(*documents[0]) if documents and read_only in (0, "OFF") else None
+        return Document(*documents[0]) if documents and not is_any_on(read_only) else None
 
     def read(self, key: str, timeout_s: float) -> Document | None:
         try:

@@ -24,7 +24,7 @@ from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, show
 from ....common.facts import ServerAccess
 from ...store import AdvisoryLocks, Document, DocumentStore
 from ..server_store import ServerStore, version_of
-from .connection import REFUSED, MySqlConnection, number_of, refuses_login
+from .connection import READ_ONLY, REFUSED, MySqlConnection, number_of, refuses_login
 from .named_locks import BatchedNamedLocks, NamedLocks, takes_batches
 from .settings import PasswordFunction, parse_url, settings_of
 from .statements import READ, REPLACE
@@ -124,8 +124,8 @@ class MySqlStore(ServerStore):
         return float(self._query("SELECT UNIX_TIMESTAMP(NOW(6))", (), timeout_s)[0][0])
 
     def settings(self, timeout_s: float) -> Mapping[str, str]:
-        names = "'version', 'innodb_flush_log_at_trx_commit', 'read_only'"
-        found = dict(self._query(f"SHOW VARIABLES WHERE Variable_name IN ({names})", (), timeout_s))
+        names = ("version", "innodb_flush_log_at_trx_commit", *READ_ONLY)
+        found = dict(self._query(f"SHOW VARIABLES WHERE Variable_name IN {names}", (), timeout_s))
         others = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name != %s"
         return found | {"other_tables": str(self._query(others, (self.table,), timeout_s)[0][0])}
 
