@@ -115,7 +115,9 @@ def test_a_pause_that_the_store_asks_for_is_kept_across_calls(
 )
 def test_a_store_that_refuses_to_wait_is_not_asked_without_a_pause(answer: object, least_s: float) -> None:
     environment = Environment(lambda: 0.0, lambda: 0.0, lambda: 0.0, "machine", lambda: "id", waits=True)
-    _, hear = LinkOperations(environment, "", "inbox", print).listen(print, lambda: None)
+    link = LinkOperations(environment, "", "inbox", print)
+    link.client.observed.watch(LOCK, None)  # an idle client does not wait
+    _, hear = link.listen(print, lambda: None)
     step = next(hear)
     for _ in range(6):
         if isinstance(step, Call):

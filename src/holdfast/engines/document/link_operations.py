@@ -59,6 +59,8 @@ class LinkOperations:
         self._alarm = Alarm()
         self._sleeps_until = NEVER_S
         self._may_have_inbox = False
+        self._idle_alarm: Alarm | None = None
+        """Wakes the loop that waits for the inbox, while that sleeps because the client is idle."""
 
     def call(self, request: Request[T], timeout_s: float) -> Steps[T]:
         if self.is_closed:
@@ -136,8 +138,12 @@ class LinkOperations:
             yield from blocking_inbox.remove(inbox_key(self.client.inbox), CLOSE_S)
         self.is_closed = True
         self._alarm.ring()
+        if (idle_alarm := self._idle_alarm) is not None:
+            idle_alarm.ring()
 
     def _nudge(self, at: float) -> None:
+        if (idle_alarm := self._idle_alarm) is not None:
+            idle_alarm.ring()
         if at < self._sleeps_until:
             self._sleeps_until = at
             self._alarm.ring()
@@ -167,6 +173,9 @@ class LinkOperations:
         sweep_at = -NEVER_S
         heard = None
         while not self.is_closed:
+            if self.client.observed.is_idle():
+                yield from self._sleep_while_idle()
+                continue
             if sweep_at <= self._clock():
                 sweep_at = self._clock() + blocking_inbox.UNHEARD_S
                 yield from blocking_inbox.sweep(key, LOOK_S, self._environment.wall())
@@ -184,6 +193,17 @@ class LinkOperations:
                 asked_s = pause_of(found) if isinstance(found, Throttled) else 0.0
                 yield Sleep(max(0.5, asked_s) + self._environment.random())
                 resync()
+
+    def _sleep_while_idle(self) -> Steps[None]:
+        """Sleep until the client may expect a signal. One that comes sooner stays in the inbox.
+
+        A wait for the inbox takes up a connection, and a Consul agent allows only 200 from one address.
+        """
+        # The alarm is set before the check, so a thread that adds a claim or closes the client after the check rings.
+        self._idle_alarm = alarm = Alarm()
+        if self.client.observed.is_idle() and not self.is_closed:
+            yield Wait(alarm, NEVER_S)
+        self._idle_alarm = None
 
     @contextlib.contextmanager
     def _logging_errors(self, what: str) -> Generator[None]:

@@ -238,6 +238,10 @@ class ObservedQueues:
         watched.look_at = self._clock() + self.least_s
         self._nudge(watched.look_at)
 
+    def is_idle(self) -> bool:
+        """Return whether this client has no claim and watches no members. ``nudge`` is called when that ends."""
+        return not self._queues
+
     def is_watched(self, turnstile: Turnstile) -> bool:
         """Return whether this client has a claim in the queue, or watches its members."""
         return turnstile.address in self._queues

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import socket
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest import mock
 
@@ -50,6 +52,39 @@ def test_a_servers_clock_is_used_unless_the_url_forbids_it(consul_url: str) -> N
 def test_a_namespace_is_refused_where_consul_has_none(consul_url: str) -> None:
     with holdfast.connect(consul_url + "?ns=jobs", patience_s=60) as hf, pytest.raises(Misuse, match="leave ns= out"):
         hf.lock("x").acquire()
+
+
+@pytest.mark.slow
+def test_an_idle_client_keeps_one_connection_and_is_still_woken(
+    consul_url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("holdfast.engines.document.link_operations.WAIT_S", 1.1)
+    monkeypatch.setattr("holdfast.engines.document.observed_queues.WAITING_S", 3600.0)
+    monkeypatch.setattr("holdfast.engines.document.observed_queues.HELD_S", 3600.0)
+    monkeypatch.setattr("holdfast._transport.shrinking_pool.SPARE_S", 0.1)
+    store = ConsulStore(consul_url)
+    http = store._http
+    with (
+        holdfast.connect(consul_url, patience_s=60) as holder,
+        holdfast.connect(store, patience_s=60) as worker,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        for _ in range(2):
+            with holder.lock("x", ttl_s=3600):
+                waiter = thread.submit(lambda: worker.lock("x", ttl_s=3600).acquire(timeout_s=60).release())
+                eventually(lambda: http._waiting)
+            waiter.result()
+            eventually(lambda: not http._waiting and len(list(http._pool)) == 1)
+
+
+@pytest.mark.slow
+def test_the_error_names_the_limit_if_an_address_has_too_many_connections(tmp_path: Path) -> None:
+    with ConsulServer(tmp_path) as server, contextlib.ExitStack() as stack:
+        for _ in range(200):
+            stack.enter_context(socket.create_connection(("127.0.0.1", server.port)))
+        hf = stack.enter_context(holdfast.connect(server.url, patience_s=1))
+        with pytest.raises(holdfast.Unavailable, match="http_max_conns_per_client"):
+            hf.lock("x").acquire()
 
 
 class Datacenter(ConsulServer):

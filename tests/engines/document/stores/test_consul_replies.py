@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import ssl
 from http.client import HTTPMessage
 from typing import Any
 from unittest import mock
@@ -23,7 +24,7 @@ def reply(status: int, content: Any = "", **headers: str) -> HttpReply:
     return HttpReply(status, message, (content if isinstance(content, str) else json.dumps(content)).encode())
 
 
-def store_with(*replies: HttpReply, query: str = "") -> Any:
+def store_with(*replies: HttpReply | Exception, query: str = "") -> Any:
     store: Any = ConsulStore(f"consul://127.0.0.1:1{query}")
     store._http.exchange = mock.Mock(side_effect=replies)
     return store
@@ -48,6 +49,22 @@ def test_a_proxys_reply_counts_as_an_outage_and_says_nothing_about_a_lock(foreig
             getattr(store_with(foreign), method)(*args, 30)
     assert store_with(foreign).settings(30) == {}
     assert store_with(foreign).rough_time(30) is None
+
+
+def test_each_way_to_refuse_a_connection_names_the_agents_limit() -> None:
+    failed_handshake = Unavailable("cannot be reached")
+    failed_handshake.__cause__ = ssl.SSLEOFError()
+    for refusal, kind in (
+        (reply(429, "Your IP is issuing too many concurrent connections"), Unavailable),
+        (failed_handshake, Unavailable),
+        (ConnectionResetError(), ConnectionError),  # the write may have been executed
+    ):
+        with pytest.raises(kind, match="http_max_conns_per_client"):
+            store_with(refusal).write("key", "text", 1, 30)
+    for other in (reply(429, "rate limit exceeded"), Unavailable("refused"), TimeoutError("timed out")):
+        with pytest.raises((Unavailable, OSError)) as failure:
+            store_with(other).read("key", 30)
+        assert "http_max_conns_per_client" not in str(failure.value)
 
 
 def test_the_time_of_an_agent_that_is_no_server_is_not_used() -> None:

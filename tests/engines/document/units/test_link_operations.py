@@ -170,6 +170,7 @@ def test_after_a_failed_wait_for_the_inbox_the_client_pauses_and_asks_what_it_mi
     reply: Any, after_s: float, pause_s: float
 ) -> None:
     me = RigClient(rig := Rig(waits=True))
+    me.enter("a")
     _, loop = me.listen()
     assert until_wait(rig, loop) == (["list"], Call("wait", ("bell.me", None), WAIT_S))
     rig.now += after_s
@@ -182,6 +183,7 @@ def test_after_a_failed_wait_for_the_inbox_the_client_pauses_and_asks_what_it_mi
 
 def test_an_inbox_is_delivered_and_deleted_and_others_are_swept_in_intervals() -> None:
     me = RigClient(rig := Rig(waits=True))
+    me.enter("a")
     _, loop = me.listen()
     until_wait(rig, loop)
     inbox = Document("id 1\nwanted a\n", 1)
@@ -190,6 +192,26 @@ def test_an_inbox_is_delivered_and_deleted_and_others_are_swept_in_intervals() -
     assert until_wait(rig, loop, inbox)[0] == ["delete", 1]
     rig.now += UNHEARD_S - 1
     assert until_wait(rig, loop)[0] == ["list"]
+
+
+@pytest.mark.parametrize("waker", ["a claim", "a watch", "closing"])
+def test_an_idle_client_does_not_wait_for_its_inbox(waker: str) -> None:
+    me = RigClient(rig := Rig(waits=True))
+    me.enter("a")
+    _, loop = me.listen()
+    until_wait(rig, loop)
+    me.leave("a")
+    rig.now += WAIT_S
+    sleep = loop.send(None)
+    assert isinstance(sleep, Wait)
+    assert sleep.timeout_s == NEVER_S
+    assert not has_rung(sleep.alarm)
+    if waker == "a claim":
+        me.enter("b")
+    else:
+        rig.run(me.link.close() if waker == "closing" else me.link.watch(LOCK, 8))
+    assert has_rung(sleep.alarm)
+    assert next(loop, None) == (None if waker == "closing" else Call("wait", ("bell.me", None), WAIT_S))
 
 
 def test_a_sweep_deletes_the_old_inboxes_of_others_until_a_request_fails() -> None:

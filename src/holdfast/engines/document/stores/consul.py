@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from ...._insides.interruptions import raise_interruption
 from ...._transport.credentials import Credentials
 from ...._transport.tls import TLS_OPTIONS, client_context
 from ...._transport.urls import BackendUrl
@@ -34,6 +35,14 @@ REPLY_S = 5.0
 DENIED = (b"Permission denied", b"ACL not found")
 
 NOT_EXECUTED = (b"No cluster leader", b"No path to datacenter", b"No known Consul servers")
+
+HUNG_UP = (ConnectionResetError, BrokenPipeError, ssl.SSLEOFError)
+"""How an older agent refuses a connection beyond its limit. A newer one answers with the status 429."""
+
+CONNECTION_LIMIT = (
+    "a Consul agent allows 200 connections from one address by default, so if many clients share this address, raise "
+    "limits.http_max_conns_per_client on the agent"
+)
 
 MALFORMED = (LookupError, TypeError, ValueError)
 """What taking apart a reply raises if it is not Consul's."""
@@ -176,10 +185,22 @@ class ConsulStore(ServerStore):
         self._is_closed = False
         until = monotonic() + timeout_s
         used = self._credentials.current
-        reply = self._http.exchange(method, path, body, timeout_s, purpose=purpose)
+        reply = self._exchange(method, path, body, timeout_s, purpose)
         if _is_denied(reply) and self._credentials.refresh(used):
-            reply = self._http.exchange(method, path, body, timeout_until(until, monotonic()), purpose=purpose)
+            reply = self._exchange(method, path, body, timeout_until(until, monotonic()), purpose)
         return reply
+
+    def _exchange(self, method: str, path: str, body: Any, timeout_s: float, purpose: Purpose) -> HttpReply:
+        """Send one request. If the agent hangs up, the error names its limit on connections."""
+        try:
+            return self._http.exchange(method, path, body, timeout_s, purpose=purpose)
+        except (Unavailable, OSError) as error:
+            raise_interruption(error)
+            if not isinstance(error, HUNG_UP) and not isinstance(error.__cause__, HUNG_UP):
+                raise
+            # Only `Unavailable` promises that nothing was sent.
+            kind = Unavailable if isinstance(error, Unavailable) else ConnectionError
+            raise kind(f"{error}; {CONNECTION_LIMIT}") from error
 
     def _error(self, reply: HttpReply, *, is_write: bool) -> HoldfastError:
         """Return the error for a reply. Consul's refusals have no header of their own, so only their words tell."""
@@ -198,6 +219,8 @@ class ConsulStore(ServerStore):
         if status == 413 and b"too large" in data:
             return Misuse(f"{text}: write a smaller value, or raise Consul's limits")
         if status == 429:
+            if b"too many concurrent connections" in data:
+                text = f"{text}; {CONNECTION_LIMIT}"
             return Throttled(text, reply.pause_s or PAUSE_S)
         if status >= 500:
             had_no_effect = not is_write or any(words in data for words in NOT_EXECUTED)
