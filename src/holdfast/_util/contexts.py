@@ -14,6 +14,7 @@ from contextvars import Context, ContextVar, copy_context
 from typing import Any, ParamSpec, TypeVar
 
 from .._insides.interruptions import raise_interruption
+from .shortages import raise_if_shortage
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -51,11 +52,15 @@ def _application_values(context: Context | None) -> dict[ContextVar[Any], int]:
 
 
 class BackgroundThread(threading.Thread):
-    """A thread that inherits nothing from the code that starts it."""
+    """A thread that inherits nothing from the code that starts it. `start` raises `NoThread` if none is free."""
 
     def start(self) -> None:
-        # Tracers patch `start` to pass on the current trace. A free-threaded Python passes on the whole context.
-        in_empty_context(super().start)
+        try:
+            # Tracers patch `start` to pass on the current trace. A free-threaded Python passes on the whole context.
+            in_empty_context(super().start)
+        except RuntimeError as error:
+            raise_if_shortage(error)
+            raise
 
 
 NewThread = Callable[[Callable[[], None], str], threading.Thread]
@@ -64,6 +69,22 @@ NewThread = Callable[[Callable[[], None], str], threading.Thread]
 def daemon_thread(function: Callable[[], None], name: str) -> threading.Thread:
     """Return a background thread that has not been started."""
     return BackgroundThread(target=function, name=name, daemon=True)
+
+
+def run_side_by_side(functions: Sequence[Callable[[], None]], name: str) -> None:
+    """Call the functions at the same time, and wait for all. The caller runs the first, and any that get no thread."""
+    threads: list[threading.Thread] = []
+
+    def new_thread(function: Callable[[], None], name: str) -> threading.Thread:
+        threads.append(daemon_thread(function, name))
+        return threads[-1]
+
+    unstarted = [function for function in functions[1:] if not try_start_thread(function, name, new_thread)]
+    for function in (*functions[:1], *unstarted):
+        function()
+    for thread in threads:
+        if thread.is_alive():
+            thread.join()
 
 
 def try_start_thread(function: Callable[[], None], name: str, new_thread: NewThread = daemon_thread) -> bool:

@@ -11,10 +11,11 @@ import mmap
 import os
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 
 from .._lazy_imports import import_gate
 from .messages import get_logger
+from .shortages import raise_if_shortage
 
 log = get_logger("holdfast.process")
 
@@ -105,10 +106,19 @@ def around(before: Callable[[], object], in_parent: Callable[[], object], at_onc
         import_gate.before_fork.append(prepare)
 
 
-def importing() -> contextlib.AbstractContextManager[None]:
-    """Return the context manager for an import within a function. `os.fork` in another thread waits for its block."""
+@contextlib.contextmanager
+def importing() -> Generator[None]:
+    """Guard an import within a function. `os.fork` in another thread waits for this block.
+
+    Raises `Unavailable` if no file descriptor is free to read the module.
+    """
     check()
-    return import_gate.importing()
+    try:
+        with import_gate.importing():
+            yield
+    except OSError as error:
+        raise_if_shortage(error)
+        raise
 
 
 in_child(import_gate.forget_threads, first=True)  # for a fork by C code

@@ -8,6 +8,7 @@ import os
 import sys
 import threading
 
+from ...errors import Unavailable
 from .output import say
 
 _ending = threading.Lock()
@@ -30,7 +31,8 @@ def prepare_threads() -> None:
 
 def end_if_scarce(error: object) -> None:
     """Exit at once if ``error`` is a lack of threads or memory. The guard stops the running commands."""
-    if isinstance(error, MemoryError) or (isinstance(error, RuntimeError) and "start new thread" in str(error)):
+    lacks_thread = isinstance(error, RuntimeError | Unavailable) and "start new thread" in str(error)
+    if lacks_thread or isinstance(error, MemoryError):
         with _ending:
             try:
                 say("this machine allows no more threads or memory: raise ulimit -v or -u, or use fewer workers")

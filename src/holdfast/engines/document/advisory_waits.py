@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from ..._util.clock import monotonic
 from ..._util.contexts import BackgroundThread
 from ..._util.messages import get_logger
+from ..._util.shortages import NoThread
 from ..._util.thread_queue import ThreadQueue
 from ...errors import HoldfastError
 from ...model import NEVER_S, Turnstile
@@ -98,13 +99,17 @@ class AdvisoryWaits:
                 return self._place.claim_id in claim_ids and not self._has_left
             if self._is_lent or (waiters_ahead >= NEAR and self._locks is None):
                 return False
+            if self._thread is None:
+                thread = BackgroundThread(target=self._run, name="holdfast-advisory", daemon=True)
+                try:
+                    thread.start()
+                except NoThread:  # the claim polls instead
+                    return False
+                self._thread = thread
             self._place = WaitingClaim(turnstile, claim_ids[-1])
             self._has_left = False
             self._is_idle = False
             self._places.put(self._place)
-            if self._thread is None:
-                self._thread = BackgroundThread(target=self._run, name="holdfast-advisory", daemon=True)
-                self._thread.start()
             return True
 
     def leave(self, claim_id: str, *, may_block: bool = True) -> None:

@@ -10,14 +10,16 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from ..._insides.interruptions import raise_interruption
 from ..._transport.operations import run, run_async
 from ..._util import clock
 from ..._util.chance import chance
-from ..._util.contexts import BackgroundThread
+from ..._util.contexts import daemon_thread, run_side_by_side
 from ..._util.messages import get_logger
+from ..._util.shortages import NoThread
 from ..._util.thread_queue import ThreadQueue
 from ...contract import LISTEN_S, Deliver, LostRaces, Request
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
@@ -96,6 +98,8 @@ class DocumentLink:
             server=ServerCheck(access.hosts if access else (), self._backend.identity),
         )
         self.operations = LinkOperations(environment, self._namespace, self.inbox, _log_unexpected)
+        self._unstarted: deque[Steps[None]] = deque()
+        """The loops that find signals, until `listen` has found a thread for each."""
         self._calling: set[int] = set()
         """The threads that are inside `call`."""
         observed = self.operations.client.observed
@@ -159,19 +163,23 @@ class DocumentLink:
                     except Exception as error:
                         replies[number] = error
 
-        helpers = [BackgroundThread(target=send, daemon=True) for _ in range(min(AT_ONCE, len(requests)) - 1)]
-        for helper in helpers:
-            helper.start()
-        send()
-        for helper in helpers:
-            helper.join()
+        run_side_by_side([send] * min(AT_ONCE, len(requests)), "holdfast-call")
         return replies
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
-        loops = self.operations.listen(deliver, resync)
-        for loop in loops:
-            BackgroundThread(target=self._run_in_background, args=(loop,), name="holdfast-signals", daemon=True).start()
-        return bool(loops)
+        self._unstarted.extend(self.operations.listen(deliver, resync))
+        is_new = False
+        while True:
+            try:
+                loop = self._unstarted.popleft()
+            except IndexError:
+                return is_new
+            try:
+                daemon_thread(partial(self._run_in_background, loop), "holdfast-signals").start()
+            except NoThread:
+                self._unstarted.appendleft(loop)
+                raise
+            is_new = True
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         run(self.operations.watch(turnstile, timeout_s), self._exchange)
@@ -268,7 +276,10 @@ class AsyncDocumentLink:
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not self._is_async:
             loop = asyncio.get_running_loop()
-            return await loop.run_in_executor(self._batch_threads, self._link.call_many, requests, timeout_s)
+            try:
+                return await loop.run_in_executor(self._batch_threads, self._link.call_many, requests, timeout_s)
+            except NoThread as error:
+                return [error] * len(requests)
         at_once = asyncio.Semaphore(AT_ONCE)
 
         async def send(request: Request[T]) -> T | Exception:
@@ -290,7 +301,10 @@ class AsyncDocumentLink:
         self._link.unwatch(turnstile)
 
     async def close(self) -> None:
-        await self._in_thread(self._link.close)
+        try:
+            await self._in_thread(self._link.close)
+        except NoThread:
+            self._link.close()
         self.end_threads()
 
     def end_threads(self) -> None:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import secrets
+import socket
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
@@ -12,6 +14,7 @@ from typing import Any, TypeVar
 from ..._transport.operations import ParallelOperations, in_batches, operation_on, run, run_async
 from ..._util.clock import monotonic
 from ..._util.contexts import BackgroundThread
+from ..._util.shortages import raise_if_shortage
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import Misuse, Unavailable
@@ -104,10 +107,8 @@ class EtcdLink(EtcdLinkBase):
         with self._lock:
             if self._is_listening(deliver):
                 return False
-            self._loop = asyncio.new_event_loop()
-            watcher = ClaimWatcher(self.state, AsyncEtcdCalls(self._members), self._loop, deliver)
-            BackgroundThread(target=_run_loop, args=(self._loop,), name="holdfast-etcd-signals", daemon=True).start()
-            self._set_watcher(watcher)
+            self._loop = _start_loop()
+            self._set_watcher(ClaimWatcher(self.state, AsyncEtcdCalls(self._members), self._loop, deliver))
             return True
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
@@ -136,6 +137,26 @@ class EtcdLink(EtcdLinkBase):
             if watcher is not None and self._loop is not None:
                 asyncio.run_coroutine_threadsafe(watcher.close(), self._loop).result(5)
                 self._loop.call_soon_threadsafe(self._loop.stop)
+
+
+def _start_loop() -> asyncio.AbstractEventLoop:
+    """Run a new event loop in a thread. Raises `Unavailable` if no file descriptor or thread is free."""
+    try:
+        # A loop that fails to open its selector and its pair of sockets is left half made, and its finalizer prints an
+        # error. So first see whether three descriptors are free.
+        with contextlib.ExitStack() as spare:
+            for _ in range(3):
+                spare.enter_context(socket.socket())
+        loop = asyncio.new_event_loop()
+    except OSError as error:
+        raise_if_shortage(error)
+        raise
+    try:
+        BackgroundThread(target=_run_loop, args=(loop,), name="holdfast-etcd-signals", daemon=True).start()
+    except RuntimeError:
+        loop.close()
+        raise
+    return loop
 
 
 def _run_loop(loop: asyncio.AbstractEventLoop) -> None:

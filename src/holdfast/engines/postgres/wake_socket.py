@@ -6,13 +6,18 @@ import contextlib
 import socket
 
 from ..._util import descriptors
+from ..._util.shortages import raise_if_shortage
 
 
 class WakeSocket:
     """A socket that any thread can make readable, to wake a thread that waits for sockets."""
 
     def __init__(self) -> None:
-        self._receiver, self._sender = socket.socketpair()
+        try:
+            self._receiver, self._sender = socket.socketpair()
+        except OSError as error:
+            raise_if_shortage(error)
+            raise
         descriptors.watch_socket(self._receiver)
         descriptors.watch_socket(self._sender)
         self._receiver.setblocking(False)

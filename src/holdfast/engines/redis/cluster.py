@@ -19,7 +19,7 @@ from ..._transport.redis.connections import RedisConnection
 from ..._transport.redis.nodes.subscribers import Subscriber
 from ..._transport.redis.protocol import ErrorReply, pack
 from ..._util.clock import SHORTEST_TIMEOUT_S, monotonic
-from ..._util.contexts import BackgroundThread
+from ..._util.contexts import try_start_thread
 from ..._util.thread_queue import ThreadQueue
 from ...contract import LISTEN_S, Deliver
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
@@ -221,7 +221,8 @@ class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
 
         for number, batch in enumerate(batches):
             # Each node gets its own thread, so that a silent node does not delay the other nodes.
-            BackgroundThread(target=send, args=(number, batch), name="holdfast-redis-node", daemon=True).start()
+            if not try_start_thread(partial(send, number, batch), "holdfast-redis-node"):
+                send(number, batch)
         until = monotonic() + timeout_s + 1
         for _ in batches:
             done.wait(until - monotonic())

@@ -14,6 +14,7 @@ import sys
 from pathlib import Path
 
 from ..._util import clock
+from ..._util.shortages import raise_if_shortage
 from ...errors import Unsupported
 
 if sys.platform == "darwin":
@@ -38,6 +39,7 @@ def boot_id() -> str:
         try:
             return BOOT_ID.read_text().strip()
         except OSError as error:
+            raise_if_shortage(error)
             raise Unsupported(f"{BOOT_ID} cannot be read, so holdfast cannot notice a reboot: mount /proc") from error
     if sys.platform == "darwin":
         return macos.boot_id()

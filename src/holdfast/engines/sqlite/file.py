@@ -12,6 +12,7 @@ from collections.abc import Callable, Generator
 from pathlib import Path
 
 from ..._util.private_files import give_to_owner, make_file, make_folder
+from ..._util.shortages import raise_if_shortage
 from ...contract import LAYOUT
 from ...errors import Misuse, Unsupported, other_layout
 from ...model import MARK
@@ -141,6 +142,7 @@ def create_file(path: Path) -> None:
         # its write-ahead log files.
         make_file(path)
     except OSError as error:
+        raise_if_shortage(error)
         raise Misuse(
             f"the SQLite file {path} cannot be created: {error.strerror}; name another file (sqlite:///path)"
         ) from error

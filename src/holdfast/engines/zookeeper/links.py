@@ -20,7 +20,7 @@ from ..._insides.interruptions import raise_interruption
 from ..._runtime.threads import drive
 from ..._transport.operations import ParallelOperations, operation_on, run_async
 from ..._util.clock import SHORTEST_TIMEOUT_S, monotonic
-from ..._util.contexts import BackgroundThread
+from ..._util.contexts import run_side_by_side
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...core.patience import NO_WAIT
@@ -207,12 +207,8 @@ class ZooKeeperLinkBase:
     def _end_sessions(self) -> None:
         with self.state.lock:
             self._closed = True
-            others = [BackgroundThread(target=link.session.close) for link in self._others.values()]
-        for thread in others:
-            thread.start()
-        self.session.close()
-        for thread in others:
-            thread.join()
+            others = [link.session.close for link in self._others.values()]
+        run_side_by_side([self.session.close, *others], "holdfast-zookeeper-close")
 
     def _listen(self, deliver: Deliver, resync: Callable[[], None]) -> bool:
         if self.session.closed:
@@ -271,11 +267,7 @@ class ZooKeeperLink(ZooKeeperLinkBase):
         return drive(self._call_many(requests, timeout_s))
 
     async def _side_by_side(self, calls: Sequence[Coroutine[Any, Any, None]]) -> None:
-        threads = [BackgroundThread(target=drive, args=(call,), daemon=True) for call in calls]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
+        run_side_by_side([functools.partial(drive, call) for call in calls], "holdfast-call")
 
     def receives_replies(self) -> bool:
         """Return whether the caller is running in a ZooKeeper I/O thread. Waiting for a reply in

@@ -46,17 +46,20 @@ class RunningStore(StoreClientState):
         self._watch: Watch[StoreMap] | None = None
         self._threads: list[threading.Thread] = []
         self._discarded = False
-        if checks:
-            try:
+        try:
+            if checks:
                 drive(self._check_nodes())
-            except Misuse:
-                self.link.close()
-                raise
+            self._start_background(client)
+        except Exception:
+            self.close()
+            raise
+
+    def _start_background(self, client: Client | None) -> None:
         self._subscribe()
         if self._needs_maintenance:
             self._start_thread("maintenance", self._maintain)
         if client is not None:
-            self._watch = watch = map_cell.watch(client.session, map.name)
+            self._watch = watch = map_cell.watch(client.session, self.map.name)
             self._start_thread("map", lambda: self._follow_map(watch))
 
     def _start_thread(self, what: str, work: Callable[[], Coroutine[Any, Any, None]]) -> None:

@@ -23,7 +23,8 @@ from ...._insides.interruptions import raise_interruption
 from ...._insides.leaks import leak
 from ...._util import descriptors
 from ...._util.clock import monotonic
-from ...._util.contexts import BackgroundThread
+from ...._util.contexts import daemon_thread
+from ...._util.shortages import NoThread
 from ...._util.thread_queue import ThreadQueue
 from ....errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...tls import reason
@@ -220,7 +221,10 @@ class NodeConnections(Generic[K]):
     def connect(self, node: K, timeout_s: float) -> None:
         if node not in self.connecting:
             self.connecting.add(node)
-            BackgroundThread(target=self._connect, args=(node, timeout_s), name="holdfast-connect", daemon=True).start()
+            try:
+                daemon_thread(partial(self._connect, node, timeout_s), "holdfast-connect").start()
+            except NoThread as error:
+                self._arrivals.put((node, error))
 
     def _connect(self, node: K, timeout_s: float) -> None:
         outcome: NodeConnection[K] | HoldfastError

@@ -14,6 +14,7 @@ from ...._util.clock import monotonic, timeout_until
 from ...._util.contexts import BackgroundThread
 from ...._util.messages import get_logger
 from ...._util.pauses import GrowingPause
+from ...._util.shortages import NoThread
 from ....errors import Unavailable
 from ...green_sockets import shut_down
 from ...operations import run
@@ -206,7 +207,7 @@ class Subscriber(Generic[K]):
         self.reconnect()
 
     def abandon(self) -> None:
-        """Close the connection. Only the thread itself may call this, or a forked child, which lacks the thread."""
+        """Close the connection. Only the thread itself may call this, unless it does not run in this process."""
         if self.connection is not None:
             self.connection.close()
 
@@ -232,7 +233,11 @@ class NodeSubscribers(Generic[K]):
                 if self._subscribers.setdefault(node, subscriber) is subscriber:
                     if self._is_closed:
                         subscriber.stop()
-                    subscriber.start()
+                    try:
+                        subscriber.start()
+                    except NoThread:
+                        del self._subscribers[node]  # so that the next call tries again
+                        raise
 
     def _open(self, node: K, timeout_s: float) -> RedisConnection:
         return RedisConnection(self._targets[node], timeout_s)  # a node's URL may have changed

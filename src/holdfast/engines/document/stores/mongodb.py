@@ -35,9 +35,10 @@ from ...._transport.gate import Gate
 from ...._transport.names import unresolved
 from ...._transport.urls import BackendUrl
 from ...._util.clock import monotonic, timeout_until
-from ...._util.contexts import BackgroundThread
+from ...._util.contexts import BackgroundThread, try_start_thread
 from ...._util.messages import get_logger
 from ...._util.secret_url import SecretUrl
+from ...._util.shortages import raise_if_shortage
 from ...._util.wrappers import unwrapped
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
 from ...common.facts import ServerAccess
@@ -243,6 +244,9 @@ class MongoStore(ServerStore):
                 kind = OutcomeUnknown if writes else Unavailable
                 failure = kind("MongoDB has refused the login, and the next request uses the new one from the file")
             raise failure from error
+        except (OSError, RuntimeError) as error:  # PyMongo starts its monitors and loads modules before it sends
+            raise_if_shortage(error)
+            raise
         gate.answered()
         return result
 
@@ -281,6 +285,10 @@ class MongoStore(ServerStore):
             with contextlib.suppress(PyMongoError, HoldfastError), pymongo.timeout(CONNECT_S):
                 call_without_new_trace(lambda: self._documents().database.command("ping"))
                 self._connected_at = monotonic()
+        except (OSError, RuntimeError) as error:
+            with contextlib.suppress(Unavailable):  # the next call reports a shortage itself
+                raise_if_shortage(error)
+                raise
         finally:
             self._connecting.release()
 
@@ -292,8 +300,8 @@ class MongoStore(ServerStore):
             is_first = self._url == refused
             self._url = self._credentials.current
             old = self._take_client() if is_first else None
-        if old is not None:
-            BackgroundThread(target=old.close, name="holdfast-mongodb-close", daemon=True).start()
+        if old is not None and not try_start_thread(old.close, "holdfast-mongodb-close"):
+            old.close()
         return True
 
     def _take_client(self) -> Any:

@@ -16,6 +16,7 @@ from pymongo.errors import OperationFailure, PyMongoError
 from ...._util.clock import monotonic
 from ...._util.contexts import BackgroundThread
 from ...._util.messages import get_logger
+from ...._util.shortages import NoThread
 from ...._util.thread_queue import ThreadQueue
 from ....errors import HoldfastError
 from ....model import NEVER_S
@@ -63,11 +64,15 @@ class MongoWatch(DocumentWatch):
         self._followed.add(key)
         if self._thread is None:
             self._thread = BackgroundThread(target=self._run, name="holdfast-mongodb", daemon=True)
-            self._thread.start()
+            try:
+                self._thread.start()
+            except NoThread:  # the queue is still polled, and the next call tries again
+                self._thread = None
         self._wake.put(None)
         if (cursor_id := self._cursor_id) not in (0, self._interrupted_id):  # the next stream has all keys
             self._interrupted_id = cursor_id
-            BackgroundThread(target=self._interrupt, args=(cursor_id,), daemon=True).start()
+            with contextlib.suppress(NoThread):
+                BackgroundThread(target=self._interrupt, args=(cursor_id,), daemon=True).start()
 
     def unfollow(self, key: str) -> None:
         self._followed.discard(key)
