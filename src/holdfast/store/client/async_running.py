@@ -33,6 +33,7 @@ class AsyncRunningStore(StoreClientState):
         self.updates = AsyncSingleFlight()
         self._loop = asyncio.get_running_loop()
         self._tasks: list[asyncio.Task[None]] = []
+        self._closing: asyncio.Task[None] | None = None  # the loop refers to a task only weakly
         self._loop_watch = self._disconnect_with_loop()
         self.disown: Callable[[], object] = lambda: None
         """Lets this object be garbage-collected before its store."""
@@ -82,6 +83,17 @@ class AsyncRunningStore(StoreClientState):
         await self.link.close()
         with contextlib.suppress(RuntimeError):  # the loop is closing the generator just now
             await self._loop_watch.aclose()
+
+    def close_from_outside(self) -> None:
+        """Have the event loop close this, from another thread. A loop that is not running does so at its end."""
+        self.forget()
+        self.disown()
+        if self._loop.is_running():
+            with contextlib.suppress(RuntimeError):  # the loop has just been closed
+                in_empty_context(self._loop.call_soon_threadsafe, self._start_closing)
+
+    def _start_closing(self) -> None:
+        self._closing = asyncio.create_task(self.close(), name="holdfast-store-close")
 
     def forget(self) -> None:
         """Cancel the tasks, from any thread: the store was garbage-collected, or closed from another event loop."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ..._transport.operations import run_async
 from ..._util import forks
 from ..._util.contexts import in_empty_context
+from ..._util.shortages import NoThread
 from ...engines.common.thread_pool import ThreadPool
 from ...errors import HoldfastError, Misuse, Unavailable
 from ..data.map import StoreMap
@@ -24,6 +26,9 @@ T = TypeVar("T")
 
 DELIVERY_TURNS = 3
 """The turns of the event loop that a reply takes from its socket to its future, to the callback, and to the task."""
+
+FINISH_S = 1.0
+"""How long closing waits for the calls in flight."""
 
 ROUND_BYTES = 2048
 """About how much memory a round takes beside its requests. A request that is not answered yet keeps it alive."""
@@ -102,12 +107,21 @@ class AsyncStoreLink:
         # The application may have filled the loop's own executor.
         self._threads = ThreadPool(thread_name_prefix="holdfast-sqlite")
         self._closed = False
+        self._is_cut = False  # whether `close` has stopped waiting for the calls in flight
+        self._calls = 0
+        self._calls_ended = asyncio.Event()  # set when the last call of a closed link ends
 
     async def run(self, operation: Operation[T], until: float) -> T:
         """Run an operation until the monotonic deadline ``until``, and return its result."""
         if self._closed:
             raise Misuse("this store is closed")
-        return await run_async(operation, partial(self._exchange, until))
+        self._calls += 1
+        try:
+            return await run_async(operation, partial(self._exchange, until))
+        finally:
+            self._calls -= 1
+            if self._closed and not self._calls:
+                self._calls_ended.set()
 
     async def _exchange(self, until: float, step: Round | FetchNewMap) -> Any:
         """Return the answers to a round, or the map for `FetchNewMap`."""
@@ -130,6 +144,10 @@ class AsyncStoreLink:
     def _send(self, progress: AsyncRoundProgress, requests: NodeRequests) -> None:
         packed: PackedRequests | None = None
         for node, some in requests.items():
+            if self._is_cut:  # nothing would close a new connection
+                progress.sent(node)
+                progress.received(node, Unavailable("this store is closed"))
+                continue
             if node not in self._servers.targets:
                 progress.sent(node)
                 self._start_task(self._ask_file(progress, node, some))
@@ -159,10 +177,12 @@ class AsyncStoreLink:
         task.add_done_callback(self._tasks.discard)
 
     async def _ask_file(self, progress: AsyncRoundProgress, node: str, requests: Sequence[NodeRequest]) -> None:
-        if self._closed:  # during the operation
-            progress.received(node, Unavailable("this store is closed"))
-            return
-        progress.received(node, await asyncio.wrap_future(self._threads.submit(self._servers.answer, node, requests)))
+        try:
+            answering = self._threads.submit(self._servers.answer, node, requests)
+        except NoThread as error:
+            progress.received(node, error)
+        else:
+            progress.received(node, await asyncio.wrap_future(answering))
 
     async def _connect_and_send(
         self,
@@ -242,7 +262,18 @@ class AsyncStoreLink:
         return 0.0 if connection is None else connection.silent_s()
 
     async def close(self) -> None:
+        """Give the calls in flight `FINISH_S` to end, and close all connections. The remaining calls then fail."""
         self._closed = True
+        try:
+            if self._calls:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(FINISH_S):
+                        await self._calls_ended.wait()
+        finally:
+            await self._cut()
+
+    async def _cut(self) -> None:
+        self._is_cut = True
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
@@ -254,7 +285,7 @@ class AsyncStoreLink:
     async def disconnect(self) -> None:
         """Close the connections to Redis, without waiting for a server. A later request opens new ones."""
         redis = self._redis
-        if redis is not None and not self._closed:
+        if redis is not None and not self._is_cut:
             self._redis = None
             redis.abort()
             await redis.close()
