@@ -81,6 +81,15 @@ def test_a_beat_that_is_asked_to_hand_over_does_so_and_stays_out(shop: Beats) ->
 
 
 @pytest.mark.slow
+def test_a_beat_whose_write_is_refused_does_not_wait_behind_its_own_lease(shop: Beats) -> None:
+    shop.beat("first", "beat has won")
+    shop.until_sent(2)
+    with holdfast.connect(shop.url) as hf:
+        hf.cell("celery-beat:shop/schedule").drop()
+    eventually(lambda: shop.said("first").count("beat has won") == 2)
+
+
+@pytest.mark.slow
 def test_one_beat_schedules_and_another_takes_over_if_it_is_cut_off_or_stopped(shop: Beats) -> None:
     first = shop.beat("first", "beat has won")
     second = shop.beat("second", "is on standby")
