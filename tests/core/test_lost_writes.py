@@ -108,6 +108,24 @@ def test_a_renewal_that_is_answered_after_the_loss_does_not_release_the_claim(st
     assert holders(stage) == [lease.claim.id]
 
 
+# -- On every engine
+
+
+@pytest.mark.live
+def test_a_cell_whose_version_has_gone_back_ends_the_lease_and_keeps_the_lock(url: str) -> None:
+    with holdfast.connect(url) as hf:
+        lease = hf.lock("x").acquire()
+        opened = hf.cell("c").open(lease)
+        opened.put(b"1")
+        opened._opening.version += 1  # as after a confirmed write that the engine lacks
+        with pytest.raises(LeaseLost, match=LOST):
+            opened.put(b"2")
+        assert hf.lock("x").try_acquire() is None
+        with pytest.raises(LeaseLost, match=LOST):
+            lease.release()
+        hf.lock("x").acquire(timeout_s=WAIT_S).release()
+
+
 # -- On a Redis that restarts from a snapshot
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from ...errors import LeaseLost, OutcomeUnknown, Unavailable
 from ...model import NEVER_S, Change
-from ...sync import Cell, Lease, OpenCell
+from ...sync import Lease, OpenCell
 from .items import JobItem, grouped, take_batch
 from .publishing import read_block
 from .records import JobRecords
@@ -53,7 +53,6 @@ class OwnedPartition:
         self._records = records
         self._owner = owner
         self._lock = threading.Lock()
-        self._cell: Cell | None = None
         self._opened: OpenCell | None = None
         self._counters = PartitionCounters()
         # The number of the last block loaded.
@@ -150,8 +149,7 @@ class OwnedPartition:
 
     def _open(self, state: JobState) -> None:
         """Open the cell of outcomes, and go on where the previous owner has stopped."""
-        self._cell = self._records.outcome_cell(state, self.partition)
-        self._opened = self._cell.open(self.lease)
+        self._opened = self._records.outcome_cell(state, self.partition).open(self.lease)
         self._counters = PartitionCounters.load(self._opened.value)
         self._loaded = self._counters.finished_blocks
         self.inherited = self._counters.owner not in ("", self._owner)
@@ -228,19 +226,15 @@ class OwnedPartition:
 
     def _put(self, value: bytes, changes: Sequence[Change]) -> None:
         """Write to the cell, and retry until the lease ends if the engine does not answer."""
-        assert self._cell is not None
         assert self._opened is not None
-        is_stale = False
         # Nothing is recorded once the lease is lost, since the item's output may not have been printed.
         while not self.lost:
             try:
-                if is_stale:
-                    self._opened = self._cell.open(self.lease)
-                # If only the reply was lost, writing the same outcomes again does no harm.
+                # If only the reply was lost, writing the same outcomes again does no harm. The cell is not opened
+                # again: that would hide a write which a restart has lost, and the counters would include its items.
                 self._opened.put(value, changes)
                 return
             except (Unavailable, OutcomeUnknown):
-                is_stale = True
                 time.sleep(RESEND_S)
         job = self._records.job
         raise LeaseLost(

@@ -6,6 +6,7 @@ Callbacks add and remove partitions while the threads ask for tasks. One mutex p
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -25,6 +26,9 @@ log = get_logger("holdfast.each")
 
 RELOAD_S = 1.0
 """The pause before a partition is loaded again, after a failed read or a loss of its data."""
+
+EXIT_POLL_S = 0.02
+"""How often to look whether the stopped commands of a lost partition have exited."""
 
 
 @dataclass
@@ -74,6 +78,15 @@ class OwnedPartitions:
 
     def hand_over(self, partition: int) -> None:
         """Give up ``partition`` once its commands have ended, so that nothing runs twice. If it is lost, stop them."""
+        self._give_up(partition)
+        # After a lost write, the next owner starts when this returns. The commands may be those of a discarded part.
+        for command, part in list(self.commands.items()):
+            if part.partition == partition and part.lost:
+                command.stop()
+                while command.is_running and not self._hurries:
+                    time.sleep(EXIT_POLL_S)
+
+    def _give_up(self, partition: int) -> None:
         with self._changed:
             part = self.owned.pop(partition, None)
             self._live.pop(partition, None)

@@ -157,6 +157,12 @@ class RunningCommand:
         with self._lock:
             self._timed_out = self._end()
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the command has started, and has not yet exited."""
+        with self._lock:
+            return self._child is not None and not self._child.has_ended()
+
     def stop(self) -> None:
         """Stop the command and all that it started. If it has ended already, its outcome stays."""
         with self._lock:
