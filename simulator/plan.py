@@ -23,6 +23,9 @@ Three of four seeds are *tame*: they stay within the protocols' assumptions. The
 forward, servers forget their holders, and a failover forgets the last writes while the old primary still answers some
 hosts. Then a lock can have two holders, which is excused only for the names and the time that the fault concerns.
 
+Cells survive those faults. Only a *rollback* takes their last writes too, and a short one spares the writers' leases.
+It is drawn for the workloads whose checks do not rely on stored values, and it makes a run wild.
+
 A fault at a random time seldom falls between a request and its reply, so faults also strike at chosen steps of a
 protocol.
 """
@@ -37,7 +40,7 @@ from typing import Any, NamedTuple
 
 from .clocks import DRIFT
 from .constants import Choices, Drawn, draw
-from .faults import OF_SERVERS, SERVER, Fault, at_steps
+from .faults import OF_SERVERS, SENDS, SERVER, Fault, at_steps
 
 KEYS = "xyz"
 """The names of the locks in a run. A run uses the first one, two or three."""
@@ -125,7 +128,7 @@ class Plan:
 
 OF_HOSTS = ("pause", "kill", "lose", "double", "cut there", "cut back", "mute", "deaf", "interrupt", "wall")
 WILD = ("suspend", "drift")
-FORGETS = ("forget", "failover")
+FORGETS = ("forget", "failover", "rollback")
 STEPS = ("wall", "step back")
 HOST_COUNTS = (2, 2, 3, 3, 3, 3, 3, 4)
 KEY_COUNTS = (1, 1, 1, 1, 1, 1, 2, 3)
@@ -153,6 +156,7 @@ class Ranges(NamedTuple):
     steps: Sequence[str]
     """The kinds of request and of round at which faults may strike."""
     server_faults_at_steps: bool
+    has_rollbacks: bool
     constants: Choices
 
 
@@ -177,6 +181,11 @@ def make(protocol: str, seed: int, ranges: Ranges) -> Plan:
         of_servers = _at_steps_of_servers(kinds, servers) if ranges.server_faults_at_steps else []
         stream = Random(f"{protocol}:{seed}:steps")
         faults += at_steps(stream, ranges.steps, of_servers, lasts_s + ttl_s, (least_ttl_s, ttl_s, ttl_s))
+    if ranges.has_rollbacks:
+        faults = [fault._replace(kind="rollback") if fault.kind == "failover" else fault for fault in faults]
+        rollbacks = _rollbacks(Random(f"{protocol}:{seed}:rollbacks"), lasts_s, least_ttl_s)
+        faults += rollbacks
+        tame = tame and not rollbacks
     # A server that has lost data takes its next tokens from its wall clock, which therefore must not be set back.
     if any(fault.kind in FORGETS for fault in faults):
         faults = [fault for fault in faults if not (fault.kind in STEPS and fault.on <= SERVER)]
@@ -242,6 +251,25 @@ def _evictions(random: Random, kinds: Sequence[str], lasts_s: float, ttl_s: floa
         Fault(round(random.uniform(0.0, lasts_s), 6), random.choice(kinds), SERVER, round(ttl_s, 6))
         for _ in range(count)
     ]
+
+
+def _rollbacks(random: Random, lasts_s: float, ttl_s: float) -> list[Fault]:
+    """Return up to three rollbacks that are too short to end a lease. Some begin just before a write is sent."""
+    rollbacks: list[Fault] = []
+    for _ in range(random.choice((0, 1, 1, 2, 3))):
+        at = round(random.uniform(0.0, lasts_s), 6)
+        lag_s = round(ttl_s * random.choice((0.02, 0.1, 0.3)), 6)
+        rollback = Fault(at, "rollback", SERVER, lag_s)
+        match random.choice(("at any time", "put", "open")):
+            case "put":
+                rollback = rollback._replace(step="put", moment=SENDS, within_s=round(lasts_s - at, 6))
+            case "open":  # most holders open their cells as the run begins
+                skips = random.randrange(4)
+                rollback = rollback._replace(at=0.0, step="open", moment=SENDS, skips=skips, within_s=round(lasts_s, 6))
+            case _:
+                pass
+        rollbacks.append(rollback)
+    return rollbacks
 
 
 def _fault(

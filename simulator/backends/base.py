@@ -55,6 +55,8 @@ class Backend:
     """The faults of servers under which all guarantees hold."""
     wild_faults: ClassVar[tuple[str, ...]]
     """The faults of servers that can give a lock two holders. Only wild runs have them."""
+    can_roll_back: ClassVar[bool] = False
+    """Whether the backend has the fault ``rollback``, which loses the last writes to claims and cells alike."""
     steps: ClassVar[tuple[str, ...]] = ("enter", "renew", "leave", "open", "put", "read", "look", SIGNAL)
     """The kinds of request, and of rounds within them, at which faults strike. One listed twice may get two."""
     leases: ClassVar[bool] = True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Any, ClassVar, TypeVar, cast
@@ -38,7 +39,7 @@ class Memory(SingleServer):
         self._copies = {0: (engine.queues, engine.tombstones, engine.last_token)}
 
     def connect(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> tuple[Any, Any]:
-        if not self.environment.plan.has("failover"):
+        if not self.environment.plan.has("failover", "rollback"):
             return self._engine, MemoryLink(self, host, clock, process, inbox)
         # The engine as it ships cannot fail over, so it has no `Continuity`. Without one, a client repeats no release.
         continuity = Continuity(clock.now)
@@ -65,6 +66,14 @@ class Memory(SingleServer):
         self._switch_to(source)
         engine = self._engine
         self._copies[target] = engine.queues.copy(), engine.tombstones.copy(), engine.last_token
+
+    def save_cells(self) -> Callable[[], None]:
+        saved = {name: replace(cell, entries=cell.entries.copy()) for name, cell in self._engine.cells.items()}
+
+        def restore() -> None:
+            self._engine.cells = saved
+
+        return restore
 
     def queues(self) -> Iterator[Snapshot]:
         self._switch_to(self.primary)

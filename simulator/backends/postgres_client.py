@@ -22,6 +22,7 @@ from . import green_threads
 from .green_threads import Threads
 from .postgres_sessions import Reply, Request, Session, SessionServer
 from .real_postgres import Command
+from .rollbacks import RollbackReporter
 
 T = TypeVar("T")
 
@@ -77,6 +78,7 @@ class Libpq:
         self._back = server.environment.reply_routes[host][0]
         self._requests = Stream(server.environment, self._there, self._serve)
         self._replies = Stream(server.environment, self._back, self._arrive)
+        self._rollbacks = system.rollbacks
         self._session: Session | None = None
         self._is_reset = False
         self._commands: list[Command] = []
@@ -177,6 +179,8 @@ class Libpq:
         return 0
 
     def consume_input(self) -> None:
+        if self._arrived and self._session is not None:  # the one real server shows no sign of a rollback
+            self._rollbacks.note_answer_of(self._session.copy)
         self._refuse_closed()
         if self._is_reset and not self._arrived:
             self.status = pq.ConnStatus.BAD
@@ -228,9 +232,18 @@ class _WakeSocket:
 class SimulatedSystem(System):
     """The operating system of one simulated process. Connections to the host "pooler" seem to go through a pooler."""
 
-    def __init__(self, server: SessionServer, host: int, threads: Threads, random: Random, inbox: str) -> None:
+    def __init__(
+        self,
+        server: SessionServer,
+        host: int,
+        threads: Threads,
+        random: Random,
+        inbox: str,
+        rollbacks: RollbackReporter,
+    ) -> None:
         self.monotonic, self.random = threads.clock.now, random.random
         self.threads = threads
+        self.rollbacks = rollbacks
         self.host_name = f"h{host}"
         self._server, self._host, self._inbox = server, host, inbox
         self._sockets: list[Libpq | _WakeSocket] = []

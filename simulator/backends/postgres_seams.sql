@@ -79,12 +79,24 @@ BEGIN
   INSERT INTO holdfast.mark SELECT * FROM unnest(dump[5]::holdfast.mark[]);
 END $$;
 
+CREATE FUNCTION sim.dump_cells() RETURNS text[] LANGUAGE plpgsql AS $$
+BEGIN
+  RETURN ARRAY[(SELECT array_agg(t)::text FROM holdfast.cell t), (SELECT array_agg(t)::text FROM holdfast.entry t)];
+END $$;
+
+CREATE FUNCTION sim.restore_cells(dump text[]) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+  DELETE FROM holdfast.cell;
+  DELETE FROM holdfast.entry;
+  INSERT INTO holdfast.cell OVERRIDING SYSTEM VALUE SELECT * FROM unnest(dump[1]::holdfast.cell[]);
+  INSERT INTO holdfast.entry SELECT * FROM unnest(dump[2]::holdfast.entry[]);
+END $$;
+
 CREATE FUNCTION sim.reset() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
   PERFORM sim.restore('{}');
+  PERFORM sim.restore_cells('{}');
   DELETE FROM holdfast.cleanup;
-  DELETE FROM holdfast.cell;
-  DELETE FROM holdfast.entry;
   PERFORM setval(pg_get_serial_sequence('holdfast.turnstile', 'id'), 1, false);
 END $$;
 

@@ -22,6 +22,7 @@ from ..faults import Fault
 from ..network import Route
 from ..scheduler import Process, Task, Wake, suspended
 from .base import Backend, Heal, Primary, broken
+from .rollbacks import RollbackReporter
 
 RETRY_S, RETRY_MOST_S = 0.1, 1.0
 """The initial and the maximum pause, in seconds, between a client's attempts to resubscribe to
@@ -48,14 +49,18 @@ _LATE = object()
 
 
 class SingleServer(Backend):
-    """A backend with one server. Subclasses keep the data, and implement `restart`, `forget` and `replicate`.
+    """A backend with one server. Subclasses keep the data, and implement the methods that copy or delete it.
 
     ``forget`` is a restart without the data. In a ``failover``, a replica that stopped following when the fault began
     takes over, while some hosts or all reach the old primary until the fault ends. Their writes are then lost.
     Cells survive both: they stand for data in another database, which has not failed.
+
+    A ``rollback`` is a failover in which all hosts reach the old primary until the fault ends, and the cells lose their
+    writes too. So it also stands for a restart from a snapshot.
     """
 
     one_connection = False
+    can_roll_back = True
 
     def __init__(self, environment: Environment) -> None:
         self.environment = environment
@@ -68,6 +73,8 @@ class SingleServer(Backend):
         self.known_copies: dict[str, int] = {}
         """The copy that has last answered each `Wire`, by its inbox."""
         self.primary = 0
+        self.rollbacks: list[int] = []
+        """The copies that rollbacks have made the primary."""
         self.serving = 0
         """The copy on which the present request is executed."""
         self._strayed: dict[int, int] | None = None  # during a failover: the former primary, for each host on it
@@ -81,6 +88,10 @@ class SingleServer(Backend):
 
     def replicate(self, source: int, target: int) -> None:
         """Create the copy ``target`` from the copy ``source``."""
+        raise NotImplementedError
+
+    def save_cells(self) -> Callable[[], None]:
+        """Take a snapshot of all cells, and return the function that restores it."""
         raise NotImplementedError
 
     def wall(self) -> float:
@@ -142,6 +153,8 @@ class SingleServer(Backend):
                 return self._start
             case "failover" if self._strayed is None:
                 return self._fail_over(fault)
+            case "rollback" if self._strayed is None:
+                return self._begin_rollback()
             case _:
                 return broken(self.environment, self, fault)
 
@@ -169,11 +182,23 @@ class SingleServer(Backend):
         self._strayed = None
         self.cut_signals()
 
+    def _begin_rollback(self) -> Heal:
+        old = self.primary
+        self.primary += 1
+        self.rollbacks.append(self.primary)
+        self.replicate(old, self.primary)
+        self._strayed = dict.fromkeys(range(self.environment.plan.hosts + 1), old)
+        return partial(self._end_rollback, self.save_cells())
+
+    def _end_rollback(self, restore_cells: Callable[[], None]) -> None:
+        restore_cells()
+        self._end_failover()
+
 
 class Wire:
     """The connections of one client process to a `SingleServer`, for requests and for signals.
 
-    Each new primary is reported to ``continuity``.
+    Each new primary and each rollback is reported to ``continuity``.
     """
 
     def __init__(
@@ -200,6 +225,7 @@ class Wire:
         self._watched: dict[str, Turnstile] = {}
         self._reconnecting = False
         self._continuity = continuity
+        self._rollbacks = None if continuity is None else RollbackReporter(server.rollbacks, continuity)
 
     async def send(self, op: str, do: Callable[[], Any], timeout_s: float) -> Any:
         """Send a request to the simulated server, which executes it by calling ``do``. Return the result.
@@ -235,8 +261,10 @@ class Wire:
     def _note_answer_of(self, copy: int) -> None:
         """Report a new primary before its first reply is handed on, as a real link does on a new connection.
 
-        No loss is reported, so a simulated failover starts no recovery delay.
+        Only a rollback is reported as a loss, so a simulated failover starts no recovery delay.
         """
+        if self._rollbacks is not None:
+            self._rollbacks.note_answer_of(copy)
         known_copies = self._server.known_copies
         has_changed = known_copies.get(self.inbox, copy) != copy
         known_copies[self.inbox] = copy

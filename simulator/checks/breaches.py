@@ -56,7 +56,7 @@ DELAYS = (Assumption.ALIVE, Assumption.RUNNING, Assumption.CONNECTED, Assumption
 
 _OF_SERVERS = {
     "forget": (Assumption.CLAIMS_KEPT, Assumption.SERVED),
-    "failover": (Assumption.CLAIMS_KEPT, Assumption.ONE_PRIMARY, Assumption.SERVED),
+    **dict.fromkeys(("failover", "rollback"), (Assumption.CLAIMS_KEPT, Assumption.ONE_PRIMARY, Assumption.SERVED)),
     "wipe": (Assumption.DISKS_KEPT, Assumption.SERVED),
     "step back": (Assumption.NO_STEP_BACK,),
     **dict.fromkeys(("reboot", "power cut"), (Assumption.NO_REBOOT, Assumption.ALIVE)),

@@ -8,7 +8,7 @@ An excuse that no seed needs is deleted. A fault records a *breach* of these ass
 - Clocks keep time; the engine's is not set back. Broken by: a clock that stops, leaps or steps back. Until: one TTL
   after the clock is right again.
 - The engine keeps its claims; there is one primary; each node keeps its disk; the machine stays up. Broken by: a
-  restart without data, a failover, a wiped node, a reboot. Until: one TTL after the fault.
+  restart without data, a failover, a rollback, a wiped node, a reboot. Until: one TTL after the fault.
 - No holder or waiter is evicted. Broken by: the operator. Until: one TTL after the eviction.
 - Nobody is killed or paused; the network delivers; the engine answers; no message is slow. Broken by: these faults; a
   message that takes 25 times the least delay, or an eighth of a TTL. Until: one TTL, ``patience_s`` and 3 s after the
@@ -97,6 +97,7 @@ that also loses data, whose tokens then fall; on PostgreSQL, more than one step 
 same reason; on a quorum, a wipe that leaves no majority of intact founding nodes; and with ``ends_with_connection``, a
 broken connection in a tame run. In a run of ``store-days`` with wrong clocks, no value has a lifetime, since clocks
 decide when that ends. The cells of a server that loses its locks are kept: they stand for data in another database.
+Only the rollbacks of ``services`` take writes from cells.
 
 Nor is a load drawn that the engine cannot carry: ``rush`` on a slow document store; and on any document store, so few
 parallel requests that renewing one member's partitions takes over a third of their TTL.
@@ -126,7 +127,7 @@ The checks also allow for the following:
   server.
 - ``told``: a program may learn of its lease's end 0.1 ms late, plus the time in which it stood still.
 
-``deadlines``, ``pauses``, ``comes_back`` and ``busy_is_true`` state their own allowances.
+``deadlines``, ``pauses``, ``comes_back``, ``resumes`` and ``busy_is_true`` state their own allowances.
 """
 
 from __future__ import annotations

@@ -10,6 +10,7 @@ Each workload's class says what its hosts do. Besides the common checks, these a
 - ``mistakes``: each is refused with its reason, and changes nothing.
 - ``pauses``: a free lock is withheld only after a loss, and until one deadline for all; a forgotten holder stops first.
 - ``hangs``: soon after a hang of several TTLs, no abandoned request keeps a free lock busy.
+- ``services``: the manual's programs complete work again after the faults, which include lost writes to cells.
 - ``several``, ``both``: no deadlock; all or none.
 - ``rate``: no period has too many calls.
 - ``once``, ``once-per``, ``queued-once``: no second run while a record lasts; no tick is dropped; results are the

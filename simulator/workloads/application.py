@@ -28,7 +28,9 @@ from .registers import count_from, read_register
 EXPECTED = (AcquireTimeout, LeaseLost, OutcomeUnknown, StaleToken, Unavailable, Interrupted)
 """The errors that faults and rivals cause in a correct program."""
 
-LIFE = re.compile(rf"((waiting|unsure) )*(held ((renewed|unsure|wanted) )*({'|'.join(ENDS)})|{'|'.join(NOT_HELD)})")
+LIFE = re.compile(
+    rf"((waiting|held_back|unsure) )*(held ((renewed|unsure|wanted) )*({'|'.join(ENDS)})|{'|'.join(NOT_HELD)})"
+)
 """The order of one acquisition's events, as `holdfast.hooks.Event` documents it."""
 
 
