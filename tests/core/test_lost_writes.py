@@ -20,6 +20,7 @@ from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.servers.redis_deployments import SentinelDeployment
 from holdfast.model import CellReply
+from tests.support.engines import SAME_ENGINE_ELSEWHERE, SHARED
 from tests.support.scripted import says
 from tests.support.stage import LOCK
 
@@ -112,8 +113,11 @@ def test_a_renewal_that_is_answered_after_the_loss_does_not_release_the_claim(st
 
 
 @pytest.mark.live
-def test_a_cell_whose_version_has_gone_back_ends_the_lease_and_keeps_the_lock(url: str) -> None:
-    with holdfast.connect(url) as hf:
+@pytest.mark.parametrize("engine", [engine for engine in SHARED if engine not in SAME_ENGINE_ELSEWHERE])
+def test_a_cell_whose_version_has_gone_back_ends_the_lease_and_keeps_the_lock(
+    request: pytest.FixtureRequest, engine: str
+) -> None:
+    with holdfast.connect(request.getfixturevalue(f"{engine}_url")) as hf:
         lease = hf.lock("x").acquire()
         opened = hf.cell("c").open(lease)
         opened.put(b"1")

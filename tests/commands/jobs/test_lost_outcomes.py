@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -49,11 +50,12 @@ def test_a_lost_partition_is_handed_over_when_its_commands_have_exited(is_discar
 
 
 @pytest.mark.live
+@pytest.mark.slow
 def test_the_items_whose_outcomes_were_lost_run_again(redis_server, tmp_path):
     # Item 3 waits for the snapshot, and item 6 for the restart. So the outcomes of 3 to 5 are lost.
     script = 'case $1 in 3|6) touch "at$1"; while [ ! -e "go$1" ]; do sleep 0.05; done;; esac; echo "$1" >> ran'
     url = f"{redis_server.url}?recovery_s=0"
-    options = ["--engine", url, "--partitions", "1", "--workers", "1"]
+    options = ["--engine", url, "--partitions", "1", "--workers", "1", "--patience", "1", "--ttl", "120"]
     command = [sys.executable, "-m", "holdfast", "each", *options, "job", "--", "sh", "-c", script, "sh", "{}"]
     items = tmp_path / "items"
     items.write_text("".join(f"{number}\n" for number in range(1, 9)))
@@ -63,8 +65,10 @@ def test_the_items_whose_outcomes_were_lost_run_again(redis_server, tmp_path):
             redis_server.command("SAVE")
             (tmp_path / "go3").touch()
             eventually((tmp_path / "at6").exists)
-            redis_server.restart()
+            redis_server.kill()
             (tmp_path / "go6").touch()
+            time.sleep(3)  # longer than the patience, so that the member itself has to repeat its write
+            redis_server.start()
             assert member.wait(100) == 0
         finally:
             member.kill()
