@@ -14,6 +14,7 @@ from ....._util.clock import monotonic
 from ....._util.contexts import BackgroundThread
 from ....._util.messages import get_logger
 from ....._util.pauses import AROUND, GrowingPause
+from ....._util.shortages import NoThread
 from ....._util.thread_queue import ThreadQueue
 from .....errors import HoldfastError, Misuse, Unavailable
 from ...store import Document, DocumentWatch, Throttled
@@ -81,7 +82,11 @@ class LeaseWatch(DocumentWatch):
                 return
             if self._thread is None:
                 self._thread = BackgroundThread(target=self._run, name="holdfast-watch", daemon=True)
-                self._thread.start()
+                try:
+                    self._thread.start()
+                except NoThread:  # the queue is still polled, and the next call tries again
+                    self._thread = None
+                    return
             self._interrupt()
 
     def unfollow(self, key: str) -> None:
