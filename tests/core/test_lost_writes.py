@@ -109,6 +109,17 @@ def test_a_renewal_that_is_answered_after_the_loss_does_not_release_the_claim(st
     assert holders(stage) == [lease.claim.id]
 
 
+def test_the_claim_is_not_kept_for_ever_if_one_reentrant_acquisition_has_no_block() -> None:
+    with holdfast.connect("memory://") as hf:
+        lock = hf.lock("x", reentrant=True, ttl_s=600)
+        outer = lock.acquire()
+        opened = hf.cell("c").open(outer)
+        opened._opening.version += 1
+        with pytest.raises(LeaseLost, match=LOST), lock:
+            opened.put(b"")
+        assert not is_kept(outer)
+
+
 # -- On every engine
 
 
