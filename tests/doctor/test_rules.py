@@ -107,6 +107,14 @@ def test_good_settings_are_found_fine(engine: str) -> None:
     assert sum(one.severity == "fine" for one in findings) >= 3
 
 
+@pytest.mark.parametrize("setting", ["read_only", "innodb_read_only"])
+def test_a_mysql_replica_is_named_by_the_setting_that_is_on(setting: str) -> None:
+    writable = {"has_clock": "yes", "read_only": "OFF", "innodb_read_only": "OFF"}
+    assert bad(document.judge(EngineFacts("mysql", nodes(writable, 1, {}), {}))) == []
+    findings = document.judge(EngineFacts("mysql", nodes(writable, 1, {setting: "ON"}), {}))
+    assert [one.what for one in findings if one.severity == "unsafe"] == [f"{setting} is on"]
+
+
 STANDALONE = {"deployment": "standalone", "wait_replicas": None}
 
 # engine, changes to each server, changes to the whole; what is found, and what is said to change it

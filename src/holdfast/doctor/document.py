@@ -58,9 +58,10 @@ def innodb_flush_log_at_trx_commit(node: NodeFacts) -> Finding | None:
 
 
 def primary(node: NodeFacts) -> Finding | None:
-    if node.says.get("read_only", "OFF") in ("OFF", "0"):
-        return None
-    return unsafe("read_only is on", "no lock can be acquired", "connect to the primary, not to a replica")
+    for setting in ("read_only", "innodb_read_only"):  # a reader of Aurora has only the second
+        if node.says.get(setting, "OFF") not in ("OFF", "0"):
+            return unsafe(f"{setting} is on", "no lock can be acquired", "connect to the primary, not to a replica")
+    return None
 
 
 def backups(node: NodeFacts) -> Finding | None:
