@@ -174,7 +174,7 @@ class AwsClients:
                     reply["Body"] = reply["Body"].read().decode()
             except ERRORS as error:
                 if isinstance(error, (boto.ReadTimeoutError, boto.ConnectionClosedError)):
-                    self._close_idle()
+                    self.close_idle()  # if a firewall has dropped them all, each would cost an attempt
                 if isinstance(error, boto.ConnectionClosedError) and attempts < ATTEMPTS:
                     continue
                 code = code_of(error)
@@ -200,8 +200,8 @@ class AwsClients:
             with contextlib.suppress(*ERRORS):  # a wrapper may offer nothing but `client`
                 self._credentials = session and session.get_credentials()
 
-    def _close_idle(self) -> None:
-        """Close the idle connections. If a firewall has dropped them all, each would otherwise cost an attempt."""
+    def close_idle(self) -> None:
+        """Close the idle connections. A later call opens new ones."""
         for client in list(self._clients.values()):
             client.close()
 

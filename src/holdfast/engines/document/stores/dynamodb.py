@@ -188,6 +188,9 @@ class DynamoStore(ServerStore):
                 error,
             )
 
+    def close(self) -> None:
+        self._clients.close_idle()
+
     def abandon(self) -> None:
         self._clients.forget()
 

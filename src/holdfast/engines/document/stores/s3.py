@@ -233,5 +233,8 @@ class S3Store(ServerStore):
         self._has_ids |= has_id
         return "ETag" in reply or "IsTruncated" in reply
 
+    def close(self) -> None:
+        self._clients.close_idle()
+
     def abandon(self) -> None:
         self._clients.forget()
