@@ -108,14 +108,14 @@ async def step(shortage: str, spare: int, api: Any, url: str) -> dict[str, Any]:
         lease = await result_of(client.lock(name).acquire(timeout_s))
         await result_of(lease.release())
 
-    async def use(timeout_s: float) -> list[str]:
+    async def use(name: str, timeout_s: float) -> list[str]:
         if is_store:
-            return [await outcome_of(lambda: result_of(client.set(f"key{spare}", b"value")))]
-        return [await outcome_of(lock, f"free{spare}", timeout_s), await outcome_of(lock, TAKEN, SHORT_S)]
+            return [await outcome_of(lambda: result_of(client.set(name, b"value")))]
+        return [await outcome_of(lock, name, timeout_s), await outcome_of(lock, TAKEN, SHORT_S)]
 
     with SHORTAGES[shortage](spare):
-        during = await use(SHORT_S)
-    after = await use(PATIENCE_S)
+        during = await use(f"first{spare}", SHORT_S)
+    after = await use(f"next{spare}", PATIENCE_S)
     # On a busy machine, the short wait may end before the server has answered.
     until = time.monotonic() + PATIENCE_S
     while after[1:] not in ([], ["Timeout"]) and time.monotonic() < until:
