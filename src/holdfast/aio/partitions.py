@@ -63,7 +63,7 @@ class Partitions:
         The next owner waits until ``on_revoked`` has returned, by default without a limit. After ``revoke_timeout_s``,
         the partition moves even if this process still works on it, and its `PartitionLease.save` calls are refused.
 
-        ``weight`` is this process's relative capacity: weight 2 gets twice as many partitions as weight 1.
+        ``weight`` sets this process's share: weight 2 gets twice as many partitions as weight 1.
 
         ``zone`` says where this process runs, such as a rack or a region. Partitions that it gives up go to
         processes in the same zone first.
@@ -262,8 +262,7 @@ class Share(StaysInProcess):
             yield event
 
     async def change_weight(self, weight: int) -> None:
-        """Change how much of the work this process gets, relative to the other members. For example, weight 2 gets
-        twice as much as weight 1.
+        """Change how much of the work this process gets. For example, weight 2 gets twice as much as weight 1.
 
         ``weight`` replaces the value given to `Partitions.join`. Call this if the members are unevenly loaded.
         """
