@@ -120,6 +120,21 @@ def test_the_claim_is_not_kept_for_ever_if_one_reentrant_acquisition_has_no_bloc
         assert not is_kept(outer)
 
 
+def test_an_attached_lease_keeps_its_ticket_until_its_block_ends() -> None:
+    with holdfast.connect("memory://") as hf:
+        text = hf.lock("x", ttl_s=600).acquire().detach()
+        with pytest.raises(LeaseLost, match=LOST), hf.attach(text) as lease:  # noqa: PT012
+            ticket = lease._claim_state.ticket
+            opened = hf.cell("c").open(lease)
+            opened._opening.version += 1
+            with pytest.raises(LeaseLost, match=LOST):
+                opened.put(b"")
+            assert is_kept(lease)
+            assert not ticket.ended, "the kept claim would expire with its ticket"
+        assert ticket.ended
+        hf.lock("x").acquire(timeout_s=WAIT_S).release()
+
+
 # -- On every engine
 
 

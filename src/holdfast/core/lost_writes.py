@@ -34,6 +34,8 @@ class _Keeping(ClaimObserver):
     def on_ended(self, claim_state: ClaimState) -> None:
         self.registry.keepers.pop(self.lost, None)
         self.registry.withheld.discard(self.lost)
+        if self.lost.ticket is not None and self.lost.observer is not None:
+            self.lost.observer.on_ended(self.lost)  # the ticket of an attached lease was renewed for the keeper
 
 
 def forfeit(session: Session, claim_state: ClaimState, why: str) -> None:
