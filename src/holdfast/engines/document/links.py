@@ -146,6 +146,9 @@ class DocumentLink:
                 return self._exchange(step)
             except Exception as error:
                 return error
+            finally:
+                if isinstance(step, Call) and self.operations.is_closed:
+                    self._backend.close()  # the call has outlasted `close`, and may have connected again
 
         run(operation, exchange)
 
