@@ -115,7 +115,7 @@ async def step(shortage: str, spare: int, api: Any, url: str) -> dict[str, Any]:
 
     with SHORTAGES[shortage](spare):
         during = await use(f"first{spare}", SHORT_S)
-    after = await use(f"next{spare}", PATIENCE_S)
+    after = await use(f"first{spare}", PATIENCE_S)
     # On a busy machine, the short wait may end before the server has answered.
     until = time.monotonic() + PATIENCE_S
     while after[1:] not in ([], ["Timeout"]) and time.monotonic() < until:
