@@ -117,6 +117,7 @@ PAGES: dict[Page, list[Names]] = {
     Page("barriers", "Barriers, latches and worker ids"): [both_apis("parties", "Barrier* Latch* WorkerId*")],
     Page("errors", "Errors"): [
         top("errors", "HoldfastError TransientError* AcquireTimeout RateLimited LeaseLost StaleToken Unavailable"),
+        top("errors", "TooManyWaiters"),
         top("errors", "OutcomeUnknown Unsupported Misuse"),
     ],
     Page("placement", "Placement"): [
