@@ -11,6 +11,9 @@ from collections.abc import Iterator
 import pytest
 
 from holdfast import aio, sync
+from holdfast._clients.last_release import Closing
+from holdfast.core import batches
+from holdfast.core.partitions.share import ShareBase
 from holdfast.engines.memory import MemoryEngine
 from tests.support.ledger import Ledger, until
 
@@ -57,6 +60,39 @@ def test_no_two_members_own_one_at_once_whoever_comes_and_goes_in_threads(ledger
         while len(last.owned) < 16:
             assert time.monotonic() < give_up_at
             time.sleep(0.005)
+
+
+def test_a_partition_that_arrives_while_the_client_closes_is_free_at_once(
+    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine = MemoryEngine()
+    entered, has_waited, has_arrived, has_closed = (threading.Event() for _ in range(4))
+    enter_many, release_unused, own = batches.enter_many, Closing.release_unused, ShareBase._own
+
+    async def enter_and_answer_late(*arguments):
+        statuses = await enter_many(*arguments)
+        entered.set()
+        assert has_waited.wait(30)
+        return statuses
+
+    def own_and_tell(*arguments):
+        own(*arguments)
+        has_arrived.set()
+
+    def let_the_partition_arrive(closing):
+        release_unused(closing)
+        has_waited.set()
+        assert has_arrived.wait(30)
+
+    with monkeypatch.context() as patch, sync.Client(engine) as hf:
+        patch.setattr(batches, "enter_many", enter_and_answer_late)
+        patch.setattr(ShareBase, "_own", own_and_tell)
+        patch.setattr(Closing, "release_unused", let_the_partition_arrive)
+        hf.partitions("p", 1, ttl_s=600.0).join(**ledger.callbacks("first", lambda _: has_closed.wait(30)))
+        assert entered.wait(30)
+    has_closed.set()
+    with sync.Client(engine) as hf, hf.partitions("p", 1).join() as second:
+        assert second.owned or second.wait_change(30)
 
 
 def test_no_two_members_own_one_at_once_whoever_comes_and_goes_as_tasks(ledger: Ledger) -> None:
