@@ -9,7 +9,7 @@ Any worker may be paused or killed. No item is then sold twice, and a retried or
 import asyncio
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Annotated, Literal, get_args
+from typing import Annotated, Literal
 
 from fastapi import Depends, FastAPI, Header, HTTPException
 from fastapi.responses import JSONResponse
@@ -21,8 +21,7 @@ HF = Annotated[aio.Client, Depends(client)]
 Item = Literal["tea", "coffee"]
 Key = Annotated[str, Header(min_length=1, max_length=200)]  # other keys get a 422
 STOCK = 100
-MOST_WAITERS = 200  # for each item and worker, at 400 orders a second
-places = {item: asyncio.Semaphore(MOST_WAITERS) for item in get_args(Item)}
+MAX_WAITERS = 200  # for each item and worker, at 400 orders a second
 
 
 async def count_sales(hf: aio.Client, leadership: aio.Leadership):
@@ -47,7 +46,7 @@ app.add_exception_handler(TransientError, lambda *_: JSONResponse({"detail": "re
 
 
 async def sell(hf: aio.Client, item: Item, key: str) -> int:
-    async with hf.lock(f"stock:{item}", timeout_s=5) as lease:
+    async with hf.lock(f"stock:{item}", timeout_s=5, max_waiters=MAX_WAITERS) as lease:
         stock = await hf.cell(f"stock:{item}").open(lease)
         if sale := (await stock.entries([key])).get(key):  # a worker died before `once` recorded this
             return int(sale)
@@ -60,11 +59,8 @@ async def sell(hf: aio.Client, item: Item, key: str) -> int:
 
 @app.post("/orders/{item}")
 async def order(item: Item, idempotency_key: Key, hf: HF):
-    if places[item].locked():  # in a flash sale, more waiters would only time out
-        raise HTTPException(503, "too many orders", {"Retry-After": "1"})
     once = hf.once(("order", idempotency_key), same_arguments=["item"], timeout_s=5)
-    async with places[item]:
-        return {"left": await once.call(sell, hf, item, idempotency_key)}
+    return {"left": await once.call(sell, hf, item, idempotency_key)}
 
 
 async def look_up_price(item: Item) -> int:

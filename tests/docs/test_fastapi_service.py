@@ -60,7 +60,7 @@ def test_a_sale_that_was_not_recorded_is_not_repeated_and_stock_runs_out(service
 
 
 def test_orders_beyond_the_bound_are_refused_for_their_item_until_there_is_room(service):
-    service["places"]["tea"] = asyncio.Semaphore(2)
+    service["MAX_WAITERS"] = 2
     with served(service["app"]) as http, holdfast.connect() as hf, ThreadPoolExecutor(2) as pool:
         lock = hf.lock("stock:tea")
         with lock:

@@ -29,8 +29,9 @@ from ..core.locks.names import call_namer, check_result, decorate_inside, is_met
 from ..core.locks.nesting import lease_to_borrow, strategy_for
 from ..core.locks.options import LockOptions, LockSpec
 from ..core.locks.sticky import StickyLeases
-from ..core.locks.timeouts import refusal_of
+from ..core.locks.timeouts import refusal_of, report_refusal
 from ..core.session import Session
+from ..core.waiters import Waiter
 from ..errors import AcquireTimeout, HoldfastError, add_wait
 from . import tasks  # asyncio only
 from .lease import Lease, StickyLease
@@ -81,22 +82,32 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
 
         Raises `AcquireTimeout` if the lock was not free in time, and `Unavailable` if the engine could not be reached.
         In both cases, the lock was not acquired. Raises `Misuse` if the caller would certainly wait for itself.
+        With the option ``max_waiters``, raises `TooManyWaiters` if so many callers wait already.
         """
         lock_options.refuse_acquire_options(foreign)
         return await self._acquire(in_seconds(timeout_s))  # type: ignore[return-value]
 
     async def _acquire(
-        self, timeout_s: float | None, block: Block | None = None, asker: Strand | None = None, *, waits: bool = True
+        self,
+        timeout_s: float | None,
+        block: Block | None = None,
+        asker: Strand | None = None,
+        *,
+        waits: bool = True,
+        is_counted: bool = False,
     ) -> Lease | None:
         """Acquire the lock. Every way to acquire it comes here: a call, a block and a decorated function.
 
         ``block`` is the block whose end releases the lock. ``asker`` is the caller of `acquire`, for the case that
-        another task runs this method for it. With ``waits=False``, return None if the lock is taken.
+        another task runs this method for it. With ``waits=False``, return None if the lock is taken. A call
+        that ``is_counted`` has passed ``max_waiters`` already.
         """
         session = self._client.session
         spec = self._spec
         if timeout_s is None:
             timeout_s = spec.timeout_s
+        if spec.max_waiters and not is_counted:
+            return await self._acquire_bounded(session, timeout_s, block, asker, waits=waits)
         asked_at = None if timeout_s is None else session.runtime.now()
         # A job is skipped if the lock is busy, so it must not take a recovery delay or an outage for that.
         is_job = spec.on_busy == "skip" and (block is not None or self._is_for_jobs)
@@ -130,6 +141,41 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
         except BaseException:
             if lease is not None:
                 lease._give_up()
+            raise
+
+    async def _acquire_bounded(
+        self, session: Session, timeout_s: float | None, block: Block | None, asker: Strand | None, *, waits: bool
+    ) -> Lease | None:
+        """Acquire a lock that has ``max_waiters``, unless so many callers wait already."""
+        spec = self._spec
+        # A caller that holds the lock is never refused, and a caller's mistake must not look like an overload.
+        lock_options.check_timeout(timeout_s)
+        if spec.key in session.held_leases.by_key or spec.turnstile.kind == "rwlock":
+            if twin := self._share_claim(session, block, asker):
+                return twin
+            if waits:
+                strategy_for(session, spec, timeout_s, in_block=block is not None)
+        waiter = Waiter(session.waiters, spec.turnstile, spec.weight, spec.max_waiters)
+        lease: Lease | None = None
+        try:
+            if waits and timeout_s != 0:
+                waiter.join()
+            if waiter.is_refused():
+                waiter.leave()  # before the hooks, which may be slow
+                report_refusal(session, spec.turnstile, spec.weight, spec.ttl_s)
+                if waits:
+                    raise waiter.error()
+                return None
+            lease = await self._acquire(timeout_s, block, asker, waits=waits, is_counted=True)
+            waiter.leave()
+            return lease
+        except BaseException:
+            try:
+                waiter.leave()
+            finally:
+                waiter.leave()  # an interrupt may have cut the first call short
+                if lease is not None:
+                    lease._give_up()
             raise
 
     def _record(self, session: Session, lease: Lease, block: Block | None, asker: Strand | None = None) -> Lease:
@@ -288,12 +334,19 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
                 return await self._acquire(None, block)
             lease = await self._acquire(None, block, waits=False)
             if lease is None:
-                raise refusal_of(self._client.session, spec.turnstile, spec.ttl_s)
+                raise self._busy_error()
             return lease
         except AcquireTimeout:
             if spec.on_busy == "raise":
                 raise
             return None
+
+    def _busy_error(self) -> AcquireTimeout:
+        """Return the error for a try that has failed."""
+        session = self._client.session
+        spec = self._spec
+        waiter = Waiter(session.waiters, spec.turnstile, spec.weight, spec.max_waiters)
+        return waiter.error() if waiter.is_refused() else refusal_of(session, spec.turnstile, spec.ttl_s)
 
     def _entered_by_hand(self) -> Acquisition:
         return releasing.entered_by_hand(self._client._held_leases, self._spec.key, self)

@@ -32,6 +32,7 @@ OTHER_VALUES: dict[str, Any] = {
     "sticky": True,
     "batch_s": 0.5,
     "payload": b"other",
+    "max_waiters": 3,
 }
 """For each option, a value that is not its default."""
 

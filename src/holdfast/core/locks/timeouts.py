@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ...errors import AcquireTimeout
-from ...model import NEVER_S, Turnstile
+from ...model import NEVER_S, Claim, Turnstile
 from ..claim_state import ClaimState
 from ..session import Session
 
@@ -60,6 +60,12 @@ def refusal_of(session: Session, turnstile: Turnstile, ttl_s: float) -> AcquireT
     """Return the error for a lock that was not free at once."""
     error = held_back_error(session, turnstile, ttl_s)
     return error or AcquireTimeout(f"{turnstile.address} is taken by another holder{_how_to_see(turnstile)}")
+
+
+def report_refusal(session: Session, turnstile: Turnstile, weight: int, ttl_s: float) -> None:
+    """Tell the hooks of a call that was refused before it had a claim."""
+    if (reporter := session.new_reporter()) is not None:
+        reporter.step("refused", turnstile, Claim("", weight, ttl_s), token=0)
 
 
 def timeout_of(session: Session, claim_state: ClaimState) -> AcquireTimeout:

@@ -1,0 +1,178 @@
+"""Counts a client's callers that wait for each lock, and refuses those beyond their ``max_waiters``. No I/O.
+
+A call with a bound is listed from its beginning. A call without one is listed only while it sleeps, so that a free lock
+costs it nothing. A listed call is taken to be a waiter in two cases:
+
+- It is *blocked*: the engine has said that the lock has no room for it. Later calls queue behind it, so they wait too.
+- More calls are under way than the lock could admit together, even if it were free.
+
+Other calls may find room, so they go on. If they turn out to be waiters, the newest are woken and refused after all.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from .. import model
+from .._insides.strands import Strand
+from .._runtime.interface import Mailbox
+from ..errors import TooManyWaiters
+from ..model import UNBOUNDED, Signal, Turnstile
+
+T = TypeVar("T")
+
+
+class _Line:
+    """The listed calls for one lock, or for one side of a read-write lock, the oldest first."""
+
+    __slots__ = ("blocked", "calls", "least_weight")
+
+    def __init__(self, weight: int) -> None:
+        self.calls: dict[Strand, Waiter] = {}
+        self.blocked: set[Waiter] = set()
+        self.least_weight = weight
+
+    def count_waiters(self, capacity: int, newcomer: Waiter) -> int:
+        """Return how many of the calls ahead of ``newcomer`` have to wait."""
+        ahead = len(self.calls) - (self.calls.get(newcomer.strand) is newcomer)
+        room = capacity // (self.least_weight or 1)
+        if ahead < newcomer.max_waiters or (ahead <= room and not self.blocked):
+            return 0  # too few to matter. A burst of readers must not copy the list once for each.
+        calls = [*self.calls.values()]
+        if newcomer in calls:  # other threads may have come since
+            del calls[calls.index(newcomer) :]
+        if not self.blocked:
+            return len(calls) - room
+        # The oldest calls may have been admitted, with the answer still under way.
+        hopeful = next((place for place, call in enumerate(calls) if call.is_stopped), len(calls))
+        return len(calls) - min(hopeful, room)
+
+    def refuse_excess(self) -> None:
+        """Wake and refuse each call that has turned out to wait behind too many others."""
+        ahead = 0
+        for call in [*self.calls.values()]:
+            if call.is_excess or not call.is_stopped:
+                continue
+            if ahead < call.max_waiters:
+                ahead += 1
+                continue
+            call.is_excess = True
+            if call.mailbox is not None:
+                call.mailbox.post(Signal(model.NUDGE))
+
+
+class Waiters:
+    """The lines of one session. A lock has a line only while a call is listed in it."""
+
+    # Threads share this object without a mutex: a signal handler may wait for a lock while the code that it has
+    # interrupted has the mutex, and the waiters ahead of the handler could then never leave.
+
+    def __init__(self, strand: Callable[[], Strand]) -> None:
+        self.strand = strand
+        self.lines: dict[tuple[str, bool], _Line] = {}
+
+    async def count_during(
+        self,
+        sleep: Callable[[Waiter], Awaitable[T]],
+        turnstile: Turnstile,
+        weight: int,
+        mailbox: Mailbox,
+        *,
+        is_blocked: bool,
+    ) -> T:
+        """Count the caller during ``sleep``, which has to call `Waiter.raise_if_excess` before each of its waits.
+
+        A caller that is not ``is_blocked`` only waits for its turn to ask the engine.
+        """
+        own = Waiter(self, turnstile, weight)
+        waiter = own
+        try:
+            waiter = own.join()  # a call with a bound is listed already, and stays so
+            waiter.note_sleep(mailbox, is_blocked=is_blocked)
+            return await sleep(waiter)
+        finally:
+            waiter.mailbox = None
+            try:
+                own.leave()
+            except BaseException:  # an interrupt must not leave the call listed for ever
+                own.leave()
+                raise
+
+
+class Waiter:
+    """One call for a lock, which is listed from `join` until `leave`."""
+
+    __slots__ = (
+        "_key", "_lines", "_turnstile", "_weight", "is_blocked", "is_excess", "mailbox", "max_waiters", "strand",
+    )  # fmt: skip
+
+    def __init__(self, waiters: Waiters, turnstile: Turnstile, weight: int, max_waiters: int | None = None) -> None:
+        self._lines = waiters.lines
+        self._turnstile = turnstile
+        self._weight = weight
+        is_writer = weight == UNBOUNDED
+        self._key = (turnstile.address, is_writer)
+        self.strand = waiters.strand()
+        self.max_waiters = max_waiters or math.inf
+        self.is_blocked = False
+        self.is_excess = False
+        self.mailbox: Mailbox | None = None
+        """What the call sleeps on, while it does."""
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the call certainly waits if any call of its line is blocked."""
+        return self.is_blocked or self.mailbox is not None
+
+    def join(self) -> Waiter:
+        """List this call and return it. If its thread or task is listed already, return that entry instead."""
+        while True:
+            line = self._lines.setdefault(self._key, _Line(self._weight))
+            line.least_weight = min(line.least_weight, self._weight)
+            listed = line.calls.setdefault(self.strand, self)
+            if self._lines.get(self._key) is line:  # or else another thread has just dropped the line as empty
+                return listed
+
+    def leave(self) -> None:
+        """Undo `join`, however far that has come. Doing this twice does no harm."""
+        lines = self._lines
+        line = lines.get(self._key)
+        if line is None:
+            return
+        line.blocked.discard(self)
+        if line.calls.get(self.strand) is self:
+            del line.calls[self.strand]
+        # Python switches threads only at a call or a loop, so nobody joins between this test and the removal.
+        if not line.calls and self._key in lines and lines[self._key] is line:
+            lines.pop(self._key, None)
+
+    def is_refused(self) -> bool:
+        """Return whether too many calls wait ahead of this one.
+
+        A call that may wait joins first. So of two threads that come together, the second counts the first.
+        """
+        line = self._lines.get(self._key)
+        return line is not None and line.count_waiters(self._turnstile.capacity, self) >= self.max_waiters
+
+    def note_sleep(self, mailbox: Mailbox, *, is_blocked: bool) -> None:
+        self.mailbox = mailbox
+        line = self._lines.get(self._key)
+        if line is None:
+            return
+        if is_blocked:
+            self.is_blocked = True
+            line.blocked.add(self)
+        if line.blocked and len(line.calls) > self.max_waiters:
+            line.refuse_excess()
+
+    def raise_if_excess(self) -> None:
+        if self.is_excess:
+            raise self.error()
+
+    def error(self) -> TooManyWaiters:
+        return TooManyWaiters(
+            f"{self._turnstile.address} was not acquired: this client already has max_waiters={self.max_waiters} "
+            "callers waiting for it; try again later"
+        )

@@ -1,0 +1,263 @@
+"""``max_waiters`` bounds the callers of one client that wait for a lock, and refuses nobody else."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import holdfast
+from holdfast import AcquireTimeout, Misuse, Poll, TooManyWaiters, aio, testing
+from tests.support.interruption_points import SignalAt
+from tests.support.waiting import eventually
+
+KINDS = {
+    "lock": lambda hf, **options: hf.lock("x", **options),
+    "polled": lambda hf, **options: hf.lock("x", strategy=Poll(0.01), **options),
+    "sticky": lambda hf, **options: hf.lock("x", sticky=True, **options),
+    "semaphore": lambda hf, **options: hf.semaphore("x", 6, weight=2, **options),
+    "reader": lambda hf, **options: hf.rwlock("x", **options).read(),
+    "writer": lambda hf, **options: hf.rwlock("x", **options).write(),
+}
+
+
+def filler(hf, kind):
+    """Return a lock whose holder leaves no room for a lock of this kind."""
+    if kind == "semaphore":
+        return hf.semaphore("x", 6, weight=6)
+    return hf.rwlock("x").write() if kind in ("reader", "writer") else hf.lock("x")
+
+
+def blocked(hf) -> int:
+    return sum(len(line.blocked) for line in [*hf.session.waiters.lines.values()])
+
+
+async def until(condition) -> None:
+    async with asyncio.timeout(30):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.002)
+
+
+async def use(lock) -> str:
+    try:
+        async with lock:
+            return "served"
+    except TooManyWaiters:
+        return "refused"
+
+
+def use_in_thread(lock) -> str:
+    try:
+        with lock:
+            return "served"
+    except TooManyWaiters:
+        return "refused"
+
+
+@pytest.fixture
+def run(redis_url):
+    """Run a scenario with two async clients."""
+
+    async def main(scenario, options) -> None:
+        async with aio.connect(redis_url, **options) as hf, aio.connect(redis_url) as other, asyncio.timeout(60):
+            await scenario(hf, other)
+            assert not hf.session.waiters.lines
+
+    return lambda scenario, **options: asyncio.run(main(scenario, options))
+
+
+@pytest.mark.parametrize("bound_of_waiters", [2, None])
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_further_caller_is_refused_without_a_request(run, kind, bound_of_waiters):
+    async def scenario(hf, other):
+        lock = KINDS[kind](hf, max_waiters=2)
+        async with filler(other, kind):
+            waiting = [asyncio.create_task(use(KINDS[kind](hf, max_waiters=bound_of_waiters))) for _ in range(2)]
+            await until(lambda: blocked(hf) == 2)
+            with pytest.raises(TooManyWaiters, match="max_waiters=2"):
+                lock.__aenter__().send(None)  # a request would suspend the coroutine
+            assert await lock.try_acquire() is None
+            assert await use(KINDS[kind](hf, max_waiters=2, on_busy="raise")) == "refused"
+            assert await use(hf.lock("another name", max_waiters=2)) == "served"
+        assert await asyncio.gather(*waiting) == ["served"] * 2
+        assert await use(lock) == "served"
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_of_a_burst_for_a_taken_lock_only_the_bound_is_left_waiting(run, kind):
+    async def scenario(hf, other):
+        async with filler(other, kind):
+            calls = [asyncio.create_task(use(KINDS[kind](hf, max_waiters=3))) for _ in range(300)]
+            await until(lambda: sum(call.done() for call in calls) >= 297)
+        assert await asyncio.gather(*calls) == ["served"] * 3 + ["refused"] * 297
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(("kind", "room"), [("lock", 1), ("sticky", 1), ("semaphore", 3), ("reader", 300)])
+def test_a_burst_for_a_free_lock_fills_its_room_and_then_the_bound(run, kind, room):
+    async def scenario(hf, other):
+        outcomes = await asyncio.gather(*(use(KINDS[kind](hf, max_waiters=2)) for _ in range(300)))
+        assert outcomes.count("served") == min(300, room + 2)
+
+    run(scenario)
+
+
+def test_threads_that_come_together_all_get_a_semaphore_with_room(redis_url):
+    together = threading.Barrier(12, timeout=30)
+
+    def hold(semaphore) -> None:
+        together.wait()
+        with semaphore:
+            together.wait()
+
+    with holdfast.connect(redis_url) as hf, ThreadPoolExecutor(12) as pool:
+        list(pool.map(hold, [hf.semaphore("x", 12, max_waiters=1)] * 12))
+        assert not hf.session.waiters.lines
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_of_a_burst_of_threads_only_the_bound_is_left_waiting(redis_url, kind):
+    with holdfast.connect(redis_url) as hf, holdfast.connect(redis_url) as other, ThreadPoolExecutor(12) as pool:
+        with filler(other, kind):
+            calls = [pool.submit(use_in_thread, KINDS[kind](hf, max_waiters=3)) for _ in range(12)]
+            eventually(lambda: sum(call.done() for call in calls) >= 9)
+        assert [call.result() for call in calls].count("served") == 3
+        assert not hf.session.waiters.lines
+
+
+def test_readers_and_writers_are_counted_separately(run):
+    async def scenario(hf, other):
+        rwlock = hf.rwlock("x", max_waiters=1)
+        async with other.rwlock("x").write():
+            writer = asyncio.create_task(use(rwlock.write()))
+            await until(lambda: blocked(hf) == 1)
+            reader = asyncio.create_task(use(rwlock.read()))
+            await until(lambda: blocked(hf) == 2)
+            assert [await use(rwlock.read()), await use(rwlock.write())] == ["refused"] * 2
+        assert [await writer, await reader] == ["served"] * 2
+
+    run(scenario)
+
+
+def test_a_holder_does_not_count_and_enters_again_while_others_are_refused(redis_url):
+    with holdfast.connect(redis_url) as hf, ThreadPoolExecutor(2) as pool:
+        lock = hf.lock("x", max_waiters=1, reentrant=True)
+        with lock:
+            waiting = pool.submit(use_in_thread, lock)
+            eventually(lambda: blocked(hf) == 1)
+            assert pool.submit(use_in_thread, lock).result() == "refused"
+            assert use_in_thread(lock) == "served"
+            with pytest.raises(Misuse, match="wait for itself"):
+                use_in_thread(hf.lock("x", max_waiters=1))
+        assert waiting.result() == "served"
+
+
+def test_a_decorated_function_is_bounded_for_each_name_and_skips_a_refusal(run):
+    events = []
+
+    async def scenario(hf, other):
+        @hf.lock("item:{item}", max_waiters=1, on_busy="skip", timeout_s=60)
+        async def sell(item):
+            return item
+
+        async with other.lock("item:tea"):
+            waiting = asyncio.create_task(sell("tea"))
+            await until(lambda: blocked(hf) == 1)
+            assert [await sell("tea"), await sell("coffee")] == [None, "coffee"]
+        assert await waiting == "tea"
+
+    run(scenario, hooks=[events.append])
+    assert [event.kind for event in events].count("refused") == 1
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_caller_that_is_cancelled_or_times_out_frees_its_place(run, kind):
+    async def scenario(hf, other):
+        lock = KINDS[kind](hf, max_waiters=1)
+        async with filler(other, kind):
+            for steps in range(12):
+                call = asyncio.create_task(use(lock))
+                for _ in range(steps):
+                    await asyncio.sleep(0)
+                if steps == 11:
+                    await until(lambda: blocked(hf) == 1)
+                call.cancel()
+                with pytest.raises(asyncio.CancelledError):
+                    await call
+                assert not hf.session.waiters.lines
+            with pytest.raises(AcquireTimeout, match="not free in time"):
+                await lock.acquire(0.05)
+
+    run(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # interrupted before the blocking API runs it
+@pytest.mark.parametrize(("is_taken", "max_waiters"), [(False, 1), (True, 1), (True, None)])
+def test_an_interrupt_at_any_place_leaves_no_waiter_and_no_holder(is_taken, max_waiters):
+    def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    url = f"memory://interrupted-{is_taken}-{max_waiters}"
+    with holdfast.connect(url) as hf, holdfast.connect(url) as other:
+        for place in itertools.count():
+            name = f"x{place}"
+            lock = hf.lock(name, max_waiters=max_waiters, timeout_s=0.005)
+            with other.lock(name) if is_taken else contextlib.nullcontext():
+                signal = SignalAt(place, interrupt)
+                with contextlib.suppress(KeyboardInterrupt, AcquireTimeout), signal, lock:
+                    pass
+            assert not hf.session.waiters.lines, signal.where
+            other.lock(name).acquire(30).release()
+            if not signal.where:
+                break
+        assert place > 50
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_does_not_count_the_waiters_of_its_parent(redis_url):
+    with holdfast.connect(redis_url) as hf, holdfast.connect(redis_url) as other, ThreadPoolExecutor(1) as pool:
+        lock = hf.lock("x", max_waiters=1)
+        with other.lock("x"):
+            pool.submit(use_in_thread, lock)
+            eventually(lambda: blocked(hf) == 1)
+            if (child := os.fork()) == 0:
+                try:
+                    lock.acquire(0.05)
+                except AcquireTimeout as error:
+                    os._exit(isinstance(error, TooManyWaiters))
+                finally:
+                    os._exit(2)
+            assert os.waitpid(child, 0)[1] == 0
+
+
+def test_the_test_client_heeds_the_bound():
+    async def main() -> None:
+        async with testing.aio_client() as hf:
+            lock = hf.lock("x", max_waiters=1)
+            lease = await lock.acquire()
+            calls = [asyncio.create_task(use(lock)) for _ in range(3)]
+            await until(calls[2].done)
+            await lease.release()
+            assert await asyncio.gather(*calls) == ["served", "refused", "refused"]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("bad", [0, -1, 1.0, True, "5"])
+def test_a_bound_must_be_a_whole_number_from_one(bad):
+    with holdfast.connect("memory://") as hf, pytest.raises(Misuse, match="max_waiters must be"):
+        hf.lock("x", max_waiters=bad)
+
+
+def test_a_set_of_locks_refuses_the_option():
+    with holdfast.connect("memory://") as hf, pytest.raises(Misuse, match="max_waiters is for lock"):
+        hf.locks(["a", "b"], max_waiters=1)
