@@ -133,6 +133,7 @@ PAGES: dict[Page, list[Names]] = {
     Page("routing", "Routing"): [
         top("routing.router", "Router"),
         top("routing.outcomes", "RouteOutcome"),
+        top("errors", "BatchFailed*"),
         top("routing.router", "RouteTry* current_try"),
         top("routing.group_ring", "GroupRing*"),
         aio("aio.router", "Router"),

@@ -356,8 +356,12 @@ def test_under_trio_calls_work_and_hedges_are_refused() -> None:
     assert trio.run(aio.Router(HashRing(["a"]), repeatable=True).call, 1, send) == "a"
     with pytest.raises(Unsupported, match="needs asyncio"):
         trio.run(aio.Router(HashRing(["a"]), repeatable=True, hedge_s=1).call, 1, send)
-    with pytest.raises(Unsupported, match="timeout_s needs asyncio"):
-        trio.run(aio.Router(HashRing(["a"]), repeatable=True, timeout_s=1).call, 1, send)
+
+    async def hang(_: str) -> None:
+        await trio.sleep_forever()
+
+    with pytest.raises(TimeoutError):
+        trio.run(aio.Router(HashRing(["a"]), repeatable=True, timeout_s=0.01).call, 1, hang)
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")

@@ -250,7 +250,7 @@ BUGS = {
         "router", "promises: a node that is well again", Routes, "_choose", "if is_first and is_", "if False and is_"
     ),
     "a router retries without a budget": Bug(
-        "router", "routes: budget", Routes, "next", "self._saved_retries < cost", "False"
+        "router", "routes: budget", Routes, "_cost_of_retry", "self._saved_retries < cost", "False"
     ),
     "a router avoids too many nodes": Bug(
         "router", "promises: not too many", FleetHealth, "_settle", " * self._rules.max_avoided", ""

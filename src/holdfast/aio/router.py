@@ -7,17 +7,19 @@ import contextlib
 import inspect
 import math
 import sys
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Coroutine, Iterable
 from datetime import timedelta
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from .._util.clock import in_seconds
+from .._insides.modules import imported
 from ..errors import Misuse, Unsupported
 from ..placement.hashing import Key
+from ..routing.batch import Batch
 from ..routing.health import Try
 from ..routing.outcomes import UNKNOWN
-from ..routing.router import RouterBase, result_to_close, sending
+from ..routing.router import KeyT, RouterBase, result_to_close, sending, with_keys
+from ..routing.routes import KeyGroup
 
 T = TypeVar("T")
 
@@ -39,9 +41,9 @@ class Router(RouterBase):
 
         At the end of ``timeout_s``, ``send`` is cancelled and `TimeoutError` is raised. A cancellation from outside
         says nothing about the node. With ``hedge_s``, ``send`` runs in other tasks, and the slower one is cancelled.
-        Both options need asyncio.
+        Hedging needs asyncio.
         """
-        current = self._first(key, repeatable, in_seconds(timeout_s))
+        current = self._begin(self._routes.first, key, repeatable, timeout_s)
         outer = sys.exception()
         if self._hedge_s is not None and current.call.is_repeatable:
             return cast(T, await self._race(current, partial(self._start, send), self._wait, self._discard))
@@ -50,7 +52,7 @@ class Router(RouterBase):
                 if current.call.until == math.inf:
                     result = await self._send(send, current)
                 else:
-                    async with asyncio.timeout_at(_loop("timeout_s").time() + current.call.until - self._now()):
+                    async with _timeout(current.call.until - self._now()):
                         result = await self._send(send, current)
             except BaseException as error:
                 if (following := self._after(current, error, outer, False)) is None:
@@ -64,6 +66,47 @@ class Router(RouterBase):
                     if following is not None:
                         await self._close_before(result, None if following is current else following)
             current = following
+
+    async def call_many(
+        self,
+        keys: Iterable[KeyT],
+        send: Callable[[str, list[KeyT]], Awaitable[T]],
+        *,
+        repeatable: bool | None = None,
+        timeout_s: float | timedelta | None = None,
+    ) -> list[tuple[list[KeyT], T]]:
+        """Do as `holdfast.Router.call_many` does, but send the groups concurrently, under asyncio or trio.
+
+        ``send`` may run in other tasks, which all end before this call does. At the end of ``timeout_s`` it is
+        cancelled, and `BatchFailed` is raised with a `TimeoutError` as its cause.
+        """
+        batch = self._begin(self._begin_batch, keys, repeatable, timeout_s)
+        try:
+            await _for_each(batch.first_groups, partial(self._serve, send, batch))
+        except GeneratorExit:  # nothing can be awaited any more
+            batch.abandon()
+            raise
+        except BaseException:
+            await _close_all(batch.abandon())
+            raise
+        return batch.finish()
+
+    async def _serve(self, send: Callable[[str, Any], Awaitable[object]], batch: Batch, group: KeyGroup) -> None:
+        """Send a group. If it fails, it fails over at once: a hung node must not use up the other groups' time."""
+        if not batch.start(group):
+            return
+        until = group.current.call.until
+        try:
+            async with contextlib.nullcontext() if until == math.inf else _timeout(until - self._now()):
+                reply = await self._send(with_keys(send, group), group.current)
+        except BaseException as error:
+            failure = batch.end(group, error, is_result=False)
+        else:
+            failure = batch.end(group, reply, is_result=True)
+        if failure is not None:
+            groups = batch.fail_over(failure)
+            await _close_all(batch.take_unwanted())
+            await _for_each(groups, partial(self._serve, send, batch))
 
     async def _close_before(self, result: object, following: Try | None) -> None:
         try:
@@ -85,7 +128,7 @@ class Router(RouterBase):
                 sending.reset(before)
 
     def _start(self, send: Callable[[str], Awaitable[T]], current: Try) -> Any:
-        return _loop("hedge_s").create_task(self._send(send, current))
+        return _hedging_loop().create_task(self._send(send, current))
 
     async def _wait(self, running: Collection[Any], timeout_s: float | None) -> None:
         await asyncio.wait(running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
@@ -109,8 +152,62 @@ async def _close(result: object) -> None:
             await closing
 
 
-def _loop(option: str) -> asyncio.AbstractEventLoop:
+async def _close_all(results: list[object]) -> None:
+    async with contextlib.AsyncExitStack() as stack:  # a cancellation of one close must not skip the others
+        for result in results:
+            stack.push_async_callback(_close, result)
+
+
+async def _for_each(groups: list[KeyGroup], serve: Callable[[KeyGroup], Coroutine[Any, Any, None]]) -> None:
+    """Serve groups concurrently. An error cancels the other groups, and is raised without an exception group."""
+    if len(groups) <= 1:
+        for group in groups:
+            await serve(group)
+        return
+    trio = _running_trio()
+    try:
+        if trio is None:
+            async with asyncio.TaskGroup() as task_group:
+                tasks = [task_group.create_task(serve(group)) for group in groups]
+            for task in tasks:
+                task.result()  # a task group ignores a task that was cancelled, whose keys would then be missing
+        else:
+            async with trio.open_nursery() as nursery:
+                for group in groups:
+                    nursery.start_soon(serve, group)
+        return
+    except BaseExceptionGroup as errors:
+        # trio repeats a cancellation at the next checkpoint, so it can give way to any other error.
+        others = [error for error in errors.exceptions if trio is None or not isinstance(error, trio.Cancelled)]
+        first = (others or errors.exceptions)[0]
+    raise first  # outside the handler, to keep the error's context
+
+
+def _timeout(timeout_s: float) -> contextlib.AbstractAsyncContextManager[object]:
+    """Return a context manager that cancels its block after ``timeout_s``, and then raises `TimeoutError`."""
+    trio = _running_trio()
+    return asyncio.timeout(timeout_s) if trio is None else _trio_timeout(trio, timeout_s)
+
+
+@contextlib.asynccontextmanager
+async def _trio_timeout(trio: Any, timeout_s: float) -> AsyncGenerator[None]:
+    with trio.move_on_after(max(0.0, timeout_s)) as scope:
+        yield
+    if scope.cancelled_caught:
+        raise TimeoutError
+
+
+def _running_trio() -> Any:
+    """Return the module trio if it runs this task, and None under asyncio."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return imported("trio")
+    return None
+
+
+def _hedging_loop() -> asyncio.AbstractEventLoop:
     try:
         return asyncio.get_running_loop()
     except RuntimeError:
-        raise Unsupported(f"{option} needs asyncio: leave it out under trio") from None
+        raise Unsupported("hedge_s needs asyncio: leave it out under trio") from None

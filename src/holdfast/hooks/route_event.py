@@ -55,16 +55,23 @@ class RouteEvents:
             raise Misuse(f"hooks must be a list of functions, not {shown(hooks)}")
         self._name = name
         self._hooks = tuple(hooks)
-        self._due: deque[RouteEvent] = deque()
+        self._due: deque[RouteEvent | Callable[[], None]] = deque()
 
     def add(self, kind: RouteEventKind, node: str, why: str = "") -> None:
         if self._hooks:
             self._due.append(RouteEvent(kind, self._name, node, why))
 
+    def defer(self, write_line: Callable[[], None]) -> None:
+        """Have `deliver` write a line to the log. A handler of the log may block, or use the router."""
+        self._due.append(write_line)
+
     def deliver(self) -> None:
         while self._due:
             with contextlib.suppress(IndexError):  # another thread took the last
                 event = self._due.popleft()
+                if not isinstance(event, RouteEvent):
+                    event()
+                    continue
                 for hook in self._hooks:
                     try:
                         hook(event)

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import redis
 
+from holdfast import BatchFailed, HashRing
 from holdfast.lab.servers.redis import RedisServer
 
 pytestmark = pytest.mark.live
@@ -45,15 +46,17 @@ def test_the_guides_batches_reach_the_values_of_single_calls(
             router.call(key, lambda node, key=key: clients[node].set(key, key))
         assert set(router.avoided()) == set(dead)
         if not is_avoided:
-            guide["router"] = type(router)(guide["ring"], repeatable=True)
+            guide["router"] = type(router)(HashRing(list(clients)), repeatable=True)
         assert guide["get_many"](KEYS) == {key: key.encode() for key in KEYS}
         assert guide["delete_many"](KEYS) == len(KEYS)
         assert not any(clients[name].dbsize() for name in servers if name not in dead)
 
         for name in servers.keys() - set(dead):
             servers[name].kill()
-        with pytest.raises(redis.ConnectionError):
+        with pytest.raises(BatchFailed) as failed:
             guide["get_many"](KEYS)
+        assert isinstance(failed.value.__cause__, redis.ConnectionError)
+        assert sorted(failed.value.unserved) == sorted(KEYS)
 
         # The only server that answers is one that the router may still avoid.
         servers["a"].start()
