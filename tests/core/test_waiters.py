@@ -10,6 +10,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import trio
 
 import holdfast
 from holdfast import AcquireTimeout, Misuse, Poll, TooManyWaiters, aio, testing
@@ -90,9 +91,11 @@ def test_a_further_caller_is_refused_without_a_request(run, kind, bound_of_waite
     run(scenario)
 
 
+@pytest.mark.parametrize("long_queue", [8192, 2], ids=["calm", "overloaded"])
 @pytest.mark.parametrize("kind", KINDS)
-def test_of_a_burst_for_a_taken_lock_only_the_bound_is_left_waiting(run, kind):
+def test_of_a_burst_for_a_taken_lock_only_the_bound_is_left_waiting(run, kind, long_queue):
     async def scenario(hf, other):
+        hf.session.long_queue = long_queue
         async with filler(other, kind):
             calls = [asyncio.create_task(use(KINDS[kind](hf, max_waiters=3))) for _ in range(300)]
             await until(lambda: sum(call.done() for call in calls) >= 297)
@@ -101,9 +104,11 @@ def test_of_a_burst_for_a_taken_lock_only_the_bound_is_left_waiting(run, kind):
     run(scenario)
 
 
+@pytest.mark.parametrize("long_queue", [8192, 2], ids=["calm", "overloaded"])
 @pytest.mark.parametrize(("kind", "room"), [("lock", 1), ("sticky", 1), ("semaphore", 3), ("reader", 300)])
-def test_a_burst_for_a_free_lock_fills_its_room_and_then_the_bound(run, kind, room):
+def test_a_burst_for_a_free_lock_fills_its_room_and_then_the_bound(run, kind, room, long_queue):
     async def scenario(hf, other):
+        hf.session.long_queue = long_queue
         outcomes = await asyncio.gather(*(use(KINDS[kind](hf, max_waiters=2)) for _ in range(300)))
         assert outcomes.count("served") == min(300, room + 2)
 
@@ -237,6 +242,27 @@ def test_a_forked_child_does_not_count_the_waiters_of_its_parent(redis_url):
                 finally:
                     os._exit(2)
             assert os.waitpid(child, 0)[1] == 0
+
+
+def test_the_bound_holds_under_trio(redis_url):
+    outcomes = []
+
+    async def call(lock) -> None:
+        outcomes.append(await use(lock))
+
+    async def main() -> None:
+        async with aio.connect(redis_url) as hf, trio.open_nursery() as nursery:
+            lock = hf.lock("x", max_waiters=2)
+            lease = await lock.acquire()
+            for _ in range(10):
+                nursery.start_soon(call, lock)
+            with trio.fail_after(30):
+                while len(outcomes) < 8:  # noqa: ASYNC110
+                    await trio.sleep(0.002)
+            await lease.release()
+
+    trio.run(main)
+    assert outcomes == ["refused"] * 8 + ["served"] * 2
 
 
 def test_the_test_client_heeds_the_bound():

@@ -31,7 +31,7 @@ from ..core.locks.options import LockOptions, LockSpec
 from ..core.locks.sticky import StickyLeases
 from ..core.locks.timeouts import refusal_of, report_refusal
 from ..core.session import Session
-from ..core.waiters import Waiter
+from ..core.waiters import ListedCall
 from ..errors import AcquireTimeout, HoldfastError, add_wait
 from . import tasks  # asyncio only
 from .lease import Lease, StickyLease
@@ -155,7 +155,7 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
                 return twin
             if waits:
                 strategy_for(session, spec, timeout_s, in_block=block is not None)
-        waiter = Waiter(session.waiters, spec.turnstile, spec.weight, spec.max_waiters)
+        waiter = ListedCall(session.waiters, spec.turnstile, spec.weight, spec.max_waiters)
         lease: Lease | None = None
         try:
             if waits and timeout_s != 0:
@@ -345,7 +345,7 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
         """Return the error for a try that has failed."""
         session = self._client.session
         spec = self._spec
-        waiter = Waiter(session.waiters, spec.turnstile, spec.weight, spec.max_waiters)
+        waiter = ListedCall(session.waiters, spec.turnstile, spec.weight, spec.max_waiters)
         return waiter.error() if waiter.is_refused() else refusal_of(session, spec.turnstile, spec.ttl_s)
 
     def _entered_by_hand(self) -> Acquisition:

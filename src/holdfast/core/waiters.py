@@ -30,11 +30,11 @@ class _Line:
     __slots__ = ("blocked", "calls", "least_weight")
 
     def __init__(self, weight: int) -> None:
-        self.calls: dict[Strand, Waiter] = {}
-        self.blocked: set[Waiter] = set()
+        self.calls: dict[Strand, ListedCall] = {}
+        self.blocked: set[ListedCall] = set()
         self.least_weight = weight
 
-    def count_waiters(self, capacity: int, newcomer: Waiter) -> int:
+    def count_waiters(self, capacity: int, newcomer: ListedCall) -> int:
         """Return how many of the calls ahead of ``newcomer`` have to wait."""
         ahead = len(self.calls) - (self.calls.get(newcomer.strand) is newcomer)
         room = capacity // (self.least_weight or 1)
@@ -75,18 +75,18 @@ class Waiters:
 
     async def count_during(
         self,
-        sleep: Callable[[Waiter], Awaitable[T]],
+        sleep: Callable[[ListedCall], Awaitable[T]],
         turnstile: Turnstile,
         weight: int,
         mailbox: Mailbox,
         *,
         is_blocked: bool,
     ) -> T:
-        """Count the caller during ``sleep``, which has to call `Waiter.raise_if_excess` before each of its waits.
+        """Count the caller during ``sleep``, which has to call `ListedCall.raise_if_excess` before each of its waits.
 
         A caller that is not ``is_blocked`` only waits for its turn to ask the engine.
         """
-        own = Waiter(self, turnstile, weight)
+        own = ListedCall(self, turnstile, weight)
         waiter = own
         try:
             waiter = own.join()  # a call with a bound is listed already, and stays so
@@ -101,7 +101,7 @@ class Waiters:
                 raise
 
 
-class Waiter:
+class ListedCall:
     """One call for a lock, which is listed from `join` until `leave`."""
 
     __slots__ = (
@@ -126,7 +126,7 @@ class Waiter:
         """Whether the call certainly waits if any call of its line is blocked."""
         return self.is_blocked or self.mailbox is not None
 
-    def join(self) -> Waiter:
+    def join(self) -> ListedCall:
         """List this call and return it. If its thread or task is listed already, return that entry instead."""
         while True:
             line = self._lines.setdefault(self._key, _Line(self._weight))
