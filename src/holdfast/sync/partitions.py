@@ -244,6 +244,27 @@ class Share(StaysInProcess):
         """This process's id in `Partitions.members`. It is an empty string while this process is not a member."""
         return self._share.member_id
 
+    def run(self, step: Callable[[PartitionLease], object]) -> None:
+        """Call ``step(lease)`` for each owned partition in turn, until `stop` or `leave` is called.
+
+        A step processes one batch, saves its checkpoint, and returns true if it has found work. After a round in which
+        no step has found any, the loop pauses for 0.1 seconds. A partition is handed over only between its steps.
+
+        If a step raises `Unavailable` or `OutcomeUnknown`, it is called again after a pause. After `LeaseLost` or
+        `StaleToken`, the partition gets no further step until it has a new lease. These four errors are logged.
+
+        Raises any other error of a step. Raises `Misuse` if the member uses callbacks or `events`, if it is already
+        in `run`, or if the client is closed.
+        """
+        drive(self._share.consume(step, on_tasks=False))
+
+    def stop(self) -> None:
+        """Begin to leave, and return at once. `run` returns when its current step has finished.
+
+        Call this from a signal handler, a step, or any other code. `leave` then waits for the handover.
+        """
+        self._share.stop()
+
     def wait_change(self, timeout_s: float | timedelta | None = None) -> bool:
         """Wait until this member gains or loses a partition, and return True. Return False after ``timeout_s``."""
         return drive(self._share.wait_change(in_seconds(timeout_s)))
@@ -276,6 +297,9 @@ class Share(StaysInProcess):
         This waits until all calls of ``on_revoked`` have returned, but for at most 30 seconds. Unfinished partitions
         then stay held until their callbacks end or the client is closed. If you passed ``revoke_timeout_s`` to
         `Partitions.join`, this waits for at most that long instead, and all partitions then move.
+
+        This also ends `run`, and waits for the current step as for a callback. Called from a step, or from a signal
+        handler that has interrupted `run`, it returns at once.
         """
         drive(self._share.leave())
 

@@ -4,13 +4,34 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Generic, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
+from ..._insides.strands import Strand
 from ...model import NEVER_S, Signal
 from ..claim_state import ClaimState
 from ..locks.lease import LeaseBase
 
+if TYPE_CHECKING:
+    from concurrent.futures import Future
+
 L = TypeVar("L", bound=LeaseBase)
+
+
+class StepCall:
+    """One call of the step that the application has passed to `Share.run`."""
+
+    def __init__(self) -> None:
+        self.has_returned = False
+        self.left_running: list[Future[Any]] = []
+        """The calls in an executor that the step was awaiting when it was cancelled."""
+        self.user = Strand(self)
+        """Stands for the step among the lease's users. Its thread would not count if a signal handler in that thread
+        closed the client.
+        """
+
+    def done(self) -> bool:
+        """Return whether all the step's work has ended. A `Strand` asks this, as it asks a task."""
+        return self.has_returned and all(call.done() for call in self.left_running)
 
 
 @dataclass(slots=True, weakref_slot=True, eq=False)
@@ -36,6 +57,19 @@ class HeldPartition(Generic[L]):
     is_told_late: bool = False  # its last callback began after it was handed over by force
     must_expire: bool = False  # its `on_revoked` was cancelled, so nobody knows when the work ends
 
+    # `Consumer` writes these.
+    step_call: StepCall | None = None  # the latest
+    is_refused: bool = False  # a step was refused under this lease, so the partition needs a new one
+
+    @property
+    def is_in_step(self) -> bool:
+        return self.step_call is not None and not self.step_call.done()
+
+    def is_usable(self, now: float) -> bool:
+        """Return whether a step may begin under this lease."""
+        has_ended = self.claim_state.ended or self.claim_state.is_over(now)
+        return not (has_ended or self.is_revoked or self.is_refused)
+
     @property
     def is_revoked(self) -> bool:
         """Whether the member's loop has decided to give it up."""
@@ -43,7 +77,7 @@ class HeldPartition(Generic[L]):
 
     def done(self) -> bool:
         """Return whether the application has finished with the partition. A `Strand` asks this, as it asks a task."""
-        return self.phase == "done"
+        return self.phase == "done" and not self.is_in_step
 
     def post(self, signal: Signal) -> None:
         if not self.claim_state.ended:
@@ -69,7 +103,7 @@ class OwnedLeases(dict[int, L]):
         for held in partitions:
             if not held.claim_state.ended and not held.claim_state.is_over(now):
                 self[held.partition] = held.lease
-            elif held.phase != "done":
+            elif not held.done():
                 self._ended[held.partition] = held.lease
         if revoking is not None:
             self[revoking.partition] = revoking.lease

@@ -1,0 +1,247 @@
+"""The consumer loop of `Share.run`, which calls the application's step for each owned partition in turn.
+
+The loop neither acquires nor releases. It marks the partition on which a step runs, and the member's loop in `share`
+keeps that partition until the step has ended. All other partitions can move meanwhile.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Generic, NamedTuple, TypeVar
+
+from ..._insides import executor_calls
+from ..._insides.strands import running_asyncio_task
+from ..._util.messages import get_logger
+from ..._util.pauses import GrowingPause
+from ..._util.wrappers import mismatch_with_api
+from ...errors import LeaseLost, Misuse, OutcomeUnknown, StaleToken, Unavailable, shown, unrefused_tokens
+from ...model import NEVER_S
+from ..listeners import nudge
+from ..locks.lease import LeaseBase
+from ..session import Session
+from .held import HeldPartition, StepCall
+
+log = get_logger("holdfast.partitions")
+
+L = TypeVar("L", bound=LeaseBase)
+
+PAUSE_S = 0.1
+"""The pause after a round without work, and after a step that has met an outage."""
+
+RETRY = GrowingPause(0.2, 2.0)
+"""How long a partition is skipped after its step has failed. Only this pause grows, so the other partitions go on."""
+
+LOG_EVERY_S = 30.0
+"""The least time between two warnings of the same kind."""
+
+_enclosing_call: ContextVar[StepCall | None] = ContextVar("holdfast_step", default=None)
+"""The call of a step that runs in this context, or has started the running task."""
+
+
+def _unsuitable(step: object, *, on_tasks: bool) -> Misuse:
+    if on_tasks:
+        return Misuse(
+            f"the step {shown(step)} is not an async function: define it with async def; a blocking step needs "
+            "partitions of holdfast.connect()"
+        )
+    return Misuse(f"the step {shown(step)} is async, which a blocking client cannot run: use holdfast.aio")
+
+
+def check_step(step: Callable[..., object], *, on_tasks: bool) -> None:
+    """Raise `Misuse` unless ``step`` suits the API. A member without partitions would learn that only much later."""
+    mismatch = mismatch_with_api(step, on_tasks=on_tasks)
+    if mismatch == "no function":
+        raise Misuse(f"a step must be a function that takes a partition's lease, without yield, not {shown(step)}")
+    if mismatch is not None:
+        raise _unsuitable(step, on_tasks=on_tasks)
+
+
+class _Backoff(NamedTuple):
+    """How often a partition's step has failed in a row, and when it is called again."""
+
+    failures: int = 0
+    retry_at: float = -NEVER_S
+
+
+class _Failures:
+    """The failed steps of one kind, of which only one in `LOG_EVERY_S` is logged."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._logged_at = -NEVER_S
+
+    def add(self, now: float) -> bool:
+        """Count a failure, and return whether to log it."""
+        self.count += 1
+        is_due = now >= self._logged_at + LOG_EVERY_S
+        if is_due:
+            self._logged_at = now
+        return is_due
+
+
+class Consumer(Generic[L]):
+    """One call of `Share.run`. ``held`` is the member's own dictionary, which its loop changes at any time."""
+
+    def __init__(
+        self,
+        session: Session,
+        step: Callable[[L], object],
+        *,
+        on_tasks: bool,
+        held: dict[int, HeldPartition[L]],
+        is_leaving: Callable[[], bool],
+        wake_member: Callable[[], None],
+    ) -> None:
+        self._session = session
+        self._runtime = session.runtime
+        self._step = step
+        self._on_tasks = on_tasks
+        self._held = held
+        self._is_leaving = is_leaving
+        self._wake_member = wake_member
+        self._strand = self._runtime.strand()
+        self._mailbox = self._runtime.mailbox()
+        self._current: tuple[HeldPartition[L], StepCall] | None = None
+        self._backoffs: dict[int, _Backoff] = {}  # by partition, so that a new lease does not shorten the pause
+        self._outages = _Failures()
+        self._refusals = _Failures()
+
+    async def run(self) -> None:
+        """Call steps until the member leaves or the client closes. Raises the errors of a step that are its own."""
+        try:
+            while not self._must_end():
+                if not await self._run_round():
+                    await self._pause()
+        finally:
+            self._end_call()  # a KeyboardInterrupt may have cut the first attempt short
+
+    def wake(self) -> None:
+        """End a pause. Any thread or signal handler may call this."""
+        nudge([self._mailbox])
+
+    def waits_for_caller(self) -> bool:
+        """Return whether the loop cannot go on while the calling code waits."""
+        caller = self._runtime.strand()
+        # A blocking wait stops the whole thread, also if a step has started an event loop in it.
+        if caller is self._strand or (self._runtime.blocks and caller.thread is self._strand.thread):
+            return True
+        current = self._current
+        return current is not None and current[1] is _enclosing_call.get()
+
+    def _must_end(self) -> bool:
+        return self._is_leaving() or self._session.renewer.closing
+
+    async def _pause(self) -> None:
+        if not self._must_end():
+            await self._runtime.wait_signal(self._mailbox, self._runtime.now() + PAUSE_S)
+
+    async def _run_round(self) -> bool:
+        """Give each partition one turn. Return whether any step has reported work."""
+        has_worked = False
+        for held in list(self._held.values()):
+            if self._must_end():
+                break
+            backoff = self._backoffs.get(held.partition, _Backoff())
+            # A step that an earlier `run` has left running in an executor still has its partition.
+            if self._runtime.now() >= backoff.retry_at and not held.is_in_step:
+                has_worked |= await self._take_turn(held)
+            if self._on_tasks:  # steps that never suspend would keep the renewer and the member's loop from running
+                await self._runtime.sleep(0.0)
+        return has_worked
+
+    async def _take_turn(self, held: HeldPartition[L]) -> bool:
+        """Call the step for one partition, and survive a refusal or an outage. Return whether it has reported work."""
+        has_worked = False
+        is_outage = False
+        try:
+            has_worked = await self._call_if_usable(held)
+        except* (LeaseLost, StaleToken) as refusals:
+            held.is_refused = True
+            self._wake_member()
+            self._log_refusal(held, refusals.exceptions[0])
+        except* (Unavailable, OutcomeUnknown) as outages:
+            is_outage = True
+            self._log_outage(held, outages.exceptions[0])
+
+        failures = self._backoffs.pop(held.partition, _Backoff()).failures
+        if is_outage or held.is_refused:
+            retry_at = self._runtime.now() + RETRY.jittered_s(failures, self._runtime.random())
+            self._backoffs[held.partition] = _Backoff(failures + 1, retry_at)
+        if is_outage:
+            await self._pause()
+        return has_worked
+
+    async def _call_if_usable(self, held: HeldPartition[L]) -> bool:
+        call = StepCall()
+        self._current = held, call
+        try:
+            # This marks the partition, and then reads whether it is revoked or the client is closing. The member's loop
+            # and a closing client set their flag, and then read the mark. So either they keep the partition, or no step
+            # begins.
+            held.step_call = call
+            held.claim_state.users.add(call.user)
+            if self._must_end() or not held.is_usable(self._runtime.now()):
+                return False
+            return await self._call_step(held, call)
+        finally:
+            self._end_call()
+
+    async def _call_step(self, held: HeldPartition[L], call: StepCall) -> bool:
+        outer_call = _enclosing_call.get()
+        try:
+            _enclosing_call.set(call)
+            unrefused_tokens[call] = held.claim_state.token
+            result = self._step(held.lease)
+            # Only its result shows whether a lambda is async.
+            if inspect.isawaitable(result) != self._on_tasks:
+                if inspect.iscoroutine(result):
+                    result.close()
+                raise _unsuitable(self._step, on_tasks=self._on_tasks)
+            if inspect.isawaitable(result):
+                try:
+                    result = await executor_calls.watched(result, call.left_running)
+                finally:
+                    # A call that the step's own timeout has given up may hang, and must not keep the partition.
+                    if call.left_running and not running_asyncio_task().cancelling():
+                        call.left_running.clear()
+            return bool(result)
+        finally:
+            if unrefused_tokens.pop(call, None) is None:  # the step may have caught the refusal
+                held.is_refused = True
+            _enclosing_call.set(outer_call)
+
+    def _end_call(self) -> None:
+        """Let the current step's partition move, once the step's calls in an executor have ended too."""
+        if self._current is None:
+            return
+        held, call = self._current
+        call.has_returned = True
+        if call.done():
+            held.claim_state.users.discard(call.user)
+        for left_running in call.left_running:
+            left_running.add_done_callback(lambda _: self._wake_member())
+        # The member's loop revokes before it reads the mark. So if this finds no revocation, that loop finds no mark.
+        if held.is_revoked or held.is_refused:
+            self._wake_member()
+        self._current = None
+
+    def _log_refusal(self, held: HeldPartition[L], error: Exception) -> None:
+        if not self._session.renewer.closing and self._refusals.add(self._runtime.now()):
+            log.warning(
+                "a step on %s was refused, so the partition is acquired again if it is still assigned to this process "
+                "(refusal %d of this run): %s",
+                held.claim_state.turnstile.address,
+                self._refusals.count,
+                error,
+            )
+
+    def _log_outage(self, held: HeldPartition[L], error: Exception) -> None:
+        if not self._session.renewer.closing and self._outages.add(self._runtime.now()):
+            log.warning(
+                "a step on %s has failed in an outage, and will be retried (failure %d of this run): %s",
+                held.claim_state.turnstile.address,
+                self._outages.count,
+                error,
+            )
