@@ -32,10 +32,11 @@ PARTITIONS = 8
 ORDERS_AT_ONCE = 16  # in each web process
 ITEM = r"/items/{item:\d{1,9}}"
 # holdfast's Unavailable and OutcomeUnknown are ConnectionErrors.
-TRY_AGAIN = (
-    ConnectionError, TimeoutError, holdfast.LeaseLost, holdfast.StaleToken,
+OUTAGES = (
+    ConnectionError, TimeoutError,
     aiohttp.ClientError, psycopg.OperationalError, psycopg.errors.IdleInTransactionSessionTimeout,
 )  # fmt: skip
+TRY_AGAIN = (*OUTAGES, holdfast.LeaseLost, holdfast.StaleToken)
 
 log = logging.getLogger("shop")
 
@@ -90,15 +91,21 @@ class Shop:
                 await self.until_stopped()
 
     async def worker(self) -> None:
-        async def ship_all() -> None:
-            # A partition can pass on in the middle of a step. The fence makes that overlap harmless.
-            for (item,) in await self.sql("SELECT DISTINCT item FROM orders WHERE state = 'paid'"):
-                if (lease := share.owned.get(item % PARTITIONS)) is not None:
+        async def ship_partition(lease: holdfast.aio.PartitionLease) -> None:
+            paid = "SELECT DISTINCT item FROM orders WHERE state = 'paid' AND mod(item, %s) = %s"
+            try:
+                for (item,) in await self.sql(paid, PARTITIONS, lease.partition):
                     await self.ship(item, lease)
+            except OUTAGES as error:
+                raise holdfast.Unavailable(repr(error)) from error  # run() retries after a pause
+
+        async def stop() -> None:
+            await self.until_stopped()
+            share.stop()
 
         nightly = self.hf.once_per("settle", DAY_S, ttl_s=TTL_S)(self.settle)
         async with await self.hf.partitions("items", PARTITIONS, TTL_S).join() as share:
-            await asyncio.gather(self.repeat(ship_all, 0.2), self.repeat(nightly, DAY_S / 4), self.until_stopped())
+            await asyncio.gather(share.run(ship_partition), self.repeat(nightly, DAY_S / 4), stop())
 
     async def ship(self, item: int, lease: holdfast.aio.PartitionLease) -> None:
         """Give an item's stock to its oldest paid orders. Raises `StaleToken` if a later owner has taken over."""

@@ -7,6 +7,7 @@ that would hide a client that is stuck.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -44,18 +45,22 @@ class Service:
 
     # -- programs that write under one long lease
 
-    async def partition_loop(self) -> None:
-        """Read the events of a share between batches: the first example of ``docs/partitions.md``."""
-        async with await self._join() as share:
-            leases: dict[int, PartitionLease] = {}
+    async def partition_steps(self) -> None:
+        """Have `Share.run` call a step for each partition: the first example of ``docs/partitions.md``."""
+
+        async def step(lease: PartitionLease) -> bool:
+            await self._host.runtime.sleep(self._step_s / PARTITIONS)
+            await self._process_batch(lease)
+            return True
+
+        async def stop() -> None:
             while self._is_running():
-                async for event in share.events(timeout_s=self._step_s):
-                    if event.kind == "ASSIGNED":
-                        leases[event.partition] = event.lease
-                    else:
-                        leases.pop(event.partition, None)
-                for lease in leases.values():
-                    await self._process_batch(lease)
+                await self._host.runtime.sleep(self._step_s)
+            share.stop()
+
+        async with await self._join() as share:
+            self._host.runtime.spawn(stop(), "stop")
+            await share.run(step)
 
     async def partition_tasks(self) -> None:
         """Run a task for each partition, which callbacks start and stop."""
@@ -63,7 +68,8 @@ class Service:
 
         async def work(lease: PartitionLease) -> None:
             while lease.is_held and self._is_running():
-                await self._process_batch(lease)
+                with suppress(*LOSSES, *OUTAGES):
+                    await self._process_batch(lease)
                 await lease.wait_lost(self._step_s)
             working.discard(lease.partition)
 
@@ -184,8 +190,8 @@ class Service:
             await lease.save(_incremented(await lease.load()))
         except (*LOSSES, *OUTAGES) as error:
             self._note_setback(piece, error)
-        else:
-            self._note_advance(piece)
+            raise
+        self._note_advance(piece)
 
     async def _repeat(self, piece: str, step: Callable[[], Awaitable[None]]) -> None:
         while self._is_running():
@@ -222,7 +228,7 @@ class Writer(NamedTuple):
 _CHECKPOINTS = tuple(f"partition:x/{partition}" for partition in range(PARTITIONS))
 
 WRITERS = (
-    Writer(Service.partition_loop, _CHECKPOINTS),
+    Writer(Service.partition_steps, _CHECKPOINTS),
     Writer(Service.partition_tasks, _CHECKPOINTS),
     Writer(Service.leader_with_cell, ("election:x",)),
     Writer(Service.leader_with_payload, ("election:x",)),

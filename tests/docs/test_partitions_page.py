@@ -1,9 +1,11 @@
-"""The first program of the page on partitions keeps its partitions during a batch."""
+"""The first program of the page on partitions keeps a partition during its batch."""
 
 from __future__ import annotations
 
+import threading
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,16 +17,15 @@ PAGE = Path(__file__).parents[2] / "docs" / "partitions.md"
 
 def test_a_member_that_joins_gets_no_partition_in_the_middle_of_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     program = PAGE.read_text("utf-8").partition("```python\n")[2].partition("```")[0]
+    monkeypatch.setattr(threading, "Timer", Mock())  # the test ends the program
     with testing.client() as hf:
         newcomers: list[Any] = []
 
         def work(record: str) -> None:
-            if not newcomers:
+            if record == "record 3/0":
                 newcomers.append(hf.other().partitions("log", 4).join())
-                hf.clock.advance(10)
-                assert not newcomers[0].owned
-            elif newcomers[0].owned:
-                assert int(record.split()[1].partition("/")[0]) not in newcomers[0].owned
+                hf.clock.advance(20)
+                assert list(newcomers[0].owned) == [2]  # and 3 is due to follow
                 raise SystemExit
 
         monkeypatch.setattr(holdfast, "connect", lambda: hf)
