@@ -101,7 +101,7 @@ class Sale:
         self.fleet.resume(process)
         # A worker finishes its step before it ends, so afterwards its late write has been tried.
         await self.fleet.end(process, signal.SIGTERM)
-        is_refused = "ship_all: StaleToken" in process.log.read_text()[logged:]
+        is_refused = "was refused, so the partition" in process.log.read_text()[logged:]
         say("  the fence has refused its write" if is_refused else "  nothing has refused its write")
         await self.fleet.start("worker")
         await self.sell_out()

@@ -43,12 +43,12 @@ def failed_checks(plan: Plan) -> set[str]:
 @pytest.mark.parametrize(
     ("plant", "protocol", "program", "check"),
     [
-        (blames_a_second_open, "services", Service.partition_steps, "work resumes"),
+        # `partition_steps` recovers even with this bug, since `Share.run` replaces any lease that was refused.
         (blames_a_second_open, "services", Service.partition_tasks, "work resumes"),
         (blames_a_second_open, "services", Service.leader_with_cell, "promises"),
         (blames_a_second_open, "services", Service.leader_with_payload, "promises"),
         (blames_a_second_open, "services@redis", Service.partition_tasks, "work resumes"),
-        (blames_a_second_open, "services@postgres", Service.partition_steps, "work resumes"),
+        (blames_a_second_open, "services@postgres", Service.partition_tasks, "work resumes"),
         (takes_a_lost_open_for_a_drop, "services", Service.leader_with_payload, "promises"),
         (keeps_the_claim_for_ever, "services", Service.long_lock, "work resumes"),
     ],
