@@ -416,6 +416,21 @@ def test_a_wait_in_a_transaction_ends_and_names_the_deadlock(
     assert "deadlock" not in str(outside.value)
 
 
+def test_a_bounded_lock_lasts_until_the_commit_and_its_refusal_names_no_deadlock(hf: Any, other: Any) -> None:
+    lock = hf.lock("x", max_waiters=1)
+    with transaction.atomic():
+        run_block(lock)
+        assert other.lock("x").try_acquire() is None
+    waiter = threading.Thread(target=run_block, args=[lock])
+    with other.lock("x"):
+        waiter.start()
+        eventually(lock.waiters)
+        with pytest.raises(holdfast.TooManyWaiters) as refused, transaction.atomic():
+            run_block(lock)
+    waiter.join()
+    assert "deadlock" not in str(refused.value)
+
+
 def test_the_default_timeout_does_not_prolong_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("holdfast.core.patience.PATIENCE_S", 0.5)
     monkeypatch.setattr(transactions, "DEADLOCK_S", 86_400.0)
