@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from .. import aio
 from .._runtime.asyncio_tasks import AsyncioRuntime, TaskMailbox
+from .._runtime.interface import Mailbox
 from .._util.clock import in_seconds, monotonic, wall
 from ..contract import Request
 from ..core.claim_state import ClaimState
@@ -29,6 +30,9 @@ LEAST_SLEEP_S = 0.001
 
 REAL_S = 1.0
 """How many real seconds a waiting task gives others to wake it, before it advances the clock itself."""
+
+IDLE_REAL_S = 0.01
+"""The same for a pause of `Share.run`. With 0, an idle consumer would spin, and race the clock ahead of its test."""
 
 QUIET_ITERATIONS = 20
 """How many iterations of the event loop must pass without a use of the client before the clock moves on."""
@@ -52,11 +56,12 @@ class FakeTaskMailbox(TaskMailbox):
 class AsyncClock:
     """The simulated clock of an asyncio test. Leases, renewals and timeouts follow it, and `advance` moves it.
 
-    The clock also moves by itself in two cases:
+    The clock also moves by itself in three cases:
 
     - Holdfast sleeps before retrying a request.
     - A task is in a wait that has a timeout, and one second of real time has passed. The clock then skips ahead until
       that wait ends, firing any earlier timers in order.
+    - `Share.run` pauses, and 10 ms of real time have passed.
 
     A wait for a rate limit counts as a wait with a timeout.
     """
@@ -190,6 +195,9 @@ class FakeTasks(AsyncioRuntime):
         ends_by_time = deadline == NEVER_S and awaits_rate_limit(self.claim_states, mailbox)
         return await self._clock.wait(mailbox, deadline, NEVER_S if ours else REAL_S, ends_by_time=ends_by_time)
 
+    async def wait_idle(self, mailbox: Any, deadline: float) -> None:
+        await self._clock.wait(mailbox, deadline, IDLE_REAL_S)
+
     def wait_in_crowd(self, mailbox: Any, deadline: float) -> Awaitable[object]:
         return self.wait_signal(mailbox, deadline)
 
@@ -201,7 +209,12 @@ class FakeTasks(AsyncioRuntime):
 
 
 class AsyncFakeSession(Session):
-    """A session whose leases have the method ``lose()``."""
+    """A session whose leases have the method ``lose()``, and whose consumers pause only briefly."""
+
+    runtime: FakeTasks
+
+    async def wait_idle(self, mailbox: Mailbox, deadline: float) -> None:
+        await self.runtime.wait_idle(mailbox, deadline)
 
     def release_if_collected(self, claim_state: ClaimState, handle: object) -> None:
         super().release_if_collected(claim_state, handle)

@@ -135,7 +135,7 @@ class Consumer(Generic[L]):
 
     async def _pause(self) -> None:
         if not self._must_end():
-            await self._runtime.wait_signal(self._mailbox, self._runtime.now() + PAUSE_S)
+            await self._session.wait_idle(self._mailbox, self._runtime.now() + PAUSE_S)
 
     async def _run_round(self) -> bool:
         """Give each partition one turn. Return whether any step has reported work."""
