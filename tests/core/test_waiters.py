@@ -8,12 +8,15 @@ import itertools
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 import holdfast
 from holdfast import AcquireTimeout, Misuse, Poll, TooManyWaiters, aio, testing
+from holdfast.core.waiters import ListedCall, Waiters
+from holdfast.model import UNBOUNDED, Turnstile
 from tests.support.interruption_points import SignalAt
 from tests.support.waiting import eventually
 
@@ -113,6 +116,49 @@ def test_a_burst_for_a_free_lock_fills_its_room_and_then_the_bound(run, kind, ro
         assert outcomes.count("served") == min(300, room + 2)
 
     run(scenario)
+
+
+def test_the_work_of_refusing_a_burst_of_readers_grows_only_with_its_size(monkeypatch):
+    looks = itertools.count()
+    is_stopped = ListedCall.is_stopped.fget
+
+    def count_look(call):
+        next(looks)
+        return is_stopped(call)
+
+    monkeypatch.setattr(ListedCall, "is_stopped", property(count_look))
+    waiters = Waiters(strand=object)
+    turnstile = Turnstile("rwlock", "x", UNBOUNDED)
+    readers = [ListedCall(waiters, turnstile, 1, max_waiters=3).join() for _ in range(300)]
+    for reader in readers:  # all have asked the engine before its first answer says that a writer has the lock
+        reader.note_sleep(Mock(), is_blocked=True)
+    assert [reader.is_excess for reader in readers] == [False] * 3 + [True] * 297
+    assert next(looks) < 20 * 300
+
+
+def test_a_waiter_that_wakes_while_it_is_refused_does_not_fail_the_refusing_thread():
+    class Waking(ListedCall):
+        """A call whose own thread wakes just after another thread has read its mailbox."""
+
+        @property
+        def mailbox(self):
+            mailbox = self.sleeps_on
+            if self.is_excess:
+                self.sleeps_on = None
+            return mailbox
+
+        @mailbox.setter
+        def mailbox(self, mailbox):
+            self.sleeps_on = mailbox
+
+    waiters = Waiters(strand=object)
+    turnstile = Turnstile("lock", "x", 1)
+    older = ListedCall(waiters, turnstile, 1, max_waiters=1).join()
+    newer = Waking(waiters, turnstile, 1, max_waiters=1).join()
+    newer.note_sleep(Mock(), is_blocked=True)
+    older.note_sleep(Mock(), is_blocked=True)
+    assert newer.is_excess
+    assert not older.is_excess
 
 
 def test_threads_that_come_together_all_get_a_semaphore_with_room(redis_url):

@@ -11,6 +11,7 @@ Other calls may find room, so they go on. If they turn out to be waiters, the ne
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
@@ -23,15 +24,19 @@ from ..model import UNBOUNDED, Signal, Turnstile
 
 T = TypeVar("T")
 
+_arrivals = itertools.count()
+
 
 class _Line:
     """The listed calls for one lock, or for one side of a read-write lock, the oldest first."""
 
-    __slots__ = ("blocked", "calls", "least_weight")
+    __slots__ = ("blocked", "calls", "least_weight", "sleepers")
 
     def __init__(self, weight: int) -> None:
         self.calls: dict[Strand, ListedCall] = {}
         self.blocked: set[ListedCall] = set()
+        self.sleepers: set[ListedCall] = set()
+        """The calls that have begun to sleep, and are not refused. This stays small while a burst fills `calls`."""
         self.least_weight = weight
 
     def count_waiters(self, capacity: int, newcomer: ListedCall) -> int:
@@ -52,15 +57,17 @@ class _Line:
     def refuse_excess(self) -> None:
         """Wake and refuse each call that has turned out to wait behind too many others."""
         ahead = 0
-        for call in [*self.calls.values()]:
+        for call in sorted(self.sleepers.copy(), key=lambda call: call.arrival):
             if call.is_excess or not call.is_stopped:
                 continue
             if ahead < call.max_waiters:
                 ahead += 1
                 continue
             call.is_excess = True
-            if call.mailbox is not None:
-                call.mailbox.post(Signal(model.NUDGE))
+            self.sleepers.discard(call)
+            mailbox = call.mailbox  # read once, since the call's own thread clears it when it wakes
+            if mailbox is not None:
+                mailbox.post(Signal(model.NUDGE))
 
 
 class Waiters:
@@ -105,7 +112,8 @@ class ListedCall:
     """One call for a lock, which is listed from `join` until `leave`."""
 
     __slots__ = (
-        "_key", "_lines", "_turnstile", "_weight", "is_blocked", "is_excess", "mailbox", "max_waiters", "strand",
+        "_key", "_lines", "_turnstile", "_weight",
+        "arrival", "is_blocked", "is_excess", "mailbox", "max_waiters", "strand",
     )  # fmt: skip
 
     def __init__(self, waiters: Waiters, turnstile: Turnstile, weight: int, max_waiters: int | None = None) -> None:
@@ -115,6 +123,7 @@ class ListedCall:
         is_writer = weight == UNBOUNDED
         self._key = (turnstile.address, is_writer)
         self.strand = waiters.strand()
+        self.arrival = next(_arrivals)
         self.max_waiters = max_waiters or math.inf
         self.is_blocked = False
         self.is_excess = False
@@ -142,6 +151,7 @@ class ListedCall:
         if line is None:
             return
         line.blocked.discard(self)
+        line.sleepers.discard(self)
         if line.calls.get(self.strand) is self:
             del line.calls[self.strand]
         # Python switches threads only at a call or a loop, so nobody joins between this test and the removal.
@@ -157,14 +167,16 @@ class ListedCall:
         return line is not None and line.count_waiters(self._turnstile.capacity, self) >= self.max_waiters
 
     def note_sleep(self, mailbox: Mailbox, *, is_blocked: bool) -> None:
+        """Record that this call sleeps on ``mailbox``, and refuse the calls that are now known to be too many."""
         self.mailbox = mailbox
         line = self._lines.get(self._key)
         if line is None:
             return
+        line.sleepers.add(self)
         if is_blocked:
             self.is_blocked = True
             line.blocked.add(self)
-        if line.blocked and len(line.calls) > self.max_waiters:
+        if line.blocked and len(line.sleepers) > self.max_waiters:
             line.refuse_excess()
 
     def raise_if_excess(self) -> None:
