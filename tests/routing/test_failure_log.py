@@ -34,6 +34,12 @@ def test_a_long_outage_has_one_warning_and_one_line_at_its_end(fleet: Fleet, cap
     assert [entry[1:] for entry in caplog.record_tuples] == [(logging.WARNING, AVOIDS), (logging.INFO, IS_BACK)]
 
 
+def test_an_error_without_a_message_is_named_by_its_class(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+    fleet.errors = {"a": TimeoutError()}
+    fleet.answer(fleet.key_of("a"))
+    assert caplog.messages == ["the router cache avoids the node a: TimeoutError"]
+
+
 def test_a_flapping_node_is_quiet_but_is_named_if_it_stays_down(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
     for _ in range(10):
         call_for(fleet, 2, refusing="a")

@@ -10,7 +10,7 @@ from .._insides.interruptions import interruption_in
 from ..errors import BatchFailed, Misuse, Unavailable
 from ..placement.hashing import Key
 from .health import RoutedCall, Try
-from .outcomes import UNKNOWN, RouteOutcome
+from .outcomes import UNKNOWN, RouteOutcome, describe_failure
 from .routes import LEAST_TRY_S, KeyGroup, Routes
 
 EndTry = Callable[[Try, object, BaseException | None, bool], RouteOutcome]
@@ -113,7 +113,7 @@ class Batch:
         if isinstance(self._cause, Misuse) and not self._served:  # such as a `send` for the other API
             raise self._cause
         total = len(self._unserved) + sum(len(keys) for keys, _ in self._served)
-        why = f"{type(self._cause).__name__}: {self._cause}".removesuffix(": ")
+        why = describe_failure(self._cause)
         error = BatchFailed(f"{len(self._unserved)} of {total} keys were not served: {why}")
         error.served = self._served
         error.unserved = self._unserved
