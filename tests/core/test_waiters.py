@@ -83,7 +83,7 @@ def test_a_further_caller_is_refused_without_a_request(run, kind, bound_of_waite
         async with filler(other, kind):
             waiting = [asyncio.create_task(use(KINDS[kind](hf, max_waiters=bound_of_waiters))) for _ in range(2)]
             await until(lambda: blocked(hf) == 2)
-            with pytest.raises(TooManyWaiters, match="max_waiters=2"):
+            with pytest.raises(TooManyWaiters, match=r"max_waiters \(2\)"):
                 lock.__aenter__().send(None)  # a request would suspend the coroutine
             assert await lock.try_acquire() is None
             assert await use(KINDS[kind](hf, max_waiters=2, on_busy="raise")) == "refused"
@@ -208,6 +208,19 @@ def test_a_holder_does_not_count_and_enters_again_while_others_are_refused(redis
             assert use_in_thread(lock) == "served"
             with pytest.raises(Misuse, match="wait for itself"):
                 use_in_thread(hf.lock("x", max_waiters=1))
+        assert waiting.result() == "served"
+
+
+def test_a_holder_enters_again_from_an_event_loop_that_it_runs_while_others_are_refused(redis_url):
+    async def use_in_task():
+        return use_in_thread(lock)
+
+    with holdfast.connect(redis_url) as hf, ThreadPoolExecutor(1) as pool:
+        lock = hf.lock("x", max_waiters=1, reentrant=True)
+        with lock:
+            waiting = pool.submit(use_in_thread, lock)
+            eventually(lambda: blocked(hf) == 1)
+            assert asyncio.run(use_in_task()) == "served"
         assert waiting.result() == "served"
 
 

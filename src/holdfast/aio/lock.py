@@ -148,24 +148,24 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
     ) -> Lease | None:
         """Acquire a lock that has ``max_waiters``, unless so many callers wait already."""
         spec = self._spec
+        waiter = ListedCall(session.waiters, spec.turnstile, spec.weight, spec.max_waiters)
         # A caller that holds the lock is never refused, and a caller's mistake must not look like an overload.
         lock_options.check_timeout(timeout_s)
-        if spec.key in session.held_leases.by_key or spec.turnstile.kind == "rwlock":
+        if nested_holds.may_hold(session.held_leases, spec.key, waiter.strand) or spec.turnstile.kind == "rwlock":
             if twin := self._share_claim(session, block, asker):
                 return twin
             if waits:
                 strategy_for(session, spec, timeout_s, in_block=block is not None)
-        waiter = ListedCall(session.waiters, spec.turnstile, spec.weight, spec.max_waiters)
+        # In a spike most calls end here, and each microsecond of theirs delays the holder. So they are never listed.
+        if waiter.is_refused():
+            return self._refuse(session, waiter, waits=waits)
         lease: Lease | None = None
         try:
             if waits and timeout_s != 0:
                 waiter.join()
-            if waiter.is_refused():
-                waiter.leave()  # before the hooks, which may be slow
-                report_refusal(session, spec.turnstile, spec.weight, spec.ttl_s)
-                if waits:
-                    raise waiter.error()
-                return None
+                if waiter.is_refused():  # another thread has taken the last place
+                    waiter.leave()  # before the hooks, which may be slow
+                    return self._refuse(session, waiter, waits=waits)
             lease = await self._acquire(timeout_s, block, asker, waits=waits, is_counted=True)
             waiter.leave()
             return lease
@@ -177,6 +177,14 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
                 if lease is not None:
                     lease._give_up()
             raise
+
+    def _refuse(self, session: Session, waiter: ListedCall, *, waits: bool) -> Lease | None:
+        """End a call beyond ``max_waiters``: raise `TooManyWaiters`, or return None for a try."""
+        spec = self._spec
+        report_refusal(session, spec.turnstile, spec.weight, spec.ttl_s)
+        if waits:
+            raise waiter.error()
+        return None
 
     def _record(self, session: Session, lease: Lease, block: Block | None, asker: Strand | None = None) -> Lease:
         """Record an acquisition, so that `release` or the end of ``block`` finds it. Return ``lease``."""

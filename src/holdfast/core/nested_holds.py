@@ -24,6 +24,15 @@ def _near(held: HeldLeases, key: str) -> list[Acquisition]:
     return [*filter(_encloses_caller, moved), *outer, *held.acquisitions_by(key, strand)]
 
 
+def may_hold(held: HeldLeases, key: str, strand: Strand) -> bool:
+    """Return False only if `callers_lease`, `stuck` and `HeldLeases.lent` would find nothing. This is far cheaper."""
+    holders = held.by_key.get(key)
+    if holders is None:
+        return False
+    shares_thread = held.stops_thread and strand.thread.has_tasks
+    return strand in holders or shares_thread or bool(held.movable)
+
+
 def callers_lease(held: HeldLeases, key: str) -> Holdable | None:
     """Return the held lease of the running work, which a reentrant lock may share, or None."""
     near = [found for found in _near(held, key) if found.is_held and not found.has_lease_block]

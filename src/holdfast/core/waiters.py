@@ -41,18 +41,23 @@ class _Line:
 
     def count_waiters(self, capacity: int, newcomer: ListedCall) -> int:
         """Return how many of the calls ahead of ``newcomer`` have to wait."""
-        ahead = len(self.calls) - (self.calls.get(newcomer.strand) is newcomer)
+        is_listed = self.calls.get(newcomer.strand) is newcomer
+        ahead = len(self.calls) - is_listed
         room = capacity // (self.least_weight or 1)
         if ahead < newcomer.max_waiters or (ahead <= room and not self.blocked):
             return 0  # too few to matter. A burst of readers must not copy the list once for each.
         calls = [*self.calls.values()]
-        if newcomer in calls:  # other threads may have come since
+        if is_listed and newcomer in calls:  # other threads may have come since
             del calls[calls.index(newcomer) :]
         if not self.blocked:
             return len(calls) - room
         # The oldest calls may have been admitted, with the answer still under way.
-        hopeful = next((place for place, call in enumerate(calls) if call.is_stopped), len(calls))
-        return len(calls) - min(hopeful, room)
+        hopeful = 0
+        for call in calls:
+            if hopeful == room or call.is_stopped:
+                break
+            hopeful += 1
+        return len(calls) - hopeful
 
     def refuse_excess(self) -> None:
         """Wake and refuse each call that has turned out to wait behind too many others."""
@@ -184,7 +189,8 @@ class ListedCall:
             raise self.error()
 
     def error(self) -> TooManyWaiters:
+        # With an equals sign, the message would be searched for passwords, which is a large part of a refusal's cost.
         return TooManyWaiters(
-            f"{self._turnstile.address} was not acquired: this client already has max_waiters={self.max_waiters} "
+            f"{self._turnstile.address} was not acquired: this client already has max_waiters ({self.max_waiters}) "
             "callers waiting for it; try again later"
         )
