@@ -27,6 +27,7 @@ import holdfast.hooks
 from ..common.sessions import SESSION_S
 from .tally import Refused
 
+MAX_WAITERS = 50
 PERMITS = 4
 WRITERS = 0.1
 READER_SHARE = 2.0**-20
@@ -59,6 +60,11 @@ def _blocking_lock(client: holdfast.Client, name: str, timeout_s: float | None, 
 
 async def _lock(client: holdfast.aio.Client, name: str, timeout_s: float | None, work: Work) -> None:
     async with client.lock(name, timeout_s=timeout_s):
+        await work(name)
+
+
+async def _bounded_lock(client: holdfast.aio.Client, name: str, timeout_s: float | None, work: Work) -> None:
+    async with client.lock(name, timeout_s=timeout_s, max_waiters=MAX_WAITERS):
         await work(name)
 
 
@@ -184,6 +190,7 @@ OF_THREADS = {"lock": Subject(holdfast.connect, _blocking_lock), "kazoo": Subjec
 OF_TASKS = {
     "lock": Subject(holdfast.aio.connect, _lock),
     "lock for production": Subject(_client_for_production, _lock),
+    "lock with max_waiters": Subject(holdfast.aio.connect, _bounded_lock),
     "semaphore": Subject(holdfast.aio.connect, _semaphore),
     "read-write lock": Subject(holdfast.aio.connect, _rwlock),
     "rate limit": Subject(holdfast.aio.connect, _rate_limit),

@@ -1,6 +1,6 @@
 """Measure the sale, and write its figures into docs/measured/rush.md. ``make generate`` copies them to the READMEs.
 
-``--quick`` runs one round, and writes nothing.
+``--quick`` runs one round, and writes nothing. ``--part pairs`` compares ``max_waiters`` with a bound by hand.
 """
 
 from __future__ import annotations
@@ -23,10 +23,14 @@ def _publish(results: parts.Results, origin: parts.Origin) -> None:
 BENCH = parts.Bench(
     "rush-sale",
     "python -m bench.rush.sale",
-    {page.PART: lambda options: plan.run(options.quick)},
+    {
+        page.PART: lambda options: plan.run(plan.SHOPS, 1 if options.quick else plan.ROUNDS),
+        page.PAIRS: lambda options: plan.run(plan.PAIRED_SHOPS, 1 if options.quick else plan.PAIRED_ROUNDS),
+    },
     page.report,
     _publish,
     lambda: parts.versions("fastapi", "uvicorn", "uvloop", "httptools", "redis", "psycopg", "psycopg-pool"),
+    extras=[page.PAIRS],
 )
 
 

@@ -1,19 +1,23 @@
-"""The sale's table in docs/measured/rush.md, and its aims."""
+"""The sale's table in docs/measured/rush.md, the table of its pairs, and its aims."""
 
 from __future__ import annotations
 
 import math
+import statistics
 from collections.abc import Iterator
 
 from ...common import aims, pages
 from ...common.aims import Aim
 from ...common.parts import Origin, Results
 from ...common.tables import table
-from .plan import BOUNDED, MULTIPLES, MUTEX, SHOPS, Record
+from .plan import BOUNDED, BOUNDED_MUTEX, MULTIPLES, MUTEX, SHOPS, WITH_MAX_WAITERS, Record
 
 PART = "sale"
+PAIRS = "pairs"
 LEAST_SHARE = 0.75
 """Of the sales of the unbounded mutex, which refuses more cheaply than any other shop without a bound."""
+LEAST_PAIRED_SHARE = 0.95
+"""Of the sales of the shop that bounds its waiters by hand."""
 
 
 def judge(record: Record) -> Iterator[Aim]:
@@ -26,10 +30,25 @@ def judge(record: Record) -> Iterator[Aim]:
     yield Aim("holdfast: errors and oversold items", "0", harm, not harm)
 
 
+def judge_pairs(record: Record) -> Iterator[Aim]:
+    for multiple in MULTIPLES:
+        ratios = record.ratios(WITH_MAX_WAITERS, BOUNDED, multiple)
+        is_kept = bool(ratios) and statistics.median(ratios) >= LEAST_PAIRED_SHARE
+        reached = _median_and_range(ratios) if ratios else None
+        yield Aim(
+            f"{WITH_MAX_WAITERS}: sales at {multiple} ×", f"≥ {LEAST_PAIRED_SHARE:g} × {BOUNDED}", reached, is_kept
+        )
+    harm = sum(_harm(record, WITH_MAX_WAITERS))
+    yield Aim(f"{WITH_MAX_WAITERS}: errors and oversold items", "0", harm, not harm)
+
+
 def report(results: Results) -> str:
-    if PART not in results:
-        return ""
-    return f"{_figures(results[PART])}\n{aims.section(judge(results[PART]))}"
+    sections = []
+    if PART in results:
+        sections += [_figures(results[PART]), aims.section(judge(results[PART]))]
+    if PAIRS in results:
+        sections += [_paired_figures(results[PAIRS]), aims.section(judge_pairs(results[PAIRS]))]
+    return "\n".join(sections)
 
 
 def publish(results: Results, origin: Origin) -> None:
@@ -70,6 +89,23 @@ def _figures(record: Record) -> str:
         f"{table(head, lines)}\nThe calm rate is {record.calm_per_s:,.0f} orders a second. "
         f"Bounded holdfast has {listed} times the sales of the unbounded mutex.\n"
     )
+
+
+def _paired_figures(record: Record) -> str:
+    head = ["sales with `max_waiters`, divided by those of", *(f"{multiple} ×" for multiple in MULTIPLES)]
+    lines = [
+        [other, *(_median_and_range(record.ratios(WITH_MAX_WAITERS, other, multiple)) for multiple in MULTIPLES)]
+        for other in (BOUNDED, BOUNDED_MUTEX)
+    ]
+    rounds = len(record.trials[BOUNDED, MULTIPLES[0]])
+    return (
+        f"{table(head, lines)}\nEach cell has the median of {rounds} rounds, and their range. "
+        f"The calm rate of these rounds is {record.calm_per_s:,.0f} orders a second.\n"
+    )
+
+
+def _median_and_range(ratios: list[float]) -> str:
+    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})" if ratios else "–"
 
 
 def _seconds(wait_s: float) -> str:

@@ -17,24 +17,34 @@ from ...common import in_turns
 from ...common.parts import say
 from ..engines import ENGINES
 from ..load import FEW
+from ..subjects import MAX_WAITERS
 from . import customers
 from .customers import Order
-from .shop import MOST_CONNECTIONS, MOST_WAITERS, Sale, Shop, opened
+from .shop import MOST_CONNECTIONS, Sale, Shop, opened
 
 MUTEX = "redis-py behind a mutex"
 HOLDFAST = "holdfast"
 BOUNDED = "holdfast, bounded"
+WITH_MAX_WAITERS = "holdfast with max_waiters"
+BOUNDED_MUTEX = "redis-py behind a mutex, bounded"
 SHOPS = {
     "redis-py": Shop("redis-py"),
     MUTEX: Shop("redis-py behind a mutex"),
     HOLDFAST: Shop("lock"),
-    "redis-py behind a mutex, bounded": Shop("redis-py behind a mutex", MOST_WAITERS),
-    "advisory lock, bounded": Shop("advisory lock behind a pool", MOST_WAITERS, "postgres"),
-    BOUNDED: Shop("lock", MOST_WAITERS),
-    "holdfast for production, bounded": Shop("lock for production", MOST_WAITERS),
+    BOUNDED_MUTEX: Shop("redis-py behind a mutex", MAX_WAITERS),
+    "advisory lock, bounded": Shop("advisory lock behind a pool", MAX_WAITERS, "postgres"),
+    BOUNDED: Shop("lock", MAX_WAITERS),
+    "holdfast for production, bounded": Shop("lock for production", MAX_WAITERS),
 }
+PAIRED_SHOPS = {
+    BOUNDED: SHOPS[BOUNDED],
+    WITH_MAX_WAITERS: Shop("lock with max_waiters"),
+    BOUNDED_MUTEX: SHOPS[BOUNDED_MUTEX],
+}
+"""Noise could hide the differences between these shops, so they get more rounds, and are compared within each."""
 MULTIPLES = (1, 2, 3)
 ROUNDS = 2
+PAIRED_ROUNDS = 6
 FIRST_ORDERS_S = 0.3
 """Calm orders come first, so that the shop has its connections and imports when the spike begins."""
 WARM_UP_S = 2.0
@@ -64,6 +74,11 @@ class Record(NamedTuple):
 
     def sales_per_s(self, title: str, multiple: int) -> float:
         return statistics.fmean(trial.sales_per_s for trial in self.trials[title, multiple])
+
+    def ratios(self, title: str, other: str, multiple: int) -> list[float]:
+        """Return a shop's sales divided by the other's, for each round in which the other sold anything."""
+        pairs = zip(self.trials[title, multiple], self.trials[other, multiple], strict=True)
+        return [ours.sales_per_s / theirs.sales_per_s for ours, theirs in pairs if theirs.sales_per_s]
 
     def p99_s(self, title: str, multiple: int) -> float:
         waits_s = sorted(wait_s for trial in self.trials[title, multiple] for wait_s in trial.waits_s)
@@ -110,8 +125,7 @@ def _servers() -> Iterator[Urls]:
         yield {"redis": redis_url, "postgres": postgres_url}
 
 
-def run(is_quick: bool) -> Record:
-    rounds = 1 if is_quick else ROUNDS
+def run(shops: Mapping[str, Shop], rounds: int) -> Record:
     trials = defaultdict[tuple[str, int], list[Trial]](list)
     with _servers() as urls:
         # All loads follow from this rate, so one disturbed trial must not set it.
@@ -119,7 +133,7 @@ def run(is_quick: bool) -> Record:
         say(f"  the calm rate is {calm_per_s:,.0f}/s")
         for round_number in range(rounds):
             for multiple in MULTIPLES:
-                for title, shop in in_turns(SHOPS, round_number):
+                for title, shop in in_turns(shops, round_number):
                     trial = measure(shop, urls, multiple * calm_per_s)
                     say(f"  {title}, {multiple} ×: {trial.sales_per_s:,.0f}/s")
                     trials[title, multiple].append(trial)

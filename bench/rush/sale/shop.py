@@ -22,16 +22,15 @@ from ..tally import Refused
 
 WORKERS = 2
 TIMEOUT_S = 1.0
-MOST_WAITERS = 50
 BACKLOG = 4096
 MOST_CONNECTIONS = 15_000
 
 
 class Shop(NamedTuple):
-    """One of `OF_TASKS` on an engine. Each worker may bound the requests that wait for the lock or hold it."""
+    """One of `OF_TASKS` on an engine. With ``places``, a semaphore bounds each worker's orders by hand."""
 
     subject: str
-    most_waiters: int | None = None
+    places: int | None = None
     engine: str = "redis"
 
 
@@ -50,7 +49,7 @@ class Sale(NamedTuple):
 def application(shop: Shop, sale: Sale) -> fastapi.FastAPI:
     subject = OF_TASKS[shop.subject]
     stock = redis.asyncio.Redis.from_url(sale.stock_url)
-    places = asyncio.Semaphore(shop.most_waiters or MOST_CONNECTIONS)
+    places = asyncio.Semaphore(shop.places) if shop.places else None
 
     @contextlib.asynccontextmanager
     async def lifespan(app: fastapi.FastAPI) -> AsyncIterator[None]:
@@ -66,11 +65,14 @@ def application(shop: Shop, sale: Sale) -> fastapi.FastAPI:
 
     @app.post("/orders")
     async def order() -> JSONResponse:
-        if places.locked():
+        if places is not None and places.locked():
             return _refusal()
         try:
-            async with places:
+            if places is None:
                 await subject.use(app.state.client, sale.item, TIMEOUT_S, sell)
+            else:
+                async with places:
+                    await subject.use(app.state.client, sale.item, TIMEOUT_S, sell)
         except (holdfast.AcquireTimeout, Refused):
             return _refusal()
         except Exception as error:  # uvicorn would close the connection, and the customers' pool would shrink
