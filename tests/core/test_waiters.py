@@ -346,3 +346,34 @@ def test_a_bound_must_be_a_whole_number_from_one(bad):
 def test_a_set_of_locks_refuses_the_option():
     with holdfast.connect("memory://") as hf, pytest.raises(Misuse, match="max_waiters is for lock"):
         hf.locks(["a", "b"], max_waiters=1)
+
+
+@pytest.mark.parametrize("strategy", [Poll(0.01), holdfast.Backoff(0.001, 0.01)], ids=["poll", "backoff"])
+def test_heavy_callers_that_poll_do_not_get_a_light_caller_refused_while_there_is_room(run, strategy):
+    async def scenario(hf, other):
+        heavy = hf.semaphore("x", 6, weight=6, strategy=strategy, max_waiters=2)
+        light = hf.semaphore("x", 6, strategy=strategy, max_waiters=2)
+        async with other.semaphore("x", 6, weight=5):
+            waiting = [asyncio.create_task(use(heavy)) for _ in range(2)]
+            await until(lambda: blocked(hf) == 2)
+            assert await use(heavy) == "refused"
+            async with light:
+                # Now there is no room, so the bound holds for light callers too.
+                assert await asyncio.create_task(use(light)) == "refused"
+        assert await asyncio.gather(*waiting) == ["served", "served"]
+
+    run(scenario)
+
+
+def test_light_callers_that_take_turns_to_ask_are_not_refused_for_heavy_ones_that_poll(run):
+    async def scenario(hf, other):
+        heavy = hf.semaphore("x", 200, weight=200, strategy=Poll(0.01))
+        light = hf.semaphore("x", 200, max_waiters=2)
+        hf.session.long_queue = 2
+        async with other.semaphore("x", 200):
+            waiting = [asyncio.create_task(use(heavy)) for _ in range(2)]
+            await until(lambda: blocked(hf) == 2)
+            assert set(await asyncio.gather(*(use(light) for _ in range(100)))) == {"served"}
+        await asyncio.gather(*waiting)
+
+    run(scenario)

@@ -4,6 +4,7 @@ A call with a bound is listed from its beginning. A call without one is listed o
 costs it nothing. A listed call is taken to be a waiter in two cases:
 
 - It is *blocked*: the engine has said that the lock has no room for it. Later calls queue behind it, so they wait too.
+  But a call that polls is in no queue, and does not count against a lighter call, for which there may be room.
 - More calls are under way than the lock could admit together, even if it were free.
 
 Other calls may find room, so they go on. If they turn out to be waiters, the newest are woken and refused after all.
@@ -30,7 +31,7 @@ _arrivals = itertools.count()
 class _Line:
     """The listed calls for one lock, or for one side of a read-write lock, the oldest first."""
 
-    __slots__ = ("blocked", "calls", "least_weight", "sleepers")
+    __slots__ = ("blocked", "calls", "least_weight", "most_polled_weight", "sleepers")
 
     def __init__(self, weight: int) -> None:
         self.calls: dict[Strand, ListedCall] = {}
@@ -38,6 +39,8 @@ class _Line:
         self.sleepers: set[ListedCall] = set()
         """The calls that have begun to sleep, and are not refused. This stays small while a burst fills `calls`."""
         self.least_weight = weight
+        self.most_polled_weight = 0
+        """The weight of the heaviest call that has polled. Only a lighter call can overtake a blocked one."""
 
     def count_waiters(self, capacity: int, newcomer: ListedCall) -> int:
         """Return how many of the calls ahead of ``newcomer`` have to wait."""
@@ -49,7 +52,11 @@ class _Line:
         calls = [*self.calls.values()]
         if is_listed and newcomer in calls:  # other threads may have come since
             del calls[calls.index(newcomer) :]
-        if not self.blocked:
+        is_any_blocked = bool(self.blocked)
+        if newcomer.weight < self.most_polled_weight:
+            calls = [call for call in calls if not newcomer.may_overtake(call)]
+            is_any_blocked = any(call.is_blocked for call in calls)
+        if not is_any_blocked:
             return len(calls) - room
         # The oldest calls may have been admitted, with the answer still under way.
         hopeful = 0
@@ -63,7 +70,7 @@ class _Line:
         """Wake and refuse each call that has turned out to wait behind too many others."""
         ahead = 0
         for call in sorted(self.sleepers.copy(), key=lambda call: call.arrival):
-            if call.is_excess or not call.is_stopped:
+            if call.is_excess or not call.is_stopped or self._may_find_room(call):
                 continue
             if ahead < call.max_waiters:
                 ahead += 1
@@ -73,6 +80,12 @@ class _Line:
             mailbox = call.mailbox  # read once, since the call's own thread clears it when it wakes
             if mailbox is not None:
                 mailbox.post(Signal(model.NUDGE))
+
+    def _may_find_room(self, call: ListedCall) -> bool:
+        """Return whether a call has yet to ask the engine, and may overtake all that are blocked."""
+        if call.is_blocked or call.weight >= self.most_polled_weight:
+            return False
+        return all(map(call.may_overtake, self.blocked.copy()))
 
 
 class Waiters:
@@ -93,16 +106,18 @@ class Waiters:
         mailbox: Mailbox,
         *,
         is_blocked: bool,
+        polls: bool = False,
     ) -> T:
         """Count the caller during ``sleep``, which has to call `ListedCall.raise_if_excess` before each of its waits.
 
-        A caller that is not ``is_blocked`` only waits for its turn to ask the engine.
+        A caller that is not ``is_blocked`` only waits for its turn to ask the engine. One that ``polls`` is not
+        in the engine's queue.
         """
         own = ListedCall(self, turnstile, weight)
         waiter = own
         try:
             waiter = own.join()  # a call with a bound is listed already, and stays so
-            waiter.note_sleep(mailbox, is_blocked=is_blocked)
+            waiter.note_sleep(mailbox, is_blocked=is_blocked, polls=polls)
             return await sleep(waiter)
         finally:
             waiter.mailbox = None
@@ -117,20 +132,21 @@ class ListedCall:
     """One call for a lock, which is listed from `join` until `leave`."""
 
     __slots__ = (
-        "_key", "_lines", "_turnstile", "_weight",
-        "arrival", "is_blocked", "is_excess", "mailbox", "max_waiters", "strand",
+        "_key", "_lines", "_turnstile",
+        "arrival", "is_blocked", "is_excess", "mailbox", "max_waiters", "polls", "strand", "weight",
     )  # fmt: skip
 
     def __init__(self, waiters: Waiters, turnstile: Turnstile, weight: int, max_waiters: int | None = None) -> None:
         self._lines = waiters.lines
         self._turnstile = turnstile
-        self._weight = weight
+        self.weight = weight
         is_writer = weight == UNBOUNDED
         self._key = (turnstile.address, is_writer)
         self.strand = waiters.strand()
         self.arrival = next(_arrivals)
         self.max_waiters = max_waiters or math.inf
         self.is_blocked = False
+        self.polls = False
         self.is_excess = False
         self.mailbox: Mailbox | None = None
         """What the call sleeps on, while it does."""
@@ -140,11 +156,15 @@ class ListedCall:
         """Whether the call certainly waits if any call of its line is blocked."""
         return self.is_blocked or self.mailbox is not None
 
+    def may_overtake(self, blocked: ListedCall) -> bool:
+        """Return whether this call may be admitted while ``blocked`` goes on waiting."""
+        return blocked.polls and self.weight < blocked.weight
+
     def join(self) -> ListedCall:
         """List this call and return it. If its thread or task is listed already, return that entry instead."""
         while True:
-            line = self._lines.setdefault(self._key, _Line(self._weight))
-            line.least_weight = min(line.least_weight, self._weight)
+            line = self._lines.setdefault(self._key, _Line(self.weight))
+            line.least_weight = min(line.least_weight, self.weight)
             listed = line.calls.setdefault(self.strand, self)
             if self._lines.get(self._key) is line:  # or else another thread has just dropped the line as empty
                 return listed
@@ -171,12 +191,15 @@ class ListedCall:
         line = self._lines.get(self._key)
         return line is not None and line.count_waiters(self._turnstile.capacity, self) >= self.max_waiters
 
-    def note_sleep(self, mailbox: Mailbox, *, is_blocked: bool) -> None:
+    def note_sleep(self, mailbox: Mailbox, *, is_blocked: bool, polls: bool = False) -> None:
         """Record that this call sleeps on ``mailbox``, and refuse the calls that are now known to be too many."""
         self.mailbox = mailbox
         line = self._lines.get(self._key)
         if line is None:
             return
+        self.polls = polls
+        if polls:
+            line.most_polled_weight = max(line.most_polled_weight, self.weight)
         line.sleepers.add(self)
         if is_blocked:
             self.is_blocked = True
