@@ -33,6 +33,15 @@ def may_hold(held: HeldLeases, key: str, strand: Strand) -> bool:
     return strand in holders or shares_thread or bool(held.movable)
 
 
+def most_held(held: HeldLeases, key: str) -> int:
+    """Return an upper bound of how many acquisitions `stuck` would find, without looking at each."""
+    holders = held.by_key.get(key, {})
+    strand = held.strand()
+    if held.stops_thread and strand.thread.has_tasks:
+        return sum(map(len, [*holders.values()]))
+    return len(holders.get(strand, ())) + len(held.movable)
+
+
 def callers_lease(held: HeldLeases, key: str) -> Holdable | None:
     """Return the held lease of the running work, which a reentrant lock may share, or None."""
     near = [found for found in _near(held, key) if found.is_held and not found.has_lease_block]

@@ -83,7 +83,7 @@ class OwnWaits:
             return ""
         # The key of a lock has its weight, and the caller may hold either side of a read-write lock.
         keys = {f"{side} {turnstile.address}" for side in (weight, 1, UNBOUNDED)}
-        if not any(held.leases(key) for key in keys if key in held.by_key):
+        if not any(held.has_lease(key) for key in keys if key in held.by_key):
             return ""
         return (
             "this thread or task acquired it earlier, and that lease is still held; unless the lease was passed to "

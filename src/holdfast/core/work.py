@@ -49,7 +49,11 @@ def own(acquisition: object) -> None:
 
 def owns(acquisition: object) -> bool:
     """Return whether the running work has made this acquisition, or was begun by work that had."""
-    return acquisition in _owned(_last.get())
+    last = _last.get()
+    while last is not None and last[0]() is None:  # or else each release of many permits would pass all earlier ones
+        last = last[1]
+        _last.set(last)
+    return acquisition in _owned(last)
 
 
 def _without_ended(chain: _Link) -> _Link | None:
