@@ -209,6 +209,13 @@ class Snapshot:
         return tuple(claim for claim in self.claims if not claim.admitted)
 
 
+class Tally(NamedTuple):
+    """How many claims a turnstile has, and the last token that it has admitted. Expired claims may still count."""
+
+    claims: int
+    last_token: int
+
+
 class Listed(NamedTuple):
     """A turnstile in a listing, with the approximate numbers of its holders and waiters."""
 
@@ -292,7 +299,7 @@ class CellSnapshot(_WithLastWrite):
 
 def with_last_write(snapshot: CellSnapshot, opening: int, put_id: str | bytes | None) -> CellSnapshot:
     """Note the cell's opening and last put in ``snapshot``. Unlike its version, these do not recur after a drop."""
-    object.__setattr__(snapshot, "_last_write", (opening, put_id))
+    object.__setattr__(snapshot, "_last_write", (opening, put_id.encode() if isinstance(put_id, str) else put_id))
     return snapshot
 
 

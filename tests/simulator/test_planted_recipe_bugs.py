@@ -210,8 +210,11 @@ BUGS = {
         "latch", "counts: missed", latch, "wait", 'record["opened"] > first["opened"]', "False"
     ),
     "a worker trusts its look at a number": Bug(
-        "worker-ids", "admission", worker_ids, "_take_smallest", "if await leases.try_acquire(session, claim_state):",
-        "if await session.enter(claim_state, False) and not session.mark_held(claim_state):",
+        "worker-ids", "admission", worker_ids._Pass, "_take_in_turn", "await leases.try_acquire(session, claim_state)",
+        "await session.enter(claim_state, False) and not session.mark_held(claim_state)",
+    ),
+    "a worker trusts a scan that began before its call": Bug(
+        "worker-ids", "numbers: skipped", worker_ids._Pass, "_take_in_turn", "scan.serial < self._serial", "False"
     ),
     "a number between two batches is skipped": Bug(
         "worker-ids", "numbers: skipped", worker_ids, "_batches", "start = end", "start = end + 1"

@@ -5,6 +5,8 @@ has passed, so nobody has to stay until the others have noticed.
 
 The record has "round", the number of the last round, and "passed", the round of each recent arrival by its id.
 A claim's payload is its arrival's id, a space, and the party's name if it has one.
+
+Where the engine counts claims, a party sleeps until enough may have arrived, and only the newest lists the queue.
 """
 
 from __future__ import annotations
@@ -12,10 +14,11 @@ from __future__ import annotations
 import contextlib
 from typing import NamedTuple
 
-from ..contract import Capabilities
+from ..contract import Capabilities, Tallies, as_tallying
 from ..errors import AcquireTimeout, HoldfastError, LeaseLost, OutcomeUnknown, Unsupported, shown
 from ..model import NEVER_S, ClaimView, Turnstile, check_name
 from .claim_state import ClaimState
+from .contention import shared_requests
 from .groups import group as groups
 from .groups.watch import Watch
 from .guarded_record import GuardedRecord, Record, check_count, short_id
@@ -81,7 +84,10 @@ class Arrival:
         self._kept_rounds = max(2, REMEMBERED // self._turnstile.capacity)
         self._missed_round = 0  # the last round that is known to have opened without this arrival
         self._was_away = False  # whether it has been out of the queue since then
-        self._others: list[list[ClaimView]] = []  # the parties at the last look, for the message of a timeout
+        self._others: list[list[ClaimView]] = []  # the parties at the last listing, for the message of a timeout
+        self._tallying = as_tallying(session.engine)
+        self._is_listed = True  # whether the last look has listed the queue
+        self._list_at = NEVER_S  # when this party stops waiting for the newest one to open a round that seems full
 
     def _new_claim_state(self) -> ClaimState:
         return groups.new_member(self._session, self._turnstile, self._payload, self._record.ttl_s, self._watch.mailbox)
@@ -98,6 +104,8 @@ class Arrival:
                 (own_round,) = news
                 if own_round:
                     return own_round
+            if not self._is_listed:
+                self._others = _parties(await self._claims(), await self._record.read(session))
             return await self._withdraw()
         except HoldfastError:
             await session.undo(self._claim_state, 0.0)
@@ -119,11 +127,14 @@ class Arrival:
             await session.call(session.engine.leave(self._turnstile, claim_state.claim.id, True))
 
     async def _claims(self) -> tuple[ClaimView, ...]:
-        return (await self._session.call(self._session.engine.look(self._turnstile))).claims
+        return (await shared_requests.look(self._session, self._turnstile)).claims
 
     async def _look(self) -> tuple[int, float]:
         """Open a round if it is full. Return the round of this arrival, or 0, and when to look again."""
         session = self._session
+        if self._tallying and (outcome := await self._look_at_tally(self._tallying)):
+            return outcome
+        self._is_listed = True
         while True:
             record = await self._record.read(session)
             if self._id in record["passed"]:
@@ -139,11 +150,46 @@ class Arrival:
             await groups.join(session, self._claim_state)
         self._was_away = False
         self._others = _parties(claims, record)
-        if len(self._others) < self._turnstile.capacity:
-            return 0, NEVER_S
+        missing = self._turnstile.capacity - len(self._others)
+        if missing > 0:
+            return self._await_arrivals(missing)
         with contextlib.suppress(AcquireTimeout):  # another party is opening the round
             record = await self._record.update(session, self._open, session.runtime.now())
         return record["passed"].get(self._id, 0), OPENING_S
+
+    async def _look_at_tally(self, tallying: Tallies) -> tuple[int, float] | None:
+        """Do as `_look` does, without listing the queue. Return None if only a listing tells what to do."""
+        session = self._session
+        claim_state = self._claim_state
+        # The count comes first. If the parties of this arrival's round have left by then, the record has that round.
+        (tally,) = await session.call(tallying.tally([self._turnstile]))
+        record = await self._record.read(session)
+        if self._id in record["passed"]:
+            return record["passed"][self._id], NEVER_S
+        if self._was_away or claim_state.ended or record["round"] != self._missed_round:
+            return None
+        is_newest = tally.claims > 0 and tally.last_token == claim_state.token
+        missing = self._turnstile.capacity - tally.claims
+        now = session.runtime.now()
+        if missing <= 0:
+            self._list_at = min(self._list_at, now + OPENING_S)
+            if is_newest or now >= self._list_at:
+                return None
+            self._is_listed = False
+            return 0, self._list_at - now
+        # A count does not show whether this claim was evicted or lost, but a renewal does.
+        await session.renew_one(claim_state)
+        if claim_state.ended:
+            return None
+        self._is_listed = False
+        return self._await_arrivals(missing)
+
+    def _await_arrivals(self, missing: int) -> tuple[int, float]:
+        """Return the result of a look that has found the round short of so many parties."""
+        self._list_at = NEVER_S
+        if self._tallying:
+            self._watch.skip(missing - 1)
+        return 0, NEVER_S
 
     def _note_missed(self, record: Record) -> None:
         """Note that ``record`` lacks this arrival. Raises `LeaseLost` if it may have forgotten it."""

@@ -6,16 +6,21 @@ import base64
 import hashlib
 import json
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 from ..errors import AcquireTimeout, LeaseLost, Misuse, StaleToken, other_layout, shown
-from ..model import NEVER_S, Turnstile
+from ..model import NEVER_S, CellSnapshot, Turnstile, last_write_of, with_last_write
 from . import cell as cells
+from .contention.shared_answers import SharedAnswers
 from .locks import lease as leases
 from .locks.options import QUEUE, timeout_until
 from .session import Session
 
 LAYOUT = 1
+
+LARGE_BYTES = 256
+"""A longer record is read again only if its cell's head has changed. A shorter one costs little more than the head."""
 
 Record = dict[str, Any]
 
@@ -29,6 +34,42 @@ def check_count(option: str, count: int, most: int) -> int:
 def short_id(name: str) -> str:
     """Return 12 characters that stand for a name in a record."""
     return base64.b64encode(hashlib.blake2b(name.encode(), digest_size=9).digest()).decode()
+
+
+class _RecordReads(SharedAnswers[CellSnapshot]):
+    """A client's reads of records. These grow with the number of parties, and all parties read them."""
+
+    _last_large: tuple[str, CellSnapshot] | None = None
+
+    async def read(self, cell: str) -> CellSnapshot:
+        """Return the cell as it was at some time during this call."""
+        return await self.ask(cell, 1, partial(self._send, cell), NEVER_S)
+
+    async def _send(self, cell: str, give_up_at: float) -> CellSnapshot:
+        known_cell, known = self._last_large or ("", CellSnapshot())
+        if known_cell == cell:
+            head = await cells.read(self._session, cell, (), False, give_up_at)
+            if _write_of(head) == _write_of(known):
+                return known
+            self._last_large = None
+        found = await cells.read(self._session, cell, (), True, give_up_at)
+        self._remember(cell, found)
+        return found
+
+    def note_write(self, opening: cells.CellOpening) -> None:
+        """Remember a confirmed write, since a party that has counted down often waits next."""
+        fence = opening.fence
+        written = CellSnapshot(opening.value, opening.version, fence.token, fence.claim)
+        self._remember(opening.cell, with_last_write(written, fence.opening, opening.put_id))
+
+    def _remember(self, cell: str, snapshot: CellSnapshot) -> None:
+        if len(snapshot.value or b"") > LARGE_BYTES and last_write_of(snapshot) is not None:
+            self._last_large = cell, snapshot
+
+
+def _write_of(snapshot: CellSnapshot) -> object:
+    """Return what tells a cell's last write from all others. A version alone recurs after a drop or a failover."""
+    return snapshot.version, snapshot.token, snapshot.claim, last_write_of(snapshot)
 
 
 class GuardedRecord(NamedTuple):
@@ -45,7 +86,7 @@ class GuardedRecord(NamedTuple):
         return record
 
     async def read(self, session: Session) -> Record:
-        return self._load((await cells.read(session, self.lock.address, ())).value)
+        return self._load((await session.parts[_RecordReads].read(self.lock.address)).value)
 
     async def update(
         self, session: Session, changes: Callable[[Record], Awaitable[Record]], give_up_at: float = NEVER_S
@@ -65,6 +106,7 @@ class GuardedRecord(NamedTuple):
                 if fields := await changes(record):
                     record |= fields
                     await cells.put(session, opening, json.dumps(record).encode(), ())
+                    session.parts[_RecordReads].note_write(opening)
                 return record
             except (StaleToken, LeaseLost) as error:
                 session.refuse_closed()

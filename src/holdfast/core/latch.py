@@ -14,7 +14,7 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from ..contract import Capabilities
+from ..contract import Capabilities, as_tallying
 from ..errors import AcquireTimeout, HoldfastError, Misuse
 from ..model import NEVER_S, Turnstile, check_name
 from .cell import check_cell
@@ -25,6 +25,8 @@ from .session import Session
 
 POLL_S = 0.5
 """How often a waiter looks on an engine that announces no changes."""
+
+SIGNALS_PER_COUNT = 2
 
 LINGER_S = 1.0
 """How long waiters get to see that a latch has opened, before it is dropped."""
@@ -106,6 +108,7 @@ async def wait(session: Session, rules: LatchRules, timeout_s: float | None) -> 
     lock = rules.record.lock
     first = await rules.record.read(session)
     awaited_id = first.get("awaited")
+    tallying = as_tallying(session.engine)
 
     async def with_awaited_id(record: Record) -> Record:
         return {} if record.get("awaited") else {"awaited": short_id(session.new_id())}
@@ -113,6 +116,7 @@ async def wait(session: Session, rules: LatchRules, timeout_s: float | None) -> 
     async def look() -> tuple[int, float]:
         """Return how many parties are missing, and when to look again."""
         nonlocal awaited_id
+        tallies = await session.call(tallying.tally([lock])) if tallying else ()
         record = await rules.record.read(session)
         now = session.runtime.now()
         has_id = awaited_id or record.get("awaited")
@@ -127,6 +131,10 @@ async def wait(session: Session, rules: LatchRules, timeout_s: float | None) -> 
                 f"{lock.address} was dropped during this wait, or the engine lost it, so it may or may not have "
                 "opened: call drop() only after all waiters have returned"
             )
+        if tallies:
+            # Each count enters and leaves the lock's queue. Those that are not in the record, and were not queued
+            # before it was read, have yet to do both. The latch cannot open before all but one of these changes.
+            watch.skip(SIGNALS_PER_COUNT * left - min(left, tallies[0].claims) - 1)
         return left, NEVER_S if lock.announces else POLL_S
 
     left = rules.left(first)

@@ -64,6 +64,12 @@ class Watch(Generic[T]):
         self._watching = False
         self._was_read = False
         self._last: T | None = None
+        self._changes_to_skip = 0
+        self._signal_gaps = 0  # those of the session when the last look began
+
+    def skip(self, changes: int) -> None:
+        """Sleep through so many enters and leaves after this look. ``read`` may call this if the engine `Tallies`."""
+        self._changes_to_skip = changes
 
     async def look(self) -> T:
         """Read and return the state. Raises `Unavailable`, or `Misuse` once the client is closed."""
@@ -71,6 +77,8 @@ class Watch(Generic[T]):
         if not self._watching and self._turnstile.announces:
             await self._session.watch(self._turnstile, self.mailbox)
             self._watching = True
+        self._changes_to_skip = 0
+        self._signal_gaps = self._session.signal_gaps
         state, end_s = await self._read()
         runtime = self._session.runtime
         self.look_at = runtime.now() + check_in_s(runtime, end_s)
@@ -97,6 +105,7 @@ class Watch(Generic[T]):
                 if last_error is None:
                     log.warning("could not check %s for changes (%s); will try again", self._turnstile.address, error)
                 last_error = error
+                self._changes_to_skip = 0
                 self.look_at = runtime.now() + 0.5 + runtime.random() / 2
             else:
                 last_error = None
@@ -137,7 +146,12 @@ class Watch(Generic[T]):
     async def _wait(self, until: float) -> bool:
         """Wait for a signal, and return False if ``until`` passes first."""
         runtime = self._session.runtime
-        if await runtime.wait_signal(self.mailbox, until) is None:
+        while (signal := await runtime.wait_signal(self.mailbox, until)) is not None:
+            is_counted = signal.kind == model.CHANGED and self._signal_gaps == self._session.signal_gaps
+            if not is_counted or self._changes_to_skip <= 0:
+                break
+            self._changes_to_skip -= 1
+        else:
             return False
         self.claims.invalidate()
         while await runtime.wait_signal(self.mailbox, runtime.now()) is not None:
