@@ -23,8 +23,8 @@ def slowed(host: Host, record: GuardedRecord, reads: list[float]) -> GuardedReco
             await host.runtime.sleep(pause_s)
 
     class Slow(GuardedRecord):
-        async def read(self, session: Session) -> Record:
-            found = await super().read(session)
+        async def read_with_version(self, session: Session) -> tuple[Record, int]:
+            found = await super().read_with_version(session)
             reads.append(environment.scheduler.now)
             await hesitate(0.05)
             return found

@@ -108,3 +108,19 @@ def test_a_waiter_that_cannot_write_waits_all_the_same() -> None:
         waiting.result()
 
     Api("aio").run(scenario)
+
+
+def test_a_large_record_is_read_again_if_a_new_one_has_reached_its_version(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        reader, writer = hf.latch("l", 50), hf.other().latch("l", 50)
+        for party in range(30):
+            await go(writer.count_down(str(party)))
+        assert [await go(reader.remaining()) for _ in range(2)] == [20, 20]
+        version = (await go(hf.cell("latch:l").read())).version
+        await go(writer.drop())
+        while (await go(hf.cell("latch:l").read())).version < version:
+            await go(writer.count_down("the same"))
+        assert (await go(hf.cell("latch:l").read())).version == version
+        assert await go(reader.remaining()) == 49
+
+    api.run(scenario)

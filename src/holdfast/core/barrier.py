@@ -79,7 +79,7 @@ class Arrival:
         self._record = rules.record
         self._id = short_id(session.new_id())
         self._payload = f"{self._id} {'' if party is None else check_name(party, 'party')}".encode()
-        self._watch = Watch(session, self._turnstile, self._look)
+        self._watch = Watch(session, self._turnstile, self._look, ignores=0)
         self._claim_state = self._new_claim_state()
         self._kept_rounds = max(2, REMEMBERED // self._turnstile.capacity)
         self._missed_round = 0  # the last round that is known to have opened without this arrival
@@ -100,10 +100,9 @@ class Arrival:
         self._missed_round = (await self._record.read(session))["round"]
         try:
             await groups.join(session, self._claim_state)
-            while (news := await watch.next_change(until)) is not None:
+            if (news := await watch.next_change(until)) is not None:
                 (own_round,) = news
-                if own_round:
-                    return own_round
+                return own_round
             if not self._is_listed:
                 self._others = _parties(await self._claims(), await self._record.read(session))
             return await self._withdraw()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+import math
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NamedTuple
@@ -21,6 +22,9 @@ LAYOUT = 1
 
 LARGE_BYTES = 256
 """A longer record is read again only if its cell's head has changed. A shorter one costs little more than the head."""
+
+VERSIONS_PER_UPDATE = 2
+"""An update opens the cell and then writes to it."""
 
 Record = dict[str, Any]
 
@@ -86,7 +90,17 @@ class GuardedRecord(NamedTuple):
         return record
 
     async def read(self, session: Session) -> Record:
-        return self._load((await session.parts[_RecordReads].read(self.lock.address)).value)
+        record, _ = await self.read_with_version(session)
+        return record
+
+    async def read_with_version(self, session: Session) -> tuple[Record, int]:
+        snapshot = await session.parts[_RecordReads].read(self.lock.address)
+        return self._load(snapshot.value), snapshot.version
+
+    async def most_updates_since(self, session: Session, version: int) -> int:
+        """Return at most how many updates were stored after ``version``, without reading the record."""
+        head = await cells.read(session, self.lock.address, (), with_value=False)
+        return math.ceil((head.version - version) / VERSIONS_PER_UPDATE)
 
     async def update(
         self, session: Session, changes: Callable[[Record], Awaitable[Record]], give_up_at: float = NEVER_S

@@ -102,53 +102,82 @@ async def drop(session: Session, rules: LatchRules) -> bool:
     return await rules.record.drop(session)
 
 
+class _Waiter:
+    """One wait for a latch, which began with the record ``first`` at ``version``."""
+
+    def __init__(self, session: Session, rules: LatchRules, until: float, first: Record, version: int) -> None:
+        self._session = session
+        self._rules = rules
+        self._until = until
+        self._first = first
+        self._first_version = version
+        self._awaited_id = first.get("awaited")
+        self._has_looked = False
+        self.watch = Watch(session, rules.record.lock, self._look, ignores=False)
+
+    async def _look(self) -> tuple[bool, float]:
+        """Return whether the latch has opened, and when to look again."""
+        session = self._session
+        lock = self._rules.record.lock
+        tallying = as_tallying(session.engine)
+        if tallying is None:
+            return not await self.read_left(), NEVER_S if lock.announces else POLL_S
+        (tally,) = await session.call(tallying.tally([lock]))
+        left = await self._least_left() or await self.read_left()
+        # Each count enters and leaves the lock's queue. A missing count that was not queued at the tally has yet to do
+        # both. The latch cannot open before all but one of these changes.
+        self.watch.skip(SIGNALS_PER_COUNT * left - min(left, tally.claims) - 1)
+        return not left, NEVER_S
+
+    async def _least_left(self) -> int:
+        """Return how many parties must still be missing, or 0 if the record has to be read."""
+        # The first look follows the first read at once. It only has to cover the time before the subscription.
+        is_first_look = not self._has_looked
+        self._has_looked = True
+        if not (is_first_look and self._awaited_id):
+            return 0
+        counts = await self._rules.record.most_updates_since(self._session, self._first_version)
+        was_dropped = counts < 0
+        return 0 if was_dropped else max(0, self._rules.left(self._first) - counts)
+
+    async def read_left(self) -> int:
+        """Return how many parties are missing, or 0 if the latch has opened during this wait."""
+        session = self._session
+        rules = self._rules
+        record = await rules.record.read(session)
+        now = session.runtime.now()
+        has_id = self._awaited_id or record.get("awaited")
+        # Without an id, a dropped latch would look like one that nobody has counted down yet.
+        if not has_id and rules.left(record) and now < self._until:
+            with contextlib.suppress(HoldfastError):  # the lock is taken, or this client may only read
+                record = await rules.record.update(session, self._with_awaited_id, now)
+        self._awaited_id = self._awaited_id or record.get("awaited")
+        left = 0 if record["opened"] > self._first["opened"] else rules.left(record)
+        if left and record.get("awaited") != self._awaited_id:
+            raise Misuse(
+                f"{rules.record.lock.address} was dropped during this wait, or the engine lost it, so it may or may "
+                "not have opened: call drop() only after all waiters have returned"
+            )
+        return left
+
+    async def _with_awaited_id(self, record: Record) -> Record:
+        return {} if record.get("awaited") else {"awaited": short_id(self._session.new_id())}
+
+
 async def wait(session: Session, rules: LatchRules, timeout_s: float | None) -> None:
     """Wait until the latch is open, or has been since this call began. Raises `Misuse` if it is dropped."""
     until = deadline(session.runtime, timeout_s)
-    lock = rules.record.lock
-    first = await rules.record.read(session)
-    awaited_id = first.get("awaited")
-    tallying = as_tallying(session.engine)
-
-    async def with_awaited_id(record: Record) -> Record:
-        return {} if record.get("awaited") else {"awaited": short_id(session.new_id())}
-
-    async def look() -> tuple[int, float]:
-        """Return how many parties are missing, and when to look again."""
-        nonlocal awaited_id
-        tallies = await session.call(tallying.tally([lock])) if tallying else ()
-        record = await rules.record.read(session)
-        now = session.runtime.now()
-        has_id = awaited_id or record.get("awaited")
-        # Without an id, a dropped latch would look like one that nobody has counted down yet.
-        if not has_id and rules.left(record) and now < until:
-            with contextlib.suppress(HoldfastError):  # the lock is taken, or this client may only read
-                record = await rules.record.update(session, with_awaited_id, now)
-        awaited_id = awaited_id or record.get("awaited")
-        left = 0 if record["opened"] > first["opened"] else rules.left(record)
-        if left and record.get("awaited") != awaited_id:
-            raise Misuse(
-                f"{lock.address} was dropped during this wait, or the engine lost it, so it may or may not have "
-                "opened: call drop() only after all waiters have returned"
-            )
-        if tallies:
-            # Each count enters and leaves the lock's queue. Those that are not in the record, and were not queued
-            # before it was read, have yet to do both. The latch cannot open before all but one of these changes.
-            watch.skip(SIGNALS_PER_COUNT * left - min(left, tallies[0].claims) - 1)
-        return left, NEVER_S if lock.announces else POLL_S
-
-    left = rules.left(first)
-    watch = Watch(session, lock, look)
+    first, version = await rules.record.read_with_version(session)
+    if not rules.left(first):
+        return
+    waiter = _Waiter(session, rules, until, first, version)
     try:
-        while left:
-            news = await watch.next_change(until)
-            if news is not None:
-                (left,) = news
-                continue
-            left, _ = await look()  # the last signal may have been lost
-            if left:
-                raise AcquireTimeout(
-                    f"{lock.address} did not open in time: {left} of {rules.parties} parties have not counted down"
-                )
+        if await waiter.watch.next_change(until) is not None:
+            return
+        if left := await waiter.read_left():  # the last signal may have been lost
+            raise AcquireTimeout(
+                f"{rules.record.lock.address} did not open in time: {left} of {rules.parties} parties have not "
+                "counted down"
+            )
     finally:
-        await watch.stop()
+        await waiter.watch.stop()

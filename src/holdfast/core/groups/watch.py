@@ -50,13 +50,15 @@ class ChangeSource(Protocol[T_co]):
 class Watch(Generic[T]):
     """Reports the changes of what ``read`` returns. It may skip states, but always reports the latest.
 
-    It reads about every `LOOK_S`, and whenever a claim enters or leaves ``turnstile``.
+    It reads about every `LOOK_S`, and whenever a claim enters or leaves ``turnstile``. The state ``ignores`` is never
+    reported, which saves the second look of a caller that would only ask again.
     """
 
-    def __init__(self, session: Session, turnstile: Turnstile, read: ReadState[T]) -> None:
+    def __init__(self, session: Session, turnstile: Turnstile, read: ReadState[T], *, ignores: T | None = None) -> None:
         self._session = session
         self._turnstile = turnstile
         self._read = read
+        self._ignored = () if ignores is None else (ignores,)
         self.claims = WatchedClaims(session, turnstile)  # for ``read`` to use
         self.mailbox = session.runtime.mailbox()
         self.look_at = 0.0
@@ -112,7 +114,8 @@ class Watch(Generic[T]):
                 if not self._was_read or state != self._last:
                     self._was_read = True
                     self._last = state
-                    return (state,)
+                    if state not in self._ignored:
+                        return (state,)
             was_signalled = await self._wait(min(until, self.look_at))
             has_timed_out = not was_signalled and runtime.now() >= until
             if has_timed_out or is_last:
