@@ -40,10 +40,10 @@ class Unfair(MemoryEngine):
 
     class Changes(QueueChange):
         def admit(self) -> None:
-            places = list(self.claims.items())
-            admitted = [item for item in places if item[1].admitted]
-            waiting = [item for item in places if not item[1].admitted]
-            self.claims = dict(admitted + waiting[::-1])
+            for id in self.claims.waiters[::-1]:
+                entry = self.claims[id]
+                self.claims.remove(id)
+                self.claims[id] = entry
             super().admit()
 
 

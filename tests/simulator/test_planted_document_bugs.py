@@ -11,6 +11,7 @@ import pytest
 from holdfast.core import rate_limit
 from holdfast.core.locks import lease as leases
 from holdfast.core.renewal.releases import BackgroundReleases
+from holdfast.engines.common.claim_index import ClaimIndex
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.document import anchors, client, contents, stamps, timing
 from holdfast.engines.document.observed_queues import ObservedQueues
@@ -73,7 +74,7 @@ def passes_the_line(patch: pytest.MonkeyPatch) -> None:
     def last_first(self: QueueChange) -> None:
         held = {id: entry for id, entry in self.claims.items() if entry.admitted}
         waiting = [item for item in self.claims.items() if item[0] not in held]
-        self.claims = held | dict(waiting[::-1])
+        self.claims = ClaimIndex(held | dict(waiting[::-1]))
         admit(self)
 
     patch.setattr(QueueChange, "admit", last_first)

@@ -31,6 +31,7 @@ from .common import cell_change
 from .common.cell_change import CellHead, PutArguments
 from .common.paging import BEFORE_MARKS
 from .common.queue_change import NO_TOMBSTONES, ClaimQueue, QueueChange, QueueTime, Tombstone
+from .memory_queue import MemoryQueue
 
 T = TypeVar("T")
 
@@ -70,7 +71,7 @@ class MemoryState:
         # Counts the operations started on this object. A signal handler may run an operation in the middle of another.
         # The interrupted one notices that the count has changed, and starts over.
         self.calls = 0
-        self.queues: dict[str, ClaimQueue] = {}
+        self.queues: dict[str, MemoryQueue] = {}
         self._sweep_at = 64
         self.last_token = 0
         # The tombstones are in order of expiry.
@@ -89,14 +90,16 @@ class MemoryState:
             self._drop_tombstones(moment.now)
             buried = self.tombstones.get(key)
             tombstones = NO_TOMBSTONES if buried is None else {claim_id: buried}
-            change = self.Changes(self.queues.get(address), turnstile, moment, self.last_token, tombstones)
+            stored = self.queues.get(address)
+            before = None if stored is None else ClaimQueue(stored.turnstile, stored.take_index())
+            change = self.Changes(before, turnstile, moment, self.last_token, tombstones)
             reply: T | Misuse
             try:
                 reply = operate(change)
             except Misuse as error:
                 # Raise it after the queue is saved, from which expired claims may have been removed.
                 reply = error
-            after = change.after
+            after = MemoryQueue(change.turnstile, change.claims, stored) if change.claims else None
             token = change.last_token
             buried = change.tombstones.get(claim_id)
             if self.calls != calls:
