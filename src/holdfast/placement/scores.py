@@ -20,7 +20,7 @@ from collections.abc import Iterator, Mapping
 from functools import cache
 from heapq import heapify, heappop
 
-from ._kernel import Finder, native, xxh64
+from ._kernel import Finder, Table, native, xxh64
 from .hashing import MASK
 from .node import Node
 
@@ -38,6 +38,9 @@ Within an interval, the logarithm is interpolated linearly. The result is at mos
 # Logarithms are interpolated between the entries of a lookup table, using this many fraction bits. More would
 # overflow a 64-bit multiplication.
 _INTERPOLATION_BITS = BITS - LINES - 11
+
+NATIVE_STEPS = 16
+"""How many nodes of a key's order are found in C, each by a pass over all nodes. Python sorts the rest at once."""
 
 
 @cache
@@ -74,7 +77,7 @@ def minus_log2(value: int) -> int:
 class Scores:
     """Finds the node with the lowest score. If all weights are equal, that is the one with the highest hash."""
 
-    __slots__ = ("_seeds", "_slots", "_weights")
+    __slots__ = ("_native_table", "_seeds", "_slots", "_weights")
 
     def __init__(self, by_slot: tuple[str | None, ...], nodes: Mapping[str, Node]) -> None:
         slots = {name: slot for slot, name in enumerate(by_slot) if name is not None}
@@ -83,6 +86,8 @@ class Scores:
         self._seeds = [xxh64(name.encode(), 0) for name in names]
         self._slots = [slots[name] for name in names]
         self._weights = weights if len(set(weights)) > 1 else None
+        finder = native("best", array("Q", self._seeds), array("I", self._slots), self._weights, log2_table())
+        self._native_table = None if finder is None else Table(finder, by_slot, None, None)
 
     def find(self, key_hash: int) -> int:
         numbers = self._numbers(key_hash)
@@ -91,14 +96,37 @@ class Scores:
         return self._slots[min(self._ranked(numbers))[2]]
 
     def native(self) -> Finder | None:
-        return native("best", array("Q", self._seeds), array("I", self._slots), self._weights, log2_table())
+        return None if self._native_table is None else self._native_table.finder
 
     def walk(self, key_hash: int) -> Iterator[int]:
         """Yield all slots in the key's order, best first."""
+        found = 0
+        for slot in self._walk_in_c(key_hash):
+            found += 1
+            yield slot
+        if found == len(self._slots):
+            return
         ranked = self._ranked(self._numbers(key_hash))
         heapify(ranked)
+        for _ in range(found):
+            heappop(ranked)
         while ranked:
             yield self._slots[heappop(ranked)[2]]
+
+    def _walk_in_c(self, key_hash: int) -> Iterator[int]:
+        """Yield the first `NATIVE_STEPS` slots in the key's order, or none if there is no kernel in C."""
+        table = self._native_table
+        if table is None or table.finder is None:
+            return
+        slot = table.finder.find(key_hash)
+        yield slot
+        is_passed = array("I", [0]) * len(table.names)
+        for _ in range(min(NATIVE_STEPS, len(self._slots)) - 1):
+            is_passed[slot] = 1
+            detour = native("detour", table, table.finder, is_passed, None, None)
+            assert detour is not None
+            slot = detour.find(key_hash)
+            yield slot
 
     def _ranked(self, numbers: list[int]) -> list[tuple[float, int, int]]:
         if self._weights is None:
