@@ -148,7 +148,7 @@ def access_of(options: Options) -> Access:
     type=click.IntRange(1, MAX_PARTITIONS),
     help=(
         "Divide the items of a new job into N partitions. Choose N so that each process gets several.  [default: "
-        f"{PARTITIONS}]"
+        f"{PARTITIONS}, or one for each --batch of a shorter list]"
     ),
 )
 @ttl_option

@@ -11,7 +11,7 @@ from .items import JobItem, take_batch
 from .job_input import JobInput
 from .origin import RunOrigin
 from .publishing import read_block
-from .records import PARTITIONS, JobRecords
+from .records import JobRecords, default_partitions
 from .report import JobSettings
 from .state import JobCounters, JobState
 
@@ -45,7 +45,8 @@ def _planned_items(
         if command.batch == 1:
             yield from ([item] for item in given.in_order())
             return
-        partitions = settings.partitions or (PARTITIONS if state is None else state.partitions)
+        default = default_partitions(given, command.batch) if state is None else state.partitions
+        partitions = settings.partitions or default
         yield from (given.items_except((), partition, partitions) for partition in range(partitions))
         return
     records.check_partitions(state, settings.partitions)
