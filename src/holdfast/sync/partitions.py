@@ -157,6 +157,10 @@ class PartitionLease(Lease):
         """
         return drive(leases.wait_lost(self._session, self._claim_state, in_seconds(timeout_s), self._is_dismissed))
 
+    def _let_go(self) -> bool:
+        self._share.note_release(self.partition, self._claim_state)
+        return super()._let_go()
+
     def _is_dismissed(self) -> bool:
         return self._share.is_dismissed(self._claim_state)
 
@@ -236,6 +240,9 @@ class Share(StaysInProcess):
         """A mapping from the number of each partition that this process currently owns to
         its lease on that partition. A partition is no longer listed once its lease has ended, except to the code that
         handles its own ``on_revoked`` or ``REVOKED`` event.
+
+        The mapping is a read-only snapshot. Reading it again costs the same with any number of partitions, except for
+        the first time in each thread or thread, and after a change.
         """
         return self._share.owned
 

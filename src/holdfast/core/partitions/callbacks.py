@@ -325,7 +325,7 @@ class PartitionCallbacks(Generic[L]):
             # A callback that its own timeout has ended must give way, since the call that it has given up may hang.
             if abandoned and self._are_all_tasks_cancelled():
                 await self._outwait_calls(held, abandoned)
-            held.claim_state.users.discard(strand)
+            held.remove_user(strand)
             self._finished.append(held)
             self._wake()
 
@@ -367,7 +367,7 @@ class PartitionCallbacks(Generic[L]):
         assert self._stream is not None
         reader = self._reader = self._runtime.strand()
         if self._current is not None:
-            self._current.claim_state.users.discard(reader)
+            self._current.remove_user(reader)
             self._finished.append(self._current)
             self._current = None
             self._wake()

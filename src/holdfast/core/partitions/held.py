@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
@@ -37,6 +37,7 @@ class StepCall:
 @dataclass(slots=True, weakref_slot=True, eq=False)
 class HeldPartition(Generic[L]):
     """One ownership of a partition. It is among the watchers of its claim, and calls ``on_ended`` at the claim's end.
+    It calls ``on_changed`` at any news of the claim.
 
     It is "assigning" while the application is told to start, "leaving" once the application is told to stop, and
     "done" when nothing waits for the application any more.
@@ -46,11 +47,14 @@ class HeldPartition(Generic[L]):
     claim_state: ClaimState
     lease: L
     on_ended: Callable[[HeldPartition[L]], None]
+    on_changed: Callable[[], None] = lambda: None
 
     # The member's loop writes these. At `release_by` the partition moves, even if the application still works on it.
     revoked_at: float = NEVER_S
     release_by: float = NEVER_S
     is_forced: bool = False
+
+    is_being_released: bool = False  # by the application
 
     # `PartitionCallbacks` writes these.
     phase: Literal["new", "assigning", "owned", "leaving", "done"] = "new"
@@ -79,7 +83,13 @@ class HeldPartition(Generic[L]):
         """Return whether the application has finished with the partition. A `Strand` asks this, as it asks a task."""
         return self.phase == "done" and not self.is_in_step
 
+    def remove_user(self, user: Strand) -> None:
+        """Note that a thread or task has finished a callback or an event. It counts again if it reads `Share.owned`."""
+        self.claim_state.users.discard(user)
+        self.on_changed()
+
     def post(self, signal: Signal) -> None:
+        self.on_changed()
         if not self.claim_state.ended:
             return
         try:
@@ -100,13 +110,45 @@ class OwnedLeases(dict[int, L]):
     def __init__(self, partitions: Iterable[HeldPartition[L]], now: float, revoking: HeldPartition[L] | None) -> None:
         super().__init__()
         self._ended: dict[int, L] = {}
+        self.current_until = NEVER_S
+        """Until when this is right unless a partition reports a change."""
         for held in partitions:
             if not held.claim_state.ended and not held.claim_state.is_over(now):
                 self[held.partition] = held.lease
+                ends_at = -NEVER_S if held.is_being_released else held.claim_state.validity.deadline
+                self.current_until = min(self.current_until, ends_at)
             elif not held.done():
                 self._ended[held.partition] = held.lease
-        if revoking is not None:
+                self.current_until = -NEVER_S  # nothing reports that the application has handled the end
+        if revoking is not None and self.get(revoking.partition) is not revoking.lease:
             self[revoking.partition] = revoking.lease
+            self.current_until = -NEVER_S  # other callers must not see this lease
 
     def __missing__(self, partition: int) -> L:
         return self._ended[partition]
+
+
+class OwnedCache(Generic[L]):
+    """The snapshot that `Share.owned` returns until something changes. A change replaces this whole object."""
+
+    __slots__ = ("_partitions", "leases", "pollers")
+
+    def __init__(self) -> None:
+        self._partitions: list[list[HeldPartition[L]]] = []  # if threads race, the first list counts
+        self.leases: OwnedLeases[L] | None = None
+        self.pollers: set[Strand] = set()
+        """The threads and tasks that have been counted as users of all the partitions."""
+
+    def partitions_of(self, held: Mapping[int, HeldPartition[L]]) -> list[HeldPartition[L]]:
+        """Return the partitions as the first caller has found them in ``held``."""
+        # All callers must get the same list, or a snapshot could have a lease that one of `pollers` was not lent.
+        if not self._partitions:
+            self._partitions.append(list(held.values()))
+        return self._partitions[0]
+
+    def current(self, now: float, revoking: HeldPartition[L] | None) -> OwnedLeases[L] | None:
+        """Return the snapshot, or None unless it is still right for a caller that is ``revoking`` this partition."""
+        leases = self.leases
+        if leases is None or now >= leases.current_until:
+            return None
+        return leases if revoking is None or leases.get(revoking.partition) is revoking.lease else None
