@@ -10,7 +10,8 @@ from typing import Any, TypeVar
 import pytest
 
 from holdfast.continuity import Continuity
-from holdfast.engines.common.queue_change import ClaimQueue, QueueEntry
+from holdfast.engines.common.queue_change import ClaimQueue
+from holdfast.engines.common.queue_entry import QueueEntry
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.link_operations import LinkOperations

@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 from ..model import Turnstile
 from .common.claim_index import ClaimIndex
-from .common.queue_change import QueueEntry
+from .common.queue_entry import QueueEntry
 
 _Log: TypeAlias = "tuple[_Log, Sequence[tuple[str, QueueEntry | None]]] | None"
 """The earlier changes, and the edits of the latest one."""

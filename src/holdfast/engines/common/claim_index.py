@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from .queue_change import QueueEntry
+from .queue_entry import QueueEntry
 
 
-class ClaimIndex(dict[str, "QueueEntry"]):
+class ClaimIndex(dict[str, QueueEntry]):
     """A queue's entries by id, in order of arrival. Only ``index[id] = entry`` and `remove` may change them."""
 
     __slots__ = ("_places", "edits", "held", "holder_ends", "unwanted", "waiter_ends", "waiters")

@@ -14,7 +14,8 @@ from typing import Protocol
 from ... import model
 from ...contract import UNRENEWED_SHARE, Deliver
 from ...model import NEVER_S, RATE_LIMITS, ClaimStatus, Signal, State, Turnstile
-from ..common.queue_change import ClaimQueue, QueueEntry
+from ..common.queue_change import ClaimQueue
+from ..common.queue_entry import QueueEntry
 from .contents import ahead_of
 from .documents import Environment
 from .following import Following

@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from ...model import NEVER_S
-from ..common.queue_change import NO_TOMBSTONES, ClaimQueue, QueueEntry, Renewal, Tombstone
+from ..common.queue_change import NO_TOMBSTONES, ClaimQueue, Tombstone
+from ..common.queue_entry import QueueEntry, Renewal
 from . import timing
 from .timing import DRIFT_SHARE, EXACT, JUMP_S, ROUGH, SKEW_S, Reading
 

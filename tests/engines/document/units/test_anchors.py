@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from holdfast.contract import TOMBSTONE_S
-from holdfast.engines.common.queue_change import QueueChange, QueueTime, Renewal
+from holdfast.engines.common.queue_change import QueueChange, QueueTime
+from holdfast.engines.common.queue_entry import Renewal
 from holdfast.engines.document import anchors
 from holdfast.engines.document.anchors import (
     MEMBERS,

@@ -8,7 +8,8 @@ from unittest.mock import Mock, call
 
 import pytest
 
-from holdfast.engines.common.queue_change import ClaimQueue, Renewal
+from holdfast.engines.common.queue_change import ClaimQueue
+from holdfast.engines.common.queue_entry import Renewal
 from holdfast.engines.document.contents import QUEUE, to_text
 from holdfast.engines.document.observed_queues import (
     FOLLOWED_S,

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from holdfast.engines.common.queue_change import QueueEntry, Renewal, Tombstone
+from holdfast.engines.common.queue_change import Tombstone
+from holdfast.engines.common.queue_entry import QueueEntry, Renewal
 from holdfast.engines.document.stamps import (
     HARMLESS_LAG_S,
     MOST_STAMPS,

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from holdfast.contract import TOMBSTONE_S
-from holdfast.engines.common.queue_change import ClaimQueue, Renewal, Tombstone
+from holdfast.engines.common.queue_change import ClaimQueue, Tombstone
+from holdfast.engines.common.queue_entry import Renewal
 from holdfast.engines.document import queue_cache, sweeper, unused_queues
 from holdfast.engines.document.cleaning import SPARE_S, keep_s
 from holdfast.engines.document.contents import QUEUE, Known, to_text
