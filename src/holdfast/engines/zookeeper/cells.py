@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from itertools import chain
 from typing import Any
 
 from ...contract import LAYOUT
@@ -17,6 +18,7 @@ from ...model import CellReply, CellSnapshot, Change, Fence
 from ..common import cell_change
 from ..common.batches import by_size
 from ..common.cell_change import CellHead, PutArguments
+from .pieces import Piece, read_in_pieces
 from .queue import node_name, unquote
 from .requests import (
     BadVersionError,
@@ -56,6 +58,7 @@ class CellOperations:
 
     def __init__(self, state: SessionState) -> None:
         self.state = state
+        self._writes = 0  # how many puts and opens this session has sent, to any cell
 
     def open(self, cell: str, fence: Fence) -> Operation[CellReply]:
         state = self.state
@@ -66,6 +69,7 @@ class CellOperations:
             reply, head = cell_change.open_cell(stored, fence)
             if head is stored:
                 return reply
+            self._writes += 1
             if stored is None:
                 (written,) = yield [Create2(base, _pack(head), state.target.acl, 0)]
             else:
@@ -83,7 +87,8 @@ class CellOperations:
         reads = [Exists(path, None) for path in (value_path, *paths.values())]
         sync: list[Any] = []  # the first attempt saves it
         for _ in range(TRIES):
-            replies = yield [*sync, GetData(base, None), *reads]
+            # The header comes first, so the transaction fails if a write comes between the pieces.
+            replies = yield from read_in_pieces(state, [*sync, GetData(base, None), *reads])
             found, *stats = replies[len(sync) :]
             has_value, *has_entries = (state.checked(stat) is not None for stat in stats)
             existing = {key for key, exists in zip(paths, has_entries, strict=True) if exists}
@@ -94,6 +99,7 @@ class CellOperations:
                     steps += self._set(paths[key], entry, key in existing)
                 if write.value is not None:
                     steps += self._set(value_path, write.value, has_value)
+                self._writes += 1
                 (written,) = yield [Transaction(steps)]
                 if state.has_succeeded(written, *_CHANGED_MEANWHILE):
                     return done.reply
@@ -108,7 +114,9 @@ class CellOperations:
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool) -> Operation[CellSnapshot]:
         state = self.state
         base = state.cell_path(cell)
+        at_once = False
         for _ in range(TRIES):
+            writes = self._writes
             wanted = keys
             names: list[str] = []
             if wanted is None:
@@ -117,13 +125,20 @@ class CellOperations:
                     return CellSnapshot()
                 names = [name for name in state.checked(children, wrote=False) if name != VALUE]
                 wanted = [unquote(name[len(ENTRY) :]) for name in names if name.startswith(ENTRY)]
-            entries = [GetData(_entry(base, key), None) for key in wanted]
+            entries = (GetData(_entry(base, key), None) for key in wanted)
             read_value = (GetData if with_value else Exists)(f"{base}/{VALUE}", None)
             header_request = GetData(base, None)
-            _, before, value, *found, after = yield [state.sync, header_request, read_value, *entries, header_request]
+            reads = chain([state.sync, header_request, read_value], entries)
+            if at_once:
+                replies = yield [*reads, header_request]
+            else:
+                replies = yield from read_in_pieces(state, reads, guard=header_request)
+            _, before, value, *found, after = replies
             head = self._head(before)
-            if head != self._head(after):
-                # Another client has written in between, so the replies may be inconsistent.
+            if head != self._head(after) or len(found) < len(wanted):
+                # A write has come in between, so the replies may be inconsistent. A busy writer in this session would
+                # come between the pieces of every attempt, but cannot come into a single batch.
+                at_once = at_once or self._writes != writes
                 continue
             if head is None:
                 return CellSnapshot()
@@ -150,7 +165,7 @@ class CellOperations:
             # The cell's own node comes last, so that a drop that was interrupted can be repeated.
             paths = [*(f"{base}/{name}" for name in state.checked(children, wrote=False)), base]
             for batch in by_size(paths, lambda path: len(path.encode()), DELETED_AT_ONCE, DELETED_BYTES_AT_ONCE):
-                (deleted,) = yield [Transaction([Delete(path, -1) for path in batch])]
+                (deleted,) = yield Piece([Transaction([Delete(path, -1) for path in batch])])
                 if not state.has_succeeded(deleted, *_CHANGED_MEANWHILE):
                     break
             else:

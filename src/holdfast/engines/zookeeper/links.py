@@ -19,15 +19,16 @@ from typing import Any, Self, TypeVar
 from ..._insides.interruptions import raise_interruption
 from ..._runtime.threads import drive
 from ..._transport.operations import ParallelOperations, operation_on, run_async
-from ..._util.clock import SHORTEST_TIMEOUT_S, monotonic
+from ..._util.clock import SHORTEST_TIMEOUT_S, monotonic, now
 from ..._util.contexts import run_side_by_side
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
-from ...core.patience import NO_WAIT
+from ...core.patience import NO_WAIT, replies_until
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from ..common.own_thread import in_own_thread
 from .cells import CellOperations
+from .pieces import Piece
 from .requests import writes
 from .session import ZooKeeperSession
 from .state import Operation
@@ -134,12 +135,15 @@ class ZooKeeperLinkBase:
             await self._connect([request], timeout_s)
 
         async def exchange(requests: Sequence[Any]) -> list[Any]:
-            nonlocal wrote
+            nonlocal wrote, until
             wrote = wrote or writes(requests)
             replies = await self._exchange(requests, until)
             if replies is None:
                 self.session.on_timeout()
                 raise self._timeout_error(timeout_s, wrote)
+            if type(requests) is Piece:
+                left_s = replies_until(request.give_up_at) - now()
+                until = max(until, monotonic() + min(timeout_s, left_s))
             return replies
 
         return await run_async(operation_on(self, request), exchange)

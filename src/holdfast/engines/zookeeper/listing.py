@@ -11,13 +11,14 @@ from typing import Any
 from ..._util.clock import wall
 from ...model import ClaimView, Listed, Page, Snapshot, Turnstile, is_named
 from ..common.paging import names_after
+from .pieces import read_in_pieces
 from .queue import ClaimQueue, QueuedClaim, unquote
 from .requests import Exists, GetChildren, GetData, NoNodeError
 from .state import MAX_NODES, Operation, SessionState
 from .turnstile import queue_of, read_queue
 
 PAGE = 500
-"""How many queues are in one page of a listing, and in one request."""
+"""How many queues are in one page of a listing."""
 
 
 def summary(state: SessionState, turnstile: Turnstile) -> Operation[object]:
@@ -35,7 +36,7 @@ def look(state: SessionState, turnstile: Turnstile, known: Sequence[ClaimView] =
     # Take what the cache has now: this look or another may clear it.
     found = {path: content for path in paths if (content := state.contents.get(path)) is not None}
     unknown = [path for path in paths if path not in found]
-    replies = (yield [GetData(path, None) for path in unknown]) if unknown else []
+    replies = yield from read_in_pieces(state, (GetData(path, None) for path in unknown))
     if len(state.contents) + len(unknown) > MAX_NODES:
         state.contents.clear()
     for path, reply in zip(unknown, replies, strict=True):
@@ -85,7 +86,7 @@ def list_page(state: SessionState, prefix: str, start: str) -> Operation[Page]:
     # ZooKeeper can only return all names at once, so they are cached until the last page.
     state.addresses = addresses if next_start else []
     named = [address for address in page if is_named(address, prefix)]
-    replies = (yield [GetChildren(state.turnstile_path(address), None) for address in named]) if named else []
+    replies = yield from read_in_pieces(state, (GetChildren(state.turnstile_path(address), None) for address in named))
     found = [
         Listed(_turnstile(address, queue), queue.admitted, len(queue) - queue.admitted)
         for address, reply in zip(named, replies, strict=True)

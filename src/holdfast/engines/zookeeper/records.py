@@ -30,6 +30,7 @@ from ..document.store import Document, DocumentStore
 from ..document.sweeper import FULL_LIST
 from ..document.timing import Timing
 from .links import ZooKeeperLink
+from .pieces import read_in_pieces
 from .requests import (
     CONTAINER,
     Create,
@@ -140,7 +141,7 @@ def list_records(state: SessionState, prefix: str, after: str, *, with_marks: bo
     timing = yield from _new_timing(state)
     asked = timing.moment()
     found: list[Listed] = []
-    for reply in (yield [GetData(_path(state, key), None) for key in keys]):
+    for reply in (yield from read_in_pieces(state, (GetData(_path(state, key), None) for key in keys))):
         document = None if isinstance(reply, NoAuthError) else _document(state, reply)
         stored = from_text(QUEUE, "", document, None, timing).state if document else None
         if stored and stored.queue and is_named(stored.queue.turnstile.address, prefix):

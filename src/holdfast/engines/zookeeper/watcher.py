@@ -153,6 +153,12 @@ class ClaimWatcher:
             turnstile.address, functools.partial(self._on_children_event, turnstile)
         )
 
+    def is_unchanged(self, holder: OwnClaim) -> bool:
+        """Return whether the watch that came with a holder's last listing is still set."""
+        # A callback is dropped when its watch fires or the connection breaks, and is never used again.
+        callback = self._children_callbacks.get(holder.turnstile.address)
+        return callback is not None and callback is holder.queue_watch
+
     def _on_children_event(self, turnstile: Turnstile, event: Any) -> None:
         address = turnstile.address
         self._children_callbacks.pop(address, None)
@@ -165,7 +171,7 @@ class ClaimWatcher:
                 self._watch_again(turnstile)
             self._state.notify(model.CHANGED, address)
         held = [own for own in self._state.claims_at(address) if own.admitted and not own.wanted and not own.is_member]
-        if held:
+        if held and self._state.deliver is not None:
             # Only an exclusive holder watches again. Many shared holders would all read the queue at every change.
             is_sole = any(own.weight >= turnstile.capacity for own in held)
             listing = GetChildren(held[0].parent, self.children_callback(turnstile) if is_sole else None)
