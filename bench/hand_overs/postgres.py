@@ -43,7 +43,7 @@ HOLDER = schema.Statement("holder", (schema.BYTEA,), sql="SELECT frontier FROM @
 
 
 class BareCalls:
-    """The three calls of holdfast's hand-over, sent by libpq without the client: no renewals, timeouts or signals."""
+    """The four calls of holdfast's hand-over, sent by libpq without the client: no renewals, timeouts or signals."""
 
     calls = 0
 
@@ -70,8 +70,9 @@ class BareCalls:
 
     def __enter__(self) -> None:
         self._claim = b"%s.%d" % (self._inbox, next(self._numbers))
-        entered, admission = self._exchange(
+        entered, _, admission = self._exchange(
             (schema.ENTER_IN_TURN, (ADDRESS, self._claim, LEASE_US, self._inbox, b"owner", b"")),
+            (schema.FLUSH_CLAIM, ()),
             (schema.AWAIT_TURN, (ADDRESS, WAIT_MS)),
         )
         words = entered.split()

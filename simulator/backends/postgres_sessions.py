@@ -23,12 +23,23 @@ Request = bytes | Sequence[Command] | None
 WAKE_S = 0.0002
 """The longest time that a session needs to wake when the lock that it waits for is released."""
 
+PAUSE_S = 0.0002
+"""The longest time between an asynchronous commit and the next request of its pipeline."""
+
 _BLOCKS = b"SIM01"
 _DEADLOCK = Command(b"SELECT sim.deadlock()")
 SHORTENED = b"SELECT convert_from(id, 'UTF8') FROM holdfast.claim WHERE left(inbox, 1) = '-'"
 _SETTINGS = Command(
-    b"SELECT current_setting('holdfast.turn'), current_setting('synchronous_commit'), txid_current_if_assigned()"
+    b"SELECT current_setting('holdfast.turn'), current_setting('holdfast.entered'),"
+    b" current_setting('synchronous_commit'), txid_current_if_assigned()"
 )
+
+
+class Turn(NamedTuple):
+    """The session settings that a claim's enter leaves for the statements behind it."""
+
+    turn: bytes = b""
+    entered: bytes = b""
 
 
 class Reply(NamedTuple):
@@ -63,7 +74,7 @@ class SessionServer(Protocol):
     def copy_of(self, host: int) -> int: ...
 
     def execute_in(
-        self, copy: int, commands: Sequence[Command], pid: int, turn: bytes, locked: list[int], timed_out: bool
+        self, copy: int, commands: Sequence[Command], pid: int, turn: Turn, locked: list[int], timed_out: bool
     ) -> Executed: ...
 
     def committed(self, copy: int, is_asynchronous: bool) -> None: ...
@@ -83,7 +94,8 @@ class Session:
         self._server = server
         self._reset = reset
         self._requests: deque[Request] = deque()
-        self._turn = b""
+        self._turn = Turn()
+        self._is_paused = False
         self._blocked_by: int | None = None
         self._waits = 0
         server.sessions[self] = None
@@ -112,7 +124,7 @@ class Session:
 
     def _work(self, timed_out: bool) -> None:
         # Like a real session, a blocked one does not notice that its client has gone.
-        while self._requests and self._blocked_by is None:
+        while self._requests and self._blocked_by is None and not self._is_paused:
             request = self._requests[0]
             if request is None:
                 self.end()
@@ -159,10 +171,24 @@ class Session:
         if deadlocks:
             results = [last]
         else:
-            self._turn = last.get_value(0, 0)
-            if last.get_value(0, 2) or begins:  # after a COMMIT, nothing shows what the transaction did
-                server.committed(self.copy, is_asynchronous=last.get_value(0, 1) == b"off")
+            turn, entered, commit_level, transaction = (last.get_value(0, column) for column in range(last.nfields))
+            self._turn = Turn(turn, entered)
+            if transaction or begins:  # after a COMMIT, nothing shows what the transaction did
+                is_asynchronous = commit_level == b"off"
+                server.committed(self.copy, is_asynchronous)
+                if is_asynchronous and len(self._requests) > 1:
+                    self._pause()
         return _pipelined(results)
+
+    def _pause(self) -> None:
+        """Put off the next request, so that other sessions or a crash can come between a commit and its flush."""
+        server, scheduler = self._server, self._server.environment.scheduler
+        self._is_paused = True
+        scheduler.at(scheduler.now + PAUSE_S * server.random.random(), server.process, self._resume, None)
+
+    def _resume(self, _: None) -> None:
+        self._is_paused = False
+        self._work(False)
 
     def _execute(self, commands: Sequence[Command], timed_out: bool = False) -> Executed:
         server = self._server

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
-from holdfast.lab.servers.postgres import PostgresServer
+from holdfast.lab.servers import eventually
+from holdfast.lab.servers.postgres import PostgresServer, binary, new_folder, prepare
 from tests.support.observer import Observer
 
 
@@ -26,6 +28,22 @@ class LivePostgres(PostgresServer, Observer):
 
     def close(self) -> None:
         self.__exit__(None, None, None)
+
+
+def standby_of(server: LivePostgres, tmp_path: Path) -> LivePostgres:
+    """Start a standby that streams from ``server``."""
+    folder = new_folder()
+    prepare(binary("pg_basebackup"), "-D", str(folder / "data"), "-d", server.url, "-R", "-c", "fast", "--no-sync")
+    (tmp_path / "standby").mkdir()
+    standby = LivePostgres(tmp_path / "standby", data=folder / "data")
+    shutil.rmtree(folder)
+    return standby
+
+
+def make_synchronous(primary: LivePostgres) -> None:
+    primary.sql("ALTER SYSTEM SET synchronous_standby_names = '*'")
+    primary.sql("SELECT pg_reload_conf()")
+    eventually(lambda: primary.sql("SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'"))
 
 
 def behind(proxy_port: int) -> str:

@@ -22,8 +22,8 @@ from holdfast.engines.postgres import connecting, health, history
 from holdfast.engines.postgres.engine import PostgresEngine
 from holdfast.engines.postgres.target import Postgres
 from holdfast.lab.servers import eventually
-from holdfast.lab.servers.postgres import PgBouncer, binary, new_folder, prepare
-from tests.support.postgres_live import LivePostgres
+from holdfast.lab.servers.postgres import PgBouncer, prepare
+from tests.support.postgres_live import LivePostgres, make_synchronous, standby_of
 
 pytestmark = pytest.mark.live
 
@@ -40,19 +40,9 @@ def server(tmp_path: Path) -> Iterator[LivePostgres]:
 
 @pytest.fixture
 def standby(server: LivePostgres, tmp_path: Path) -> Iterator[LivePostgres]:
-    folder = new_folder()
-    prepare(binary("pg_basebackup"), "-D", str(folder / "data"), "-d", server.url, "-R", "-c", "fast", "--no-sync")
-    (tmp_path / "standby").mkdir()
-    standby = LivePostgres(tmp_path / "standby", data=folder / "data")
-    shutil.rmtree(folder)
+    standby = standby_of(server, tmp_path)
     yield standby
     standby.close()
-
-
-def make_synchronous(primary: LivePostgres) -> None:
-    primary.sql("ALTER SYSTEM SET synchronous_standby_names = '*'")
-    primary.sql("SELECT pg_reload_conf()")
-    eventually(lambda: primary.sql("SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'"))
 
 
 def promote(standby: LivePostgres, primary: LivePostgres | None = None) -> None:

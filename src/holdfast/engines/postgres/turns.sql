@@ -247,8 +247,8 @@ END $$;
 -- `enter_in_turn`, in the same session. Return the SqlSignal of the admission, or '' if this client does not hold the
 -- lock or had no turn lock to wait for.
 --
--- The admission may come from an asynchronous commit, which a crash can undo. The claim itself was committed by
--- `enter_in_turn`, so it is then next in the queue again, behind a claim that its holder has released.
+-- The admission may come from an asynchronous commit, which a crash can undo. The claim itself is durable (see
+-- FLUSH_CLAIM in schema.py), so it is then next in the queue again, behind a claim that its holder has released.
 CREATE OR REPLACE FUNCTION @schema@.await_turn(p_address bytea, p_wait text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   turn text := current_setting('holdfast.turn', true);
