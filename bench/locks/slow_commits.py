@@ -1,6 +1,6 @@
 """Measure PostgreSQL's contests with commits that take 2 ms: ``python -m bench.locks.slow_commits``.
 
-A waiter's enter holds the lock's row until its commit is flushed, which ``fsync = off`` hides.
+An enter that holds the lock's row while its commit is flushed delays the release, which ``fsync = off`` hides.
 It takes about 90 seconds. With ``--publish``, it writes only its own table of docs/measured/locks.md.
 """
 

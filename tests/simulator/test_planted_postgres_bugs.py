@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterator
 
 import pytest
 
-from holdfast.engines.postgres import cleanup, listener, schema
+from holdfast.engines.postgres import cleanup, listener, schema, turn_locks
 from holdfast.engines.postgres.pool import PostgresPool
+from holdfast.lab.checkers import Verdict
 from holdfast.lab.servers.server import NotInstalled
 from simulator import reach_sql
 from simulator.backends.postgres import Postgres
+from simulator.backends.postgres_sessions import Session
 from simulator.faults import SERVER, Fault
 from simulator.plan import Plan
 from simulator.protocols import plan_of
-from simulator.simulation import run
+from simulator.simulation import Outcome, run
 
 SEEDS = range(1, 300)
 
@@ -135,6 +138,45 @@ def test_a_crash_that_undoes_a_release_costs_the_next_holder_its_lease_and_nothi
         if any(event["what"] == "lost" and event["why"] == "told" for event in outcome.events):
             return
     pytest.fail("no crash undid a release")
+
+
+def durability_in(outcome: Outcome) -> Verdict:
+    return next(verdict for verdict in outcome.verdicts if verdict.name == "durability")
+
+
+def crashes_after_asynchronous_enters(calm: Plan, delay_s: float) -> list[Plan]:
+    """Return a plan for each claim that ``calm`` commits asynchronously, with a crash ``delay_s`` after that commit."""
+    times: list[float] = []
+    pause = Session._pause
+
+    def note_and_pause(session: Session) -> None:
+        times.append(session._server.environment.scheduler.now)
+        pause(session)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Session, "_pause", note_and_pause)
+        run(calm)
+    return [calm.but(faults=(Fault(at + delay_s, "crash", SERVER, 0.05),)) for at in times]
+
+
+@pytest.mark.slow
+def test_a_crash_between_the_commit_of_a_claim_and_its_flush_does_no_harm() -> None:
+    calm_plans = plans("contention@postgres", (), {**LONG, "rounds": 3})
+    crashes = (plan for calm in calm_plans for plan in crashes_after_asynchronous_enters(calm, 1e-9))
+    outcomes = [run(plan) for plan in itertools.islice(crashes, 40)]
+    assert [outcome.violations for outcome in outcomes] == [[]] * 40
+    assert any(durability_in(outcome).checked for outcome in outcomes), "no crash undid a claim"
+
+
+@pytest.mark.slow
+def test_a_crash_shows_a_claim_that_was_not_flushed() -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(turn_locks, "FLUSH_CLAIM", schema.Statement("no_flush", (), sql="SELECT true"))
+        calm_plans = plans("contention@postgres", (), {**LONG, "rounds": 3})
+        crashes = (plan for calm in calm_plans for plan in crashes_after_asynchronous_enters(calm, 0.1))
+        plan = next((plan for plan in crashes if not durability_in(run(plan)).ok), None)
+    assert plan is not None, "no seed found it"
+    assert run(plan).violations == []
 
 
 def test_the_reach_counts_statements_but_not_their_parts() -> None:
