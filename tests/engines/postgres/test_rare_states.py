@@ -13,7 +13,7 @@ from holdfast.engines.postgres import schema
 from holdfast.engines.postgres.names import SqlLimit
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, Fence, State
-from tests.support.postgres_functions import TICK_S, Database, Session, Step
+from tests.support.postgres_functions import SCHEMA, TICK_S, Database, Session, Step
 from tests.support.postgres_turnstiles import Checked
 
 pytestmark = pytest.mark.live
@@ -493,7 +493,7 @@ def test_every_function_that_locks_a_row_refuses_a_snapshot_from_before_that_loc
         database.main.sql("ROLLBACK")
 
 
-def test_only_a_plain_release_is_answered_before_it_is_on_disk(database: Database) -> None:
+def test_only_a_plain_release_and_a_waiter_that_flushes_next_commit_asynchronously(database: Database) -> None:
     hasty = set()
     for name, request in requests(database).items():
         database.main.sql("BEGIN")
@@ -501,7 +501,24 @@ def test_only_a_plain_release_is_answered_before_it_is_on_disk(database: Databas
         if database.main.sql("SHOW synchronous_commit") == [["off"]]:
             hasty.add(name)
         database.main.sql("ROLLBACK")
-    assert hasty == {"leave", "leave unknown", "pass on"}
+    assert hasty == {"leave", "leave unknown", "pass on", "enter in turn"}
+
+
+def test_a_flush_writes_for_a_waiter_and_fails_once_its_claim_is_gone(database: Database) -> None:
+    def flush() -> list[list[str]]:
+        """Return whether the flush succeeds, and whether its transaction writes."""
+        return database.main.sql(f"{schema.FLUSH_CLAIM.text(SCHEMA).decode()}, txid_current_if_assigned() IS NOT NULL")
+
+    lock = Checked(database, "lock", "x")
+    database.main.sql("BEGIN")
+    database.main.call(lock.enter_in_turn(claim("a")).request)
+    assert database.main.sql("SHOW synchronous_commit") == [["on"]], "a grant needs no flush"
+    database.main.sql("COMMIT")
+    assert flush() == [["t", "f"]]
+    database.main.call(lock.enter_in_turn(claim("b")).request)
+    assert flush() == flush() == [["t", "t"]]
+    database.side.call(lock.leave("b").request)
+    assert flush() == [["f", "f"]]
 
 
 def cost(database: Database, step: Step) -> tuple[int, int, int]:
