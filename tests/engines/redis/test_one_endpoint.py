@@ -119,3 +119,9 @@ def test_databases_of_a_cluster_are_apart_or_refused(
         assert [lease is not None for lease in leases] == [True, True, False]
         for lease in leases[:2]:
             lease.release()
+
+
+def test_a_search_for_a_worker_id_can_be_the_first_request(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("holdfast.core.worker_ids.REST_S", 0)
+    with holdfast.connect(url, patience_s=50) as first, holdfast.connect(url, patience_s=50) as second:
+        assert [client.worker_id("ids").number for client in (first, second, first)] == [0, 1, 2]
