@@ -219,11 +219,10 @@ class ReplyParser:
         """
         if piece[-2:] != b"\r\n":
             return None
-        kind = piece[:1]
-        if kind == b"$":
-            head, _, text = piece[1:-2].partition(b"\r\n")
-            return text if len(text) == int(head) else None
-        return int(piece[1:-2]) if kind == b":" and piece.count(b"\r\n") == 1 else None
+        head, has_text, text = piece[:-2].partition(b"\r\n")
+        if has_text:
+            return text if head == b"$%d" % len(text) else None
+        return int(head[1:]) if head[:1] == b":" else None
 
     def feed(self, piece: bytes) -> list[Any]:
         """Return the replies that ``piece`` completes. An incomplete one is kept for the next call."""
