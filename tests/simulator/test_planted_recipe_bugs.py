@@ -207,7 +207,7 @@ BUGS = {
         "latch", "counts: early", latch, "count_down", ' or id in record["done"].split()', ""
     ),
     "a reset hides the opening from a slow waiter": Bug(
-        "latch", "counts: missed", latch._Waiter, "read_left", 'record["opened"] > self._first["opened"]', "False"
+        "latch", "counts: missed", latch._LatchWait, "read_left", 'record["opened"] > self._first["opened"]', "False"
     ),
     "a worker trusts its look at a number": Bug(
         "worker-ids", "admission", worker_ids._Pass, "_take_in_turn", "await leases.try_acquire(session, claim_state)",

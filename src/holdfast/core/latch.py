@@ -102,7 +102,7 @@ async def drop(session: Session, rules: LatchRules) -> bool:
     return await rules.record.drop(session)
 
 
-class _Waiter:
+class _LatchWait:
     """One wait for a latch, which began with the record ``first`` at ``version``."""
 
     def __init__(self, session: Session, rules: LatchRules, until: float, first: Record, version: int) -> None:
@@ -170,7 +170,7 @@ async def wait(session: Session, rules: LatchRules, timeout_s: float | None) -> 
     first, version = await rules.record.read_with_version(session)
     if not rules.left(first):
         return
-    waiter = _Waiter(session, rules, until, first, version)
+    waiter = _LatchWait(session, rules, until, first, version)
     try:
         if await waiter.watch.next_change(until) is not None:
             return
