@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import re
 from dataclasses import dataclass, field, fields
 from typing import Any, get_type_hints
@@ -134,3 +135,16 @@ def test_a_set_of_locks_refuses_an_option_that_it_was_not_written_for(monkeypatc
     monkeypatch.setitem(LockOptions.__annotations__, "newest", int)
     with pytest.raises(Misuse, match=r"the option newest is for lock\(\), not for locks\(\)"):
         sync.Client(MemoryEngine()).locks(["x"], newest=1)  # type: ignore[call-arg]
+
+
+def test_a_lock_never_gets_the_name_of_the_one_before() -> None:
+    class Name(enum.StrEnum):
+        TEA = "tea"
+
+    with sync.Client(MemoryEngine()) as hf:
+        for name in ("tea", "tea", "coffee", "tea", Name.TEA, "tea"):
+            given = hf.lock(name, timeout_s=1).name
+            assert (given, type(given)) == (name, type(name))
+        for bad in ("", "", None, ["tea"]):
+            with pytest.raises(Misuse):
+                hf.lock(bad, timeout_s=1)
