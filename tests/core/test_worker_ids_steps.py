@@ -6,7 +6,7 @@ from holdfast import AcquireTimeout, Misuse, model
 from holdfast.core import worker_ids
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.model import Signal, Turnstile
-from tests.support.recipes import then
+from tests.support.recipes import late, then
 from tests.support.stage import TTL_S, Cancelled
 
 
@@ -32,6 +32,14 @@ def test_only_the_smallest_free_number_is_asked_for_and_then_rests(new_stage, ta
 def test_the_loser_of_a_race_takes_the_next_number(stage):
     stage.answers["look"] = [then(lambda: stage.rival(lock(0)))]
     assert stage.finish(start(stage, 2)).result.token == stage.queue(lock(1))[0].token
+
+
+@pytest.mark.parametrize(("timeout_s", "next_try_at"), [(0, 1), (1.01, 1.01), (None, 1.05)])
+def test_the_pause_after_a_lost_race_is_short_and_ends_at_the_timeout(stage, timeout_s, next_try_at):
+    stage.answers["look"] = [then(lambda: stage.rival(lock(0)))]
+    stage.answers["enter"] = [late(stage, 1)]
+    assert stage.finish(start(stage, 2, timeout_s)).result.token == stage.queue(lock(1))[0].token
+    assert stage.times("enter") == [0, pytest.approx(next_try_at)]
 
 
 def test_a_full_range_is_tried_each_second_and_at_the_timeout(stage):
