@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from holdfast import Misuse
 from holdfast._commands.jobs.job_input import JobInput
 from holdfast._commands.jobs.records import default_partitions
 from tests.support.job_members import Fleet, lines
@@ -35,3 +36,18 @@ def test_a_job_keeps_its_partitions_when_items_are_added(fleet, first, second, p
     fleet.member(lines(90), batch=10, partitions=second).run()
     assert fleet.store().state().partitions == partitions
     assert fleet.ran == sorted(lines(90))
+
+
+@pytest.mark.parametrize(("first", "partitions"), [(None, [1, 3, 2]), (4, [4, 4, 4])])
+def test_a_rerun_chooses_again_unless_the_user_has_chosen(fleet, first, partitions):
+    chosen = []
+    for items, option in [(2, first), (30, None), (20, None)]:
+        fleet.member(lines(items), batch=10, partitions=option, again=True).run()
+        chosen.append(fleet.store().state().partitions)
+    assert chosen == partitions
+
+
+def test_the_default_number_does_not_fit_one_that_the_user_has_chosen(fleet):
+    fleet.member(lines(2), batch=10, partitions=2).run()
+    with pytest.raises(Misuse, match="has 2 partitions, not 64"):
+        fleet.member(lines(2), batch=10, partitions=64).run()

@@ -45,7 +45,9 @@ def _planned_items(
         if command.batch == 1:
             yield from ([item] for item in given.in_order())
             return
-        default = default_partitions(given, command.batch) if state is None else state.partitions
+        default = default_partitions(given, command.batch)
+        if state is not None and not records.is_reduced(state):
+            default = state.partitions
         partitions = settings.partitions or default
         yield from (given.items_except((), partition, partitions) for partition in range(partitions))
         return
