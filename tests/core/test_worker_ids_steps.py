@@ -66,3 +66,9 @@ def test_a_loss_a_close_or_an_interrupt_ends_the_rest_without_a_number(new_stage
 def test_wrong_options_are_refused_before_any_request(stage, name, count):
     assert start(stage, count, name=name).outcome == (Misuse, 0)
     assert not stage.calls
+
+
+def test_a_lost_race_costs_only_a_few_more_looks(stage):
+    stage.answers["look"] = [then(lambda: stage.rival(lock(0)))]
+    stage.finish(start(stage, 1024))
+    assert len(stage.sent("look")) == 2 * worker_ids.FIRST_LOOKS
