@@ -103,8 +103,10 @@ class Arrival:
             if (news := await watch.next_change(until)) is not None:
                 (own_round,) = news
                 return own_round
-            if not self._is_listed:
-                self._others = _parties(await self._claims(), await self._record.read(session))
+            if not self._is_listed:  # the round may be full, and its newest party has not opened it yet
+                own_round, _ = await self._look_at_queue()
+                if own_round:
+                    return own_round
             return await self._withdraw()
         except HoldfastError:
             await session.undo(self._claim_state, 0.0)
@@ -130,9 +132,13 @@ class Arrival:
 
     async def _look(self) -> tuple[int, float]:
         """Open a round if it is full. Return the round of this arrival, or 0, and when to look again."""
-        session = self._session
         if self._tallying and (outcome := await self._look_at_tally(self._tallying)):
             return outcome
+        return await self._look_at_queue()
+
+    async def _look_at_queue(self) -> tuple[int, float]:
+        """Do as `_look` does, by listing the queue. Join it again if the claim is gone."""
+        session = self._session
         self._is_listed = True
         while True:
             record = await self._record.read(session)

@@ -27,6 +27,7 @@ POLL_S = 0.5
 """How often a waiter looks on an engine that announces no changes."""
 
 SIGNALS_PER_COUNT = 2
+"""A count enters the queue of the record's lock, and then leaves it."""
 
 LINGER_S = 1.0
 """How long waiters get to see that a latch has opened, before it is dropped."""

@@ -1,10 +1,12 @@
 """Parties that count the claims of a barrier keep the promises of those that list them."""
 
 import asyncio
+from unittest import mock
 
 import pytest
 
 from holdfast import AcquireTimeout, aio
+from holdfast.core.groups import group as groups
 from holdfast.core.groups import watch
 
 pytestmark = pytest.mark.live
@@ -48,5 +50,22 @@ def test_a_timeout_names_the_parties_and_a_restarted_party_counts_once(redis_url
             await queued(client, barrier, 4)
             assert not any(wait.done() for wait in waits)
             assert await asyncio.gather(*waits, barrier.wait(party="d")) == [1] * 5
+
+    asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
+
+
+def test_a_party_opens_a_full_round_at_its_timeout_if_the_newest_party_does_not(redis_url):
+    async def scenario():
+        async with aio.connect(redis_url) as client:
+            session = client.session
+            barrier = client.barrier("step", 2, TTL_S)
+            join = groups.join
+
+            async def join_before_a_paused_party(_, claim_state):
+                await join(session, claim_state)
+                await join(session, groups.new_member(session, barrier._rules.turnstile, b"paused ", TTL_S))
+
+            with mock.patch.object(groups, "join", join_before_a_paused_party):
+                assert await barrier.wait(0) == 1
 
     asyncio.run(asyncio.wait_for(scenario(), WAIT_S))
