@@ -240,7 +240,7 @@ class Share(StaysInProcess):
         handles its own ``on_revoked`` or ``REVOKED`` event.
 
         The mapping is a read-only snapshot. Reading it again costs the same with any number of partitions, except for
-        the first time in each task, and after a change.
+        each caller's first read, after a change, and with ``renewer="process"``.
         """
         return self._share.owned
 

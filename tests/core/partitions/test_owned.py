@@ -7,6 +7,8 @@ import threading
 import pytest
 
 import holdfast
+from holdfast.core import claim_layers
+from holdfast.core.claim_state import REFUTED
 from holdfast.engines.memory import MemoryEngine
 from holdfast.lab.servers import eventually
 
@@ -70,3 +72,20 @@ def test_a_thread_that_gets_a_reused_snapshot_counts_as_working_on_it(client, sh
     thread.start()
     thread.join()
     assert is_counted == [True]
+
+
+def test_a_lease_that_the_helper_process_found_lost_is_not_listed(client, monkeypatch):
+    helper_deadline = [0.0]
+    mark_held = client.session.mark_held
+
+    def mark_held_with_helper(_, claim_state):
+        mark_held(claim_state)
+        claim_layers.renew_also_by(claim_state, lambda: helper_deadline[0])
+
+    monkeypatch.setattr(type(client.session), "mark_held", mark_held_with_helper)
+    with client.partitions("p", 1).join() as share:
+        eventually(lambda: 0 in share.owned)
+        lease = share.owned[0]
+        helper_deadline[0] = REFUTED
+        assert not lease.is_held
+        assert not share.owned

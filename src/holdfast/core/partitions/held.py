@@ -79,6 +79,14 @@ class HeldPartition(Generic[L]):
         """Whether the member's loop has decided to give it up."""
         return self.revoked_at < NEVER_S
 
+    @property
+    def unreported_end_at(self) -> float:
+        """The earliest time at which the lease may be over without a call of ``on_changed``."""
+        validity = self.claim_state.validity
+        # The helper process only notes a loss in shared memory, and a release is reported only after its reply.
+        may_end_any_time = validity.helper_deadline is not None or self.is_being_released
+        return -NEVER_S if may_end_any_time else validity.deadline
+
     def done(self) -> bool:
         """Return whether the application has finished with the partition. A `Strand` asks this, as it asks a task."""
         return self.phase == "done" and not self.is_in_step
@@ -115,8 +123,7 @@ class OwnedLeases(dict[int, L]):
         for held in partitions:
             if not held.claim_state.ended and not held.claim_state.is_over(now):
                 self[held.partition] = held.lease
-                ends_at = -NEVER_S if held.is_being_released else held.claim_state.validity.deadline
-                self.current_until = min(self.current_until, ends_at)
+                self.current_until = min(self.current_until, held.unreported_end_at)
             elif not held.done():
                 self._ended[held.partition] = held.lease
                 self.current_until = -NEVER_S  # nothing reports that the application has handled the end
