@@ -201,7 +201,7 @@ BUGS = {
         "barrier", "rounds: too many", barrier.Arrival, "_open", "parties[:size]", "parties"
     ),
     "a party that lost its place does not join again": Bug(
-        "barrier", "meetings: stuck", barrier.Arrival, "_look", "if is_queued:", "if True:"
+        "barrier", "meetings: stuck", barrier.Arrival, "_look_at_queue", "if is_queued:", "if True:"
     ),
     "a repeated count counts twice": Bug(
         "latch", "counts: early", latch, "count_down", ' or id in record["done"].split()', ""
