@@ -88,6 +88,29 @@ def test_a_waiter_whose_flush_is_cancelled_enters_again_before_it_gets_the_lock(
     assert waiter.result(PATIENCE_S).token in tokens_after_a_crash(server, tmp_path)
 
 
+CHANGES = {
+    "updated": "UPDATE holdfast.claim SET since = since + 1; COMMIT",
+    "being updated": "UPDATE holdfast.claim SET since = since + 1",
+    "locked": "SELECT FROM holdfast.claim FOR KEY SHARE",
+    "deleted": "SELECT holdfast.leave(':lock:x', (SELECT id FROM holdfast.claim), false, 0); COMMIT",
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_crash_keeps_a_granted_claim_whose_row_was_changed_before_its_flush(
+    server: LivePostgres, queue: Queue, gate: psycopg.Connection, tmp_path: Path, change: str
+) -> None:
+    holder = queue.clients[0].client.lock("x", ttl_s=TTL_S).acquire()
+    waiter = queue.clients[-1].acquire()
+    session_waiting_for(server, "advisory")
+    holder.release()
+    with closing(psycopg.connect(server.url, autocommit=True)) as other:
+        # A synchronous commit would do the waiter's flush for it.
+        other.execute(f"BEGIN; SET LOCAL synchronous_commit TO off; {CHANGES[change]}")
+        gate.close()
+        assert waiter.result(PATIENCE_S).token in tokens_after_a_crash(server, tmp_path)
+
+
 def test_an_admission_that_was_signalled_before_the_flush_does_not_count_after_a_crash(
     server: LivePostgres, queue: Queue, gate: psycopg.Connection, tmp_path: Path
 ) -> None:
