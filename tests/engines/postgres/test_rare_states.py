@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import psycopg
@@ -10,7 +11,7 @@ import pytest
 
 from holdfast.contract import TOMBSTONE_S, Request
 from holdfast.engines.postgres import schema
-from holdfast.engines.postgres.names import SqlLimit
+from holdfast.engines.postgres.names import SqlLimit, SqlTurn
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, Fence, State
 from tests.support.postgres_functions import SCHEMA, TICK_S, Database, Session, Step
@@ -521,6 +522,20 @@ def test_a_flush_writes_for_a_waiter_and_fails_once_its_claim_is_gone(database: 
     assert flush() == [["f", "f"]]
 
 
+def test_a_claim_waits_in_turn_behind_a_first_waiter_that_is_still_committing(database: Database) -> None:
+    lock = queue(database, "a")
+    blocked = "SELECT pid FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))"
+    database.main.sql("BEGIN")
+    first = database.main.call(lock.enter_in_turn(claim("b")).request)
+    with ThreadPoolExecutor(1) as thread:
+        second = thread.submit(database.side.call, lock.enter_in_turn(claim("c")).request)
+        try:
+            eventually(lambda: database.main.sql(blocked), 100.0)
+        finally:
+            database.main.sql("COMMIT")
+    assert second.result()[SqlTurn.AHEAD_WORD - 1] == first[SqlTurn.TOKEN_WORD - 1]
+
+
 def cost(database: Database, step: Step) -> tuple[int, int, int]:
     """Return how often a step searches the table of turnstiles, and how many turnstiles and claims it writes."""
     writes = "n_tup_ins + n_tup_upd + n_tup_del"
@@ -549,7 +564,7 @@ def test_a_fast_path_writes_the_turnstile_once_and_searches_no_more_than_it_must
     database.run(lock.leave("leaves a tombstone"))
     database.advance(TOMBSTONE_S)
     fill(lock, ids)
-    searches = 2 if call == "enter" else 1  # `enter` first reads the row, to choose among its fast paths
+    searches = 2 if call.startswith("enter") else 1  # an enter first reads the row, to see whether others wait
     assert cost(database, CALLS[call](lock)) == (searches, 1, len(ids) > 1)
 
 
