@@ -6,6 +6,7 @@ import { ask_for_token, changes } from "./changes.js";
 import { element, create, set_text } from "./dom.js";
 import * as fleet from "./fleet.js";
 import * as locks from "./locks.js";
+import * as partitions from "./partitions.js";
 import { follow } from "./updates.js";
 import * as stores from "./stores.js";
 import { clock, set_clock, now, number, span } from "./format.js";
@@ -34,13 +35,14 @@ const handlers = {
   },
   fleet(data) {
     fleet.update(data);
+    partitions.update(data);
     locks.set_more_records(data.has_more_marks);
     show_recovery_delay(data.pause);
     state();
     figures();
   },
   places(data) {
-    fleet.update_places(data);
+    partitions.update_places(data);
     figures();
   },
   locks(data) {
@@ -100,13 +102,13 @@ function tick() {
 
 // Update the totals at the top of the page.
 function figures() {
-  const { held, waiting, longest, unseen } = locks.total(), members = fleet.members(), partitions = fleet.partitions();
-  const { unowned, moving } = partitions;
+  const { held, waiting, longest, unseen } = locks.total(), members = fleet.members();
+  const { all, unowned, moving } = partitions.total();
   const values = [
     ["held", number(held), unseen ? `${number(unseen)} not read yet` : ""],
     ["waiting", number(waiting), waiting ? `longest ${span(longest)}` : ""],
     ["members", number(members.all), members.suspect ? `${number(members.suspect)} suspect` : "", members.suspect],
-    ["partitions", number(partitions.all), unowned ? `${number(unowned)} without an owner` : moving ? `${number(moving)} moving` : "", unowned],
+    ["partitions", number(all), unowned ? `${number(unowned)} without an owner` : moving ? `${number(moving)} moving` : "", unowned],
   ];
   const list = element("figures");
   values.forEach(([name, value, more = "", warn = false], place) => {
@@ -129,6 +131,7 @@ setInterval(() => {
   tick();
   locks.draw();
   fleet.draw();
+  partitions.draw();
   figures();
 }, 1000);
 figures();
