@@ -22,6 +22,7 @@ from holdfast._runtime.threads import drive
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, Turnstile
 from tests.support.commands import Commands
+from tests.support.console import ROWS, open_console
 from tests.support.peer import Peer
 from tools.browser import Browser
 
@@ -30,7 +31,6 @@ pytestmark = pytest.mark.live
 TOKEN = "let-me-change-things"
 NASTY = "<script>document.title = 'mine'</script><img src=x onerror=alert(1)>"
 TURNED = "\N{RIGHT-TO-LEFT OVERRIDE}gnp.exe"
-ROWS = "[...document.querySelectorAll('#list tbody tr:not([aria-hidden])')].map(row => row.textContent)"
 TOP = "[document.querySelector('#figures').textContent, getComputedStyle(document.querySelector('#light')).background]"
 
 
@@ -136,9 +136,7 @@ def test_typing_a_key_of_once_finds_a_record_beyond_the_listed_ones(scene: Scene
         for key in [*(f"order:{number}" for number in range(2 * MOST_MARKS)), "refund:1"]:
             hf.once(key).call(int)
     with Browser() as browser, contextlib.closing(Commands(tmp_path, url)) as on:
-        console = on.start("console", "--listen", ":0")
-        assert console.stdout is not None
-        browser.go(console.stdout.readline().decode().strip())
+        open_console(browser, on)
         browser.until(f"{ROWS}.join().includes('order:')")
         browser.run("document.querySelector('#filter').focus()")
         browser.type("refund:1")
@@ -151,9 +149,7 @@ def test_a_rate_limit_is_shown_by_its_own_name_with_its_calls(scene: Scene, tmp_
     with holdfast.connect(url) as hf:
         assert hf.rate_limit("partner", 10, 3600).take(weight=7)
     with Browser() as browser, contextlib.closing(Commands(tmp_path, url)) as on:
-        console = on.start("console", "--listen", ":0")
-        assert console.stdout is not None
-        browser.go(console.stdout.readline().decode().strip())
+        open_console(browser, on)
         browser.until(rf"/^rate\s*partner.*7 of 10 calls used/s.test({ROWS}.join())")
 
 
@@ -162,9 +158,7 @@ def test_a_pause_is_shown_until_it_is_ended(scene: Scene, tmp_path: Path) -> Non
         on = Commands(tmp_path, f"{server.url}?recovery_s=600")  # so the server's start counts as a loss
         with contextlib.closing(on):
             on.start("run", "nightly", "--", "sleep", "0")
-            console = on.start("console", "--listen", ":0")
-            assert console.stdout is not None
-            browser.go(console.stdout.readline().decode().strip())
+            open_console(browser, on)
             browser.until("document.querySelector('#pause').innerText.includes('because it has only just started')")
             browser.until(f"{ROWS}.join().includes('may be held back')")
             assert on.run("evict", "--pause").code == 0
@@ -197,9 +191,7 @@ def test_a_namespace_shows_its_engine_a_long_name_and_no_holder_of_a_finished_ke
     key = "charge:customer-8c1f6f0e-5d3a-4a8e:order-0b7e2c44-91aa-4f10:7"
     with holdfast.connect(scene.server.url, namespace="shop") as hf, hf.lock("stock", ttl_s=600), Browser() as browser:
         hf.once(key).call(int)
-        console = scene.on.start("console", "--listen", ":0", "--namespace", "shop")
-        assert console.stdout is not None
-        browser.go(console.stdout.readline().decode().strip())
+        open_console(browser, scene.on, "--namespace", "shop")
         browser.until("document.querySelector('#confirm').open")
         browser.type(TOKEN)
         browser.press("Enter")
