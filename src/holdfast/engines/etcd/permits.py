@@ -39,8 +39,10 @@ def end_note(period_s: float, lease: EtcdLease) -> dict[str, float]:
 def end_of(permit: QueuedClaim, term: int) -> float:
     """Return the time of day at which ``permit`` ends, or infinity if in ``term`` only its etcd lease decides."""
     note = permit.details().get("end")
+    if note is None:
+        return math.inf
     # On another etcd lease, the claim has been taken over by a client that renews it.
-    is_prolonged = note is not None and note["term"] < term and note["lease"] == permit.lease
+    is_prolonged = note["term"] < term and note["lease"] == permit.lease
     return float(note["at"]) if is_prolonged else math.inf
 
 
