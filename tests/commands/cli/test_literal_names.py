@@ -112,7 +112,7 @@ def test_only_json_has_the_digests_of_a_record(commands: Commands, sqlite_url: s
         client.once("order", same_arguments=True).call(lambda order: None, {"item": 1})
     (record,) = commands.overview()["locks"]
     assert record["claims"][0]["owner"].startswith("web-1 fields#")
-    for line in ("status", "status --all", "evict done:order --kind once"):
+    for line in ("status once:", "status --all", "evict done:order --kind once"):
         shown = commands.run(*line.split()).out
         assert "web-1" in shown
         assert "#" not in shown

@@ -135,9 +135,7 @@ def test_the_console_listens_beyond_loopback_with_a_token_only(monkeypatch: pyte
         "example.org:80": "example.org",
     }
     for where, host in wheres.items():
-        with pytest.raises(
-            Misuse, match=f"^{host} can be .* the console needs a token to restrict access: set {TOKEN}"
-        ):
+        with pytest.raises(Misuse, match=f"^{host} can be .* the console needs an access token: set {TOKEN}"):
             listen(where, ConsoleSettings(engine=""))
     monkeypatch.setenv(TOKEN, "short")
     with pytest.raises(Misuse, match="needs at least 16"):

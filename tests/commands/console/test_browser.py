@@ -236,7 +236,7 @@ def test_a_claim_is_evicted_by_keyboard_behind_a_confirmation_and_the_token(scen
     browser.run("document.querySelector('#token').select()")
     browser.type("a wrong token")
     browser.press("Enter")
-    browser.until("document.querySelector('#problem').textContent == 'the token is missing or wrong'")
+    browser.until("document.querySelector('#problem').textContent.startsWith('the access token is missing or wrong')")
     assert browser.run("sessionStorage.getItem('token')") == TOKEN  # the page's own requests go on with it
     browser.run("document.querySelector('#token').select()")
     browser.type(TOKEN)

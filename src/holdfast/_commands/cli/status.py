@@ -29,6 +29,7 @@ data, the first lines say why and until when.
   holdfast status
   holdfast status lock:invoice          # only what has a kind:name, or a name, that starts like this
   holdfast status --exact invoice:42    # only this name; quick however many keys the server has
+  holdfast status once:                 # the records that `once` keeps of its keys
   holdfast status --failovers           # the steps of each failover
   holdfast status --json | jq '.locks[] | select(.waiting > 0)'
 
@@ -79,7 +80,8 @@ def command(
     elif everything:
         view, pages = in_pages(session, prefix, with_marks=with_marks)
     else:
-        view = with_delay(session, drive(gather(session, prefix, most=_rows(), with_marks=with_marks)))
+        view = drive(gather(session, prefix, most=_rows(), with_marks=with_marks and bool(prefix)))
+        view = with_delay(session, view)
 
     if as_json:
         # The document is built first, so that an error cannot leave a part of it.

@@ -178,7 +178,11 @@ class Console:
 
     def _check_token(self, request: Request) -> None:
         if not has_token(request.headers, self._settings.token):
-            raise HTTPException(401, "the token is missing or wrong")
+            raise HTTPException(
+                401,
+                "the access token is missing or wrong; it follows #token= in the address that the console printed, "
+                "or is the value of HOLDFAST_CONSOLE_TOKEN",
+            )
 
 
 def _is_lock(address: object) -> bool:

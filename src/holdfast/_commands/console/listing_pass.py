@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from ...model import Turnstile
 from ..core_access import Session
 from ..status.pages import MOST_MARKS, Pages
@@ -14,9 +16,28 @@ SHORT_PAGES = 2
 PINGS = 3
 """How many pings measure the round trip. The fastest counts."""
 
+PROBE_PREFIX = "holdfast-console/"
+"""How the name of the lock begins that a console takes to measure the latency."""
+
+INTERNAL_KINDS = ("assign", "handover", "latch", "rounds", "store")
+"""The queue of requests to hand over or leave, and the locks that guard holdfast's own records."""
+
+INTERNAL_LOCK = re.compile(rf"{PROBE_PREFIX}.*|attached:[0-9a-f]{{12}}\S*\.[0-9a-f]+")
+"""The names of a console's probe, and of the ticket that lets a detached lease be attached only once."""
+
+
+def is_internal(turnstile: Turnstile) -> bool:
+    """Return whether holdfast takes this lock for its own purposes."""
+    if turnstile.kind == "lock":
+        return INTERNAL_LOCK.fullmatch(turnstile.name) is not None
+    return turnstile.kind in INTERNAL_KINDS
+
 
 class ListingPass:
-    """A listing that is under way. It finds at most `MOST_MARKS` marks, or none if the console ``keeps_marks``."""
+    """A listing that is under way, without internal locks.
+
+    It finds at most `MOST_MARKS` marks, or none if the console ``keeps_marks``.
+    """
 
     def __init__(self, session: Session, *, keeps_marks: bool) -> None:
         self.keeps_marks = keeps_marks
@@ -36,7 +57,8 @@ class ListingPass:
         now = self._session.runtime.now
         until = now() + SLICE_S
         while not self.pages.is_at_end and (began := now()) < until:
-            self.found |= {listed.turnstile.address: listed.turnstile for listed in await self.pages.read()}
+            turnstiles = [listed.turnstile for listed in await self.pages.read()]
+            self.found |= {turnstile.address: turnstile for turnstile in turnstiles if not is_internal(turnstile)}
             self._pages_s.append(now() - began)
 
     async def measure_server_s(self) -> float:

@@ -148,7 +148,16 @@ class UpdateHub:
         while not self._closed:
             drive(collector.round())
             drive(collector.wait())
-            self.active.wait()
+            if not self.active.is_set():
+                # What is known now will be old when the next page opens, and that page would show it as live.
+                collector.start_over()
+                if not self._loop.is_closed():
+                    self._loop.call_soon_threadsafe(self._forget_last_poll)
+                self.active.wait()
+
+    def _forget_last_poll(self) -> None:
+        for kind in ("engine", "fleet", "listed"):
+            self._last.pop(kind, None)
 
 
 def _event(kind: str, text: str) -> str:

@@ -3,7 +3,7 @@
 
 import { is_rate_limit, kind_of, name_of } from "./format.js";
 import { element, set_text } from "./dom.js";
-import { post, token } from "./updates.js";
+import { post, read_reply, token } from "./updates.js";
 
 export const changes = { allowed: false };
 
@@ -52,9 +52,7 @@ async function request(path, body) {
   const response = await post(path, body, typed);
   // A mistyped token must not replace the one with which the page gets its updates.
   if (response.status !== 401) token.set(typed);
-  const reply = response.status === 204 ? null : await response.json();
-  if (!response.ok) throw new Error(reply.error);
-  return reply;
+  return read_reply(response);
 }
 
 export async function evict(lock, claim) {
@@ -103,6 +101,7 @@ export async function drain(store, node) {
 // Ask for the access token until the server accepts it.
 export async function ask_for_token() {
   const check = () => request("view", { page: "", addresses: [] });
-  const text = "Open the address that the console has printed. If it was started with HOLDFAST_CONSOLE_TOKEN, enter that token.";
-  while (!(await confirm("This console needs a token", text, "Continue", check)));
+  const text = "The console prints an address when it starts, and the access token follows #token= in it. " +
+    "If the console was started with HOLDFAST_CONSOLE_TOKEN, enter that variable's value instead.";
+  while (!(await confirm("This console needs its access token", text, "Continue", check)));
 }

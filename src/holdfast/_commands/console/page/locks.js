@@ -8,6 +8,7 @@ import { count, is_rate_limit, kind_of, name_of, now, number, span } from "./for
 // ROW is the height of a row in pixels. SPARE is how many extra rows are rendered above and below the visible area.
 const ROW = 28, SPARE = 6;
 const NEVER_EXPIRES_S = 100 * 365 * 86400; // as in model.py
+const UNBOUNDED = 1 << 30; // as in model.py: the capacity of a read-write lock, and the weight of its writer
 const list = element("list"), body = list.querySelector("tbody"), empty = list.querySelector(".empty");
 // These two empty rows take up the height of all rows that are not rendered.
 const above = create("tr"), below = create("tr");
@@ -25,18 +26,20 @@ let is_held_back = false; // in a recovery delay, only its own process knows whe
 let more_records = false; // whether the engine has records of `once` that the console does not read
 let kinds = []; // the kinds of locks that the server can look up by name
 let open = null; // the lock whose details dialog is open
+let outage = ""; // why the page is out of date, or "" if it is live
 
 export const set_complete = () => { if (!complete) { complete = stale = true; draw(); } };
 export const set_held_back = (value) => { if (value !== is_held_back) { is_held_back = value; draw(); } };
 export const set_more_records = (value) => { if (value !== more_records) { more_records = value; stale = true; draw(); } };
 export const set_kinds = (value) => { kinds = value; };
+export const set_outage = (value) => { if (value !== outage) { outage = value; draw(); } };
 export const address = (one) => `${one.kind}:${one.name}`;
+// Return the latest state of a lock. One that was free in between is a new object in `known`.
+const current = (one) => known.get(address(one)) ?? one;
 // Return "done", "begun" or "queued" for a record of `once`, which nobody holds, and "" for a lock.
 const record = (one) => (one.kind === "once" ? one.name.split(":")[0] : "");
-const usage = (limit) => {
-  const calls = limit.claims.reduce((sum, claim) => sum + (claim.admitted ? claim.weight : 0), 0);
-  return `${number(calls)} of ${count(limit.capacity, "call")} used`;
-};
+const taken = (one) => one.claims.reduce((sum, claim) => sum + (claim.admitted ? claim.weight : 0), 0);
+const usage = (limit) => `${number(taken(limit))} of ${count(limit.capacity, "call")} used`;
 // Return the totals for the top of the page. `unseen` counts the locks whose state the server has not read yet.
 export const total = () => {
   let held = 0, waiting = 0, longest = 0, unseen = 0;
@@ -100,6 +103,12 @@ function sort_all() {
   apply_filter();
 }
 
+// Bring the list up to date without moving a row. Free locks keep their rows, and new locks come last.
+function update_in_place() {
+  order = [...new Set([...order.map(current), ...known.values()])];
+  apply_filter();
+}
+
 function apply_filter() {
   const words = element("filter").value.toLowerCase().split(/\s+/).filter(Boolean);
   const only_waiting = element("only-waiting").checked;
@@ -116,20 +125,29 @@ function apply_filter() {
 // The list is not re-sorted while the user may be about to click a row.
 let pointed = -Infinity;
 body.addEventListener("pointermove", () => { pointed = performance.now(); }, { passive: true });
-const is_in_use = () => body.contains(document.activeElement) || (body.matches(":hover") && performance.now() - pointed < 3000);
+const is_pointed_at = () => body.matches(":hover") && performance.now() - pointed < 3000;
 
 export function draw() {
   if (drawing) return;
   drawing = true;
   requestAnimationFrame(() => {
     drawing = false;
-    if (stale && !(is_in_use() && order.length) && performance.now() - (sort_all.last ?? -1e9) > 900) {
+    const focused = document.activeElement.closest("#list tr")?.item;
+    if (stale && performance.now() - (sort_all.last ?? -1e9) > 900) {
       sort_all.last = performance.now();
-      sort_all();
+      if (is_pointed_at()) update_in_place();
+      else sort_all();
     }
     paint();
+    if (focused) focus_on(focused);
     if (open) detail();
   });
+}
+
+// Give the focus to a lock's row, which sorting may have changed. If that row is not rendered, the list gets the focus.
+function focus_on(one) {
+  const row = [...drawn.values()].find(({ item }) => address(item) === address(one));
+  (row?.querySelector("button") ?? list).focus({ preventScroll: true });
 }
 
 function paint() {
@@ -145,7 +163,7 @@ function paint() {
   for (let place = last - 1, next = below; place >= first; place--) {
     const row = drawn.get(place) ?? free.pop() ?? new_row();
     if (!drawn.has(place)) { drawn.set(place, row); next.before(row); }
-    fill(row, shown[place], place);
+    fill(row, current(shown[place]), place);
     next = row;
   }
   above.firstChild.style.height = `${first * ROW}px`;
@@ -158,7 +176,7 @@ function paint() {
   const nothing = order.length ? "No lock matches." : "Nobody holds or waits for a lock.";
   set_text(empty, unseen ? "No lock matches so far. Not all holders are known yet." : nothing);
   empty.nextElementSibling.hidden = order.length > 0 || !complete;
-  set_view([...new Set([...searched(), ...some.map(address)])]);
+  set_view([...new Set([...(open ? [address(open)] : []), ...searched(), ...some.map(address)])]);
 }
 
 // Return the addresses that the filter may mean. It may be the full name, or kind:name, of a lock that is not listed yet.
@@ -207,18 +225,47 @@ export const send_view_again = () => { set_view.last = null; draw(); };
 
 // -- the dialog that shows one lock's holders and waiters
 
+const is_read_write = (one) => one.kind === "rwlock" || one.kind === "shared"; // the latter is of `holdfast run`
+const is_writer = (claim) => claim.weight >= UNBOUNDED;
+
+// Return how much of a lock is taken, such as "2 readers".
+function describe_holders(one) {
+  if (is_rate_limit(one)) return `A rate limit: ${usage(one)}`;
+  const admitted = one.claims.filter((claim) => claim.admitted);
+  if (is_read_write(one)) return count(one.holders, admitted.some(is_writer) ? "writer" : "reader");
+  if (one.kind !== "semaphore") return count(one.holders, "holder");
+  return `${count(one.holders, "holder")} with ${number(taken(one))} of ${count(one.capacity, "permit")}`;
+}
+
+// Return what a claim holds or waits for, such as "holds 3 permits".
+function describe_claim(one, claim) {
+  if (record(one)) return record(one);
+  if (is_rate_limit(one)) return claim.admitted ? "counts" : "waits";
+  if (is_read_write(one)) {
+    const verb = is_writer(claim) ? "write" : "read";
+    return !claim.admitted ? `waits to ${verb}` : is_held_back ? `admitted to ${verb}` : `${verb}s`;
+  }
+  if (one.kind !== "semaphore") return !claim.admitted ? "waits" : is_held_back ? "admitted" : "holds";
+  return `${!claim.admitted ? "waits for" : is_held_back ? "admitted with" : "holds"} ${count(claim.weight, "permit")}`;
+}
+
+// Return the sentence above the dialog's table.
+function summarize(one) {
+  if (!one.at) return "Not read yet.";
+  if (!one.claims.length) return "Nobody holds or waits for it now.";
+  return record(one) ? "A record of once. Nobody holds it." : `${describe_holders(one)}; ${number(one.waiting)} waiting`;
+}
+
 function detail() {
-  const one = open;
+  const one = open = current(open);
   const plain = one.kind === "redis-py"; // It may have no timeout, or a holder that has stored no time and no token.
   set_text(element("detail-title"), `${kind_of(one)}:${name_of(one)}`);
-  const capacity = one.capacity > 1 && one.capacity < 1 << 30 ? `, of ${number(one.capacity)} permits` : "";
-  const taken = is_rate_limit(one) ? `A rate limit: ${usage(one)}` : `${count(one.holders, "holder")}${capacity}`;
-  const admitted = is_rate_limit(one) ? "counts" : is_held_back ? "admitted" : "holds";
-  const queue = record(one) ? "A record of once. Nobody holds it." : `${taken}; ${number(one.waiting)} waiting`;
-  set_text(element("detail-text"), one.claims.length ? queue : "Nobody holds or waits for it now.");
+  // The dialog may cover the status at the top of the page.
+  set_text(element("detail-text"), outage ? `Out of date: ${outage}.` : summarize(one));
+  element("detail-text").className = outage ? "warn" : "soft";
   set_rows(element("detail").querySelector("tbody"), one.claims.slice(0, 200), (claim) => [
     claim.owner,
-    record(one) || (claim.admitted ? admitted : "waits"),
+    describe_claim(one, claim),
     { text: plain && !claim.token ? "unknown" : span(since(one, claim)), kind: "number" },
     { text: plain && claim.remaining_s >= NEVER_EXPIRES_S ? "never" : span(claim.remaining_s - (now() - one.at)), kind: "number" },
     { text: String(claim.token), kind: "number" },
@@ -226,7 +273,11 @@ function detail() {
   ]);
 }
 
-element("detail").addEventListener("close", () => { open = null; });
+element("detail").addEventListener("close", () => {
+  if (element("detail").open) return; // it was opened again before this event arrived
+  focus_on(open);
+  open = null;
+});
 element("detail").addEventListener("click", ({ target }) => {
   if (target === element("detail")) element("detail").close(); // a click outside of the dialog
   if (target.closest("td button")) evict(open, target.closest("tr").item);

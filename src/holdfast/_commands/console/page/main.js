@@ -12,16 +12,19 @@ import * as stores from "./stores.js";
 import { clock, set_clock, now, number, span } from "./format.js";
 
 let engine = null, has_locks = false;
+let has_fleet = false; // whether this connection has brought an answer of the engine
 let listed_at = null; // when the last complete listing of names began
 let held_back_until = 0;
 let silent = "connecting"; // why no updates are arriving, or "" if they are
 
 // The console sends an empty list of locks also before its first answer from the engine.
-const has_data = () => has_locks && Boolean(fleet.seen());
+const has_data = () => has_locks && has_fleet;
 
 // The handler for each type of server-sent event.
 const handlers = {
   hello(data) {
+    has_locks = has_fleet = false;
+    state();
     set_text(element("engine"), data.engine);
     document.title = `${data.engine} · holdfast`;
     changes.allowed = data.changes;
@@ -34,6 +37,7 @@ const handlers = {
     state();
   },
   fleet(data) {
+    has_fleet = true;
     fleet.update(data);
     partitions.update(data);
     locks.set_more_records(data.has_more_marks);
@@ -74,6 +78,7 @@ function state() {
   set_text(element("status"), out || (has_data() ? "live" : "reading"));
   document.body.classList.toggle("old", Boolean(out));
   document.body.classList.toggle("blank", !has_data());
+  locks.set_outage(out || (has_data() ? "" : "the console is reading the engine"));
   if (has_data()) locks.set_complete();
   tick();
 }

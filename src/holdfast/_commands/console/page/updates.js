@@ -3,6 +3,7 @@
 
 const SILENT_MS = 15_000; // reconnect after this long without an event
 const HIDDEN_MS = 10_000; // disconnect after the tab has been hidden for this long
+const NO_ANSWER = "the console does not answer";
 
 // A random ID by which the server tells this tab from others.
 export const page = crypto.getRandomValues(new Uint32Array(2)).join("-");
@@ -24,9 +25,25 @@ take_token_from_address();
 // A restarted console's address differs only in the fragment, so a tab that gets it does not load the page by itself.
 addEventListener("hashchange", () => { if (take_token_from_address()) location.reload(); });
 
-// Send a POST request with a JSON body and an access token.
-export const post = (path, body, bearer = token.get()) =>
-  fetch(path, { method: "POST", body: JSON.stringify(body), headers: { Authorization: `Bearer ${bearer}` } });
+// A header takes only bytes, so the access token is sent as UTF-8.
+const authorization = (bearer) => ({ Authorization: `Bearer ${String.fromCharCode(...new TextEncoder().encode(bearer))}` });
+
+// Send a POST request with a JSON body and an access token. If no response arrives, throw an error for the user.
+export async function post(path, body, bearer = token.get()) {
+  try {
+    return await fetch(path, { method: "POST", body: JSON.stringify(body), headers: authorization(bearer) });
+  } catch (cause) {
+    throw new Error(`${NO_ANSWER}, and may or may not have received this request; check that it still runs`, { cause });
+  }
+}
+
+// Return the JSON of a response, or null if it has no content. For any failure, throw an error for the user.
+export async function read_reply(response) {
+  if (response.status === 204) return null;
+  const reply = await response.json().catch(() => null);
+  if (response.ok && reply) return reply;
+  throw new Error(reply?.error ?? `the reply is not the expected one (HTTP status ${response.status}); see the log of the console or its proxy`);
+}
 
 // Call handlers[kind](data) for each event, and reconnect whenever the connection ends. `on_status` is called with ""
 // for each event, and with an error text when the connection is lost. `ask_for_token` is called if the server demands
@@ -38,7 +55,7 @@ export async function follow(handlers, on_status, ask_for_token) {
     let silence = setTimeout(() => stop.abort(), SILENT_MS);
     const hide = hidden(() => stop.abort());
     try {
-      const response = await fetch(`events?page=${page}`, { signal: stop.signal, headers: { Authorization: `Bearer ${token.get()}` } });
+      const response = await fetch(`events?page=${page}`, { signal: stop.signal, headers: authorization(token.get()) });
       if (response.status === 401) {
         clearTimeout(silence);
         await ask_for_token();
@@ -58,7 +75,7 @@ export async function follow(handlers, on_status, ask_for_token) {
       clearTimeout(silence);
       hide();
     }
-    if (!document.hidden) on_status("the console does not answer");
+    on_status(document.hidden ? "connecting" : NO_ANSWER);
     await new Promise((go) => setTimeout(go, Math.min(5000, 250 * 2 ** tries)));
   }
 }
