@@ -24,11 +24,10 @@ def check(events: Sequence[Event]) -> Verdict:
 
 
 def _is_undone(own: Event, eviction: Event, events: Sequence[Event]) -> bool:
-    """Return whether a crash has made a holder a waiter again, between its acquisition and its eviction."""
-    return any(
-        event["what"] == "undone" and own["claim"] in event["claims"] and own["at"] <= event["at"] <= eviction["at"]
-        for event in events
-    )
+    """Return whether a crash has made a holder a waiter again, and its acquisition still came before its eviction."""
+    # The grant may have been under way during the crash, so the acquisition can be the later of the two.
+    crashes = [event for event in events if event["what"] == "undone" and own["claim"] in event["claims"]]
+    return any(max(own["at"], crash["at"]) <= eviction["at"] for crash in crashes)
 
 
 def with_slow_clocks(events: Sequence[Event], ttl_s: float) -> Iterator[Event]:
