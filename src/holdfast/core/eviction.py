@@ -108,8 +108,12 @@ class Eviction:
         if self._stayed is None and claim.id in self._supervised:
             self._stayed = await ask_to_leave(self._session, self._supervised, self._timeout_s)
         await remove_claim(self._session, found.turnstile, claim.id)
-        if self._stayed and claim.id in self._stayed:
+        if self.was_forced(claim):
             log.warning("the command of the holder with token %s may still run until its next renewal", claim.token)
+
+    def was_forced(self, claim: ClaimView) -> bool:
+        """Return whether a removed claim is that of a supervised holder that did not leave in time."""
+        return self._stayed is not None and claim.id in self._stayed
 
 
 def is_supervised(claim_id: str) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from .._runtime.threads import drive
 from ..core import eviction
@@ -20,9 +20,20 @@ def find_claims(
     return drive(eviction.find_claims(client.session, kind, name, token=token, waiting=include_waiting))
 
 
-def evict(client: Client, chosen: list[FoundClaim], timeout_s: float = TIMEOUT_S) -> Iterator[ClaimView]:
-    """Evict claims, and yield each. A holder that runs commands gets ``timeout_s`` to stop them first."""
+def evict(
+    client: Client,
+    chosen: list[FoundClaim],
+    timeout_s: float = TIMEOUT_S,
+    *,
+    on_forced: Callable[[ClaimView], object] | None = None,
+) -> Iterator[ClaimView]:
+    """Evict claims, and yield each. A holder that runs commands gets ``timeout_s`` to stop them first.
+
+    ``on_forced`` is called for each such holder that did not stop in time.
+    """
     steps = eviction.Eviction(client.session, chosen, timeout_s)
     for found in steps.order:
         drive(steps.remove(found))
+        if on_forced is not None and steps.was_forced(found.claim):
+            on_forced(found.claim)
         yield found.claim

@@ -65,7 +65,7 @@ def test_a_name_that_was_pointed_at_us_is_refused(ask: Open) -> None:
 
 def test_another_sites_page_can_neither_read_nor_write(ask: Open) -> None:
     console = ask(changes=True)
-    claim = {"kind": "lock", "name": "a", "token": 1}
+    claim = {"kind": "lock", "name": "a", "token": 1, "admitted": True}
     for origin in ("http://evil.example.org", "null", "http://localhost:1", "http://[", ""):
         assert console.get("/", headers={"origin": origin}).status_code == 403
         assert console.post("/evict", json=claim, headers={**KNOWN, "origin": origin}).status_code == 403
@@ -90,7 +90,7 @@ def test_nothing_is_shown_without_the_token(ask: Open) -> None:
 
 def test_a_console_that_only_looks_changes_nothing_even_with_the_token(ask: Open, client: holdfast.sync.Client) -> None:
     with client.lock("a") as lease:
-        wanted = {"kind": "lock", "name": "a", "token": lease.token}
+        wanted = {"kind": "lock", "name": "a", "token": lease.token, "admitted": True}
         refused = ask().post("/evict", json=wanted, headers=KNOWN)
         assert (refused.status_code, "--changes" in refused.json()["error"]) == (403, True)
         lease.ensure_held()
@@ -99,11 +99,12 @@ def test_a_console_that_only_looks_changes_nothing_even_with_the_token(ask: Open
 def test_a_change_needs_the_token_and_names_one_claim(ask: Open, client: holdfast.sync.Client) -> None:
     console = ask(changes=True)
     lease = client.lock("a").acquire()
-    wanted = {"kind": "lock", "name": "a", "token": lease.token}
+    wanted = {"kind": "lock", "name": "a", "token": lease.token, "admitted": True}
     assert console.post("/evict", json=wanted, headers=HERE).status_code == 401
     assert console.post("/evict", json={**wanted, "token": 1}, headers=KNOWN).status_code == 409
     lease.ensure_held()
-    assert console.post("/evict", json=wanted, headers=KNOWN).json() == {"owner": client.session.owner}
+    reply = console.post("/evict", json=wanted, headers=KNOWN).json()
+    assert reply == {"owner": client.session.owner, "was_forced": False}
     with pytest.raises(holdfast.LeaseLost):
         lease.release()
 
@@ -175,7 +176,7 @@ def test_half_a_surrogate_pair_is_a_bad_request(ask: Open) -> None:
     console = ask(changes=True)
     bodies = {
         "/view": r'{"page": "x", "addresses": ["lock:\ud800"]}',
-        "/evict": r'{"kind": "lock", "name": "\ud800", "token": 1}',
+        "/evict": r'{"kind": "lock", "name": "\ud800", "token": 1, "admitted": true}',
         "/drain": r'{"store": "\ud800", "node": "a", "epoch": 0}',
     }
     for path, body in bodies.items():

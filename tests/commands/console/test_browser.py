@@ -241,7 +241,7 @@ def test_a_claim_is_evicted_by_keyboard_behind_a_confirmation_and_the_token(scen
     browser.run("document.querySelector('#token').select()")
     browser.type(TOKEN)
     browser.press("Enter")
-    browser.until("document.querySelector('#notice').textContent == 'evicted web-2:4712 from lock:stuck'")
+    browser.until("document.querySelector('#notice').textContent.includes('evicted web-2:4712 from lock:stuck')")
     with pytest.raises(holdfast.LeaseLost):
         lease.release()
     browser.press("Escape")
@@ -263,7 +263,7 @@ def test_an_election_is_handed_over_to_who_stands_by(scene: Scene) -> None:
     browser.until("document.querySelector('#confirm').open")
     browser.run(f"document.querySelector('#token').value = {json.dumps(TOKEN)}")
     browser.click("#proceed")
-    browser.until("document.querySelector('#notice').textContent == 'web-3:4713 leads election:backup'")
+    browser.until("document.querySelector('#notice').textContent.includes('web-3:4713 leads election:backup')")
     follows.join()
 
 

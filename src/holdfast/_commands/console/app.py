@@ -21,8 +21,8 @@ from starlette.routing import Route
 
 from ..._util.messages import get_logger
 from ..._version import __version__
-from ...errors import HoldfastError, Misuse
-from ...model import MAX_NAME_BYTES
+from ...errors import AcquireTimeout, HoldfastError, Misuse
+from ...model import MAX_NAME_BYTES, ClaimView
 from ...sync import Client
 from ...sync.eviction import evict, find_claims
 from ..status.listing import LOCK_KINDS, shown_owner
@@ -124,13 +124,20 @@ class Console:
         return Response(status_code=204)
 
     async def evict(self, request: Request) -> Response:
-        """Evict the holder or waiter that has the token in the request."""
+        """Evict the holder or waiter that has the fencing token in the request.
+
+        ``admitted`` is false if the user has confirmed the eviction of a waiter. A holder is then left alone.
+        """
         self._check_change(request)
-        body = await _read_body(request, kind=str, name=str, token=int)
+        body = await _read_body(request, kind=str, name=str, token=int, admitted=bool)
+        forced: list[ClaimView] = []
 
         def evict_claim() -> list[str]:
             chosen = find_claims(self._client, body["kind"], body["name"], token=body["token"])
-            return [shown_owner(body["kind"], claim.owner) for claim in evict(self._client, chosen)]
+            if not body["admitted"] and any(found.claim.admitted for found in chosen):
+                raise Misuse("nothing was evicted: this client no longer waits, but holds the lock now")
+            evicted = evict(self._client, chosen, on_forced=forced.append)
+            return [shown_owner(body["kind"], claim.owner) for claim in evicted]
 
         owners = await run_in_threadpool(evict_claim)
         if not owners:
@@ -141,7 +148,7 @@ class Console:
             "evicted the client %s from %s:%s (fencing token %s)", owners[0], body["kind"], body["name"], body["token"]
         )
         self._hub.refresh()
-        return JSONResponse({"owner": owners[0]})
+        return JSONResponse({"owner": owners[0], "was_forced": bool(forced)})
 
     async def hand_over(self, request: Request) -> Response:
         """Hand an election over to its next candidate, and answer with the new leader."""
@@ -166,9 +173,9 @@ class Console:
         if not epoch:
             planned = await run_in_threadpool(self._stores.plan, store, node)
             return JSONResponse({"epoch": planned.before.epoch, "plan": str(planned)})
-        await run_in_threadpool(self._stores.drain, store, node, epoch)
+        drain_id = await run_in_threadpool(self._stores.drain, store, node, epoch)
         log.warning("draining the node %s of the store %s: its data is being moved to the other nodes", node, store)
-        return JSONResponse({"epoch": epoch})
+        return JSONResponse({"id": drain_id})
 
     def _check_change(self, request: Request) -> None:
         """Raise an HTTP error if the console is read-only, or the access token is missing or wrong."""
@@ -219,7 +226,8 @@ async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
 
 
 async def _engine_error(request: Request, error: Exception) -> Response:
-    return JSONResponse({"error": str(error)}, 409 if isinstance(error, Misuse) else 503)
+    """Answer 409 if the error says what became of the request, and 503 if that is unknown."""
+    return JSONResponse({"error": str(error)}, 409 if isinstance(error, Misuse | AcquireTimeout) else 503)
 
 
 async def _http_error(request: Request, error: Exception) -> Response:

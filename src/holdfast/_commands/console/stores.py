@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import secrets
 import shlex
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from ...errors import HoldfastError, Misuse
 from ...store.client.admin import PlannedChange, StoreAdmin
@@ -16,6 +17,14 @@ MOVING_S = 1.0
 """How often the status of a store is read: normally, and while its data moves."""
 
 
+class _Drain(NamedTuple):
+    """The state of a drain that this console has started. ``trouble`` is the error that ended it."""
+
+    id: str
+    is_running: bool = True
+    trouble: str = ""
+
+
 class StoreOverview:
     """A poller that publishes the status of stores."""
 
@@ -23,8 +32,9 @@ class StoreOverview:
         self._client = client
         self._names = names
         self._publish = publish
-        # For each store, the error that ended its last change of nodes.
-        self._troubles: dict[str, str] = {}
+        self._drains: dict[str, _Drain] = {}  # the latest of each store
+        self._starting = threading.Lock()
+        self._wake = threading.Event()
         self._closed = threading.Event()
 
     def start(self, active: threading.Event) -> None:
@@ -35,6 +45,7 @@ class StoreOverview:
     def close(self) -> None:
         """Stop the thread that polls the status of the key-value stores."""
         self._closed.set()
+        self._wake.set()
 
     def plan(self, name: str, node: str) -> PlannedChange:
         """Return what draining ``node`` would move. Raises `Misuse` if it cannot be drained."""
@@ -44,36 +55,52 @@ class StoreOverview:
             )
         return StoreAdmin(self._client, name).plan(drain=[node])
 
-    def drain(self, name: str, node: str, epoch: int) -> None:
-        """Start draining ``node`` in the background. If that is interrupted, `holdfast store apply` continues it.
+    def drain(self, name: str, node: str, epoch: int) -> str:
+        """Start draining ``node`` in the background, and return the id under which the store's status reports that.
+
+        If the drain is interrupted, `holdfast store apply` continues it.
 
         Raises `Misuse` if the store map has changed since ``epoch``, which the user has seen.
         """
         planned = self.plan(name, node)
-        if planned.before.epoch != epoch or planned.before.moving:
-            raise Misuse(
-                "no data was moved off this node, because the nodes of the store have changed in the "
-                "meantime: review the change and confirm again"
-            )
-        self._troubles.pop(name, None)
+        with self._starting:
+            # A drain that has only just started has not changed the map yet.
+            is_draining = name in self._drains and self._drains[name].is_running
+            if planned.before.epoch != epoch or planned.before.moving or is_draining:
+                raise Misuse(
+                    "no data was moved off this node, because the nodes of the store have changed in the "
+                    "meantime: review the change and confirm again"
+                )
+            drain = self._drains[name] = _Drain(secrets.token_hex(8))
         threading.Thread(target=self._apply, args=(name, planned), name="holdfast-console-drain", daemon=True).start()
+        self._wake.set()
+        return drain.id
 
     def _apply(self, name: str, planned: PlannedChange) -> None:
+        trouble = "an unexpected error, which is in the console's output"
         try:
             StoreAdmin(self._client, name).apply(planned)
-        except HoldfastError as trouble:
-            self._troubles[name] = f"{trouble} (holdfast store apply {shlex.quote(name)} continues the change)"
+            trouble = ""
+        except HoldfastError as wrong:
+            trouble = f"{wrong} (holdfast store apply {shlex.quote(name)} continues the change)"
+        finally:
+            self._drains[name] = self._drains[name]._replace(is_running=False, trouble=trouble)
+            self._wake.set()
 
     def _follow(self, active: threading.Event) -> None:
         while not self._closed.is_set():
+            self._wake.clear()
             stores = [self._status(name) for name in self._names]
             self._publish("stores", stores)
-            self._closed.wait(MOVING_S if any(store.get("moving") for store in stores) else LOOK_S)
+            is_moving = any(store.get("moving") or (store["drain"] or {}).get("is_running") for store in stores)
+            if not self._closed.is_set():  # `close` may have woken this thread before the `clear` above
+                self._wake.wait(MOVING_S if is_moving else LOOK_S)
             active.wait()
 
     def _status(self, name: str) -> dict[str, Any]:
-        trouble = self._troubles.get(name, "")
+        # Read the drain first, so that its end is never published with the nodes' state from before.
+        drain = self._drains[name]._asdict() if name in self._drains else None
         try:
-            return {**StoreAdmin(self._client, name).status().to_dict(), "trouble": trouble}
+            return {**StoreAdmin(self._client, name).status().to_dict(), "trouble": "", "drain": drain}
         except HoldfastError as wrong:
-            return {"name": name, "trouble": str(wrong)}
+            return {"name": name, "trouble": str(wrong), "drain": drain}

@@ -2,7 +2,7 @@
 // nodes.
 
 import { element, create, set_rows, set_text, create_table } from "./dom.js";
-import { changes, drain } from "./changes.js";
+import { changes, drain, follow_drain, is_draining } from "./changes.js";
 import { number } from "./format.js";
 
 const parts = new Map();
@@ -11,6 +11,7 @@ export function update(stores) {
   element("stores").hidden = !stores.length;
   for (const one of stores) {
     if (!parts.has(one.name)) parts.set(one.name, new_part(one.name));
+    follow_drain(one);
     show(parts.get(one.name), one);
   }
 }
@@ -29,8 +30,8 @@ function new_part(name) {
 }
 
 function show({ state, nodes, bar, trouble }, one) {
-  set_text(trouble, one.trouble);
-  trouble.hidden = !one.trouble;
+  set_text(trouble, one.trouble || one.drain?.trouble);
+  trouble.hidden = !trouble.textContent;
   bar.hidden = !one.moving;
   nodes.hidden = !one.nodes;
   if (!one.nodes) return;
@@ -41,11 +42,13 @@ function show({ state, nodes, bar, trouble }, one) {
   set_text(state, one.moving ? `${number(done)} of ${number(of)} partitions moved` : copies);
   const state_of = (node) =>
     [node.state, node.trouble, node.hinted.length && `hints for ${node.hinted.join(", ")}`].filter(Boolean).join(", ");
+  const has_spare_node = one.nodes.filter((node) => node.weight > 0).length > one.replicas;
+  const can_drain = changes.allowed && has_spare_node && !one.moving && !is_draining(one);
   set_rows(nodes.tBodies[0], one.nodes, (node) => [
-    node.name,
-    node.url,
+    { text: node.name, kind: "wraps" },
+    { text: node.url, kind: "wraps" },
     { text: state_of(node), kind: node.state === "serving" && !node.trouble ? "good" : "warn" },
     { text: node.weight === 0 ? "drained" : String(node.weight), kind: "number" },
-    changes.allowed && node.weight > 0 && !one.moving ? { text: "Drain…", button: `Drain ${node.name}` } : "",
+    can_drain && node.weight > 0 ? { text: "Drain…", button: `Drain ${node.name}` } : "",
   ]);
 }

@@ -1,0 +1,173 @@
+"""Evicting, handing over and draining in a real browser: each shows its progress and its own outcome."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import signal
+import subprocess
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import holdfast
+from holdfast.lab.servers import eventually
+from holdfast.lab.servers.redis import RedisServer
+from tests.support.commands import Commands
+from tests.support.console import open_console
+from tools.browser import Browser
+
+pytestmark = [pytest.mark.live, pytest.mark.slow]
+
+BUTTONS = "[...document.querySelectorAll('#confirm .bar button:not([hidden])')].map(button => button.textContent)"
+NOTICES = "document.querySelector('#notice').innerText"
+PROBLEM = "document.querySelector('#problem').textContent"
+
+
+@pytest.fixture
+def on(tmp_path: Path) -> Iterator[Commands]:
+    with (
+        RedisServer(tmp_path, "--appendonly", "yes") as server,
+        contextlib.closing(Commands(tmp_path, server.url)) as commands,
+    ):
+        yield commands
+
+
+def connect(on: Commands, owner: str) -> holdfast.sync.Client:
+    return holdfast.connect(on.environment["HOLDFAST_URL"], owner=owner, patience_s=30)
+
+
+def click(browser: Browser, selector: str) -> None:
+    browser.until(f"document.querySelector({json.dumps(selector)})?.checkVisibility()")
+    browser.click(selector)
+
+
+def ask_to_evict(browser: Browser, name: str) -> None:
+    button = f"[...document.querySelectorAll('#list tbody button')].find(button => button.innerText.endsWith('{name}'))"
+    browser.until(f"Boolean({button})")
+    browser.run(f"{button}.click()")
+    click(browser, "#detail td button")
+
+
+def close_dialogs(browser: Browser) -> None:
+    browser.click("#cancel")
+    browser.click("#detail form button")
+
+
+def hold_stubbornly(on: Commands, name: str) -> subprocess.Popen[bytes]:
+    """Start a `run` whose command ignores SIGTERM. Pause it, or it would kill that command 10 s into an eviction."""
+    holder = on.holding(name, "--ttl", "120", script="trap '' TERM")
+    holder.send_signal(signal.SIGSTOP)
+    return holder
+
+
+def test_an_eviction_shows_its_progress_and_its_outcome_and_leaves_other_dialogs_alone(
+    browser: Browser, on: Commands
+) -> None:
+    holder = hold_stubbornly(on, "stubborn")
+    with connect(on, "web-1:4711") as hf, hf.lock("other", ttl_s=600) as other:
+        open_console(browser, on, "--changes")
+        ask_to_evict(browser, "stubborn")
+        browser.click("#proceed")
+        assert browser.run(BUTTONS) == ["Close"]
+        browser.until(rf"/evicting .* from lock:stubborn\s+[1-9]\d* s/.test({NOTICES})")
+        close_dialogs(browser)
+
+        ask_to_evict(browser, "stubborn")
+        assert browser.run(BUTTONS) == ["Close"]
+        close_dialogs(browser)
+
+        ask_to_evict(browser, "other")
+        assert browser.run(BUTTONS) == ["Cancel", "Evict"]
+        on.open_gate()
+        holder.send_signal(signal.SIGCONT)
+        browser.until(f"/evicted .* from lock:stubborn/.test({NOTICES})")
+        assert browser.run("document.querySelector('#confirm').open")
+        other.ensure_held()
+    assert sum(url.endswith("/evict") for url in browser.requested) == 1
+
+
+def test_an_eviction_by_force_says_that_the_command_may_still_run(browser: Browser, on: Commands) -> None:
+    hold_stubbornly(on, "stubborn")
+    open_console(browser, on, "--changes")
+    ask_to_evict(browser, "stubborn")
+    browser.click("#proceed")
+    browser.until(f"/evicted .* may still run/.test({NOTICES})")
+
+
+def test_a_second_eviction_works_meanwhile_and_a_lost_reply_is_an_unknown_outcome(
+    browser: Browser, on: Commands
+) -> None:
+    hold_stubbornly(on, "stubborn")
+    with connect(on, "web-1:4711") as hf:
+        other = hf.lock("other", ttl_s=600).acquire()
+        console = open_console(browser, on, "--changes")
+        ask_to_evict(browser, "stubborn")
+        browser.click("#proceed")
+        close_dialogs(browser)
+        ask_to_evict(browser, "other")
+        browser.click("#proceed")
+        browser.until(f"{NOTICES}.includes('evicted web-1:4711 from lock:other')")
+        with pytest.raises(holdfast.LeaseLost):
+            other.release()
+    console.kill()
+    browser.until(f"/lock:stubborn: .*outcome is unknown/.test({NOTICES})")
+    browser.click("#notice .warning button")  # although the lock's dialog is still open
+    assert "stubborn" not in browser.run(NOTICES)
+
+
+def test_a_waiter_that_has_become_the_holder_is_not_evicted_as_a_waiter(browser: Browser, on: Commands) -> None:
+    with connect(on, "web-1:4711") as first, connect(on, "web-2:4712") as second:
+        leases = [first.lock("report", ttl_s=600).acquire()]
+        waiter = threading.Thread(target=lambda: leases.append(second.lock("report", ttl_s=600).acquire()))
+        waiter.start()
+        open_console(browser, on, "--changes")
+        click(browser, "#list tbody button")
+        click(browser, "#detail tr:nth-child(2) button")
+        leases[0].release()
+        waiter.join()
+        browser.click("#proceed")
+        browser.until(f"{PROBLEM}.includes('nothing was evicted')")
+        assert browser.run(BUTTONS) == ["Close"]
+        leases[1].release()
+
+
+def test_a_hand_over_shows_its_progress_and_its_outcome_after_its_dialog_is_closed(
+    browser: Browser, on: Commands
+) -> None:
+    with connect(on, "web-1:4711") as first, connect(on, "web-2:4712") as second:
+        terms = [first.election("backup").campaign()]
+        asked = threading.Event()
+        terms[0].on_hand_over(lambda request: asked.set())
+        candidate = threading.Thread(target=lambda: terms.append(second.election("backup").campaign()))
+        candidate.start()
+        open_console(browser, on, "--changes")
+        click(browser, "#elections td button")
+        browser.click("#proceed")
+        assert browser.run(BUTTONS) == ["Close"]
+        browser.press("Escape")
+        eventually(asked.is_set)
+        assert "handing over election:backup" in browser.run(NOTICES)
+        terms[0].resign()
+        browser.until(f"{NOTICES}.includes('web-2:4712 leads election:backup')")
+        candidate.join()
+
+
+def test_a_drain_is_followed_to_its_end_and_the_last_needed_nodes_offer_none(browser: Browser, on: Commands) -> None:
+    with contextlib.ExitStack() as stack:
+        nodes = []
+        for number in range(4):
+            (folder := on.folder / f"r{number}").mkdir()
+            node = stack.enter_context(RedisServer(folder, "--appendonly", "yes"))
+            nodes.append(f"--node=r{number}={node.url}")
+        assert on.run("store", "create", "sessions", "--partitions", "16", *nodes).code == 0
+        open_console(browser, on, "--changes", "--store", "sessions")
+        click(browser, "#stores td button")
+        browser.click("#proceed")
+        browser.until(f"{BUTTONS}.includes('Drain')")
+        browser.click("#proceed")
+        assert "draining r0 of the store sessions" in browser.run(NOTICES)
+        browser.until(f"{NOTICES}.includes('drained r0 of the store sessions')")
+        browser.until("!document.querySelector('#stores td button')")
