@@ -158,7 +158,7 @@ def test_status_says_what_waits_for_what(on_sqlite: Commands) -> None:
         eventually(lambda: on_sqlite.waiting("invoice") == 2)
         people = on_sqlite.run("status").out
     assert re.search(
-        r"2 wait for lock:invoice, the first for [0-9.]+ s; held by web-1:1 \(asked [0-9.]+ s ago\)",
+        r"2 wait for lock:invoice, the first for [0-9.]+ s; held by web-1:1 \(for [0-9.]+ s\)",
         people,
     )
     assert [on_sqlite.ended(waiter).code for waiter in waiters] == [0, 0]

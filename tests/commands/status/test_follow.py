@@ -5,8 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from holdfast._commands.status import follow
-from holdfast._commands.status.follow import StatusEvent, StatusFollower
+from holdfast._commands.status.events import StatusEvent
+from holdfast._commands.status.follow import StatusFollower
 from holdfast._commands.status.overview import Failover, Overview, gather
 from holdfast._commands.status.partitions import PartitionsStatus, PartitionStatus
 from holdfast._runtime.threads import drive
@@ -42,10 +45,73 @@ def test_a_member_that_died_is_suspect_first_and_then_gone(hf: FakeClient) -> No
     hf.clock.advance(9)
     ((kind, text),) = look()
     assert (kind, "of its lease left" in text) == ("suspect", True)
-    hf.clock.advance(10)
-    ((kind, text),) = look()
+    while not (told := look()):
+        hf.clock.advance(1)
+    ((kind, text),) = told
     assert (kind, text.endswith("is gone: its lease ran out")) == ("left", True)
     assert lease is not None
+
+
+def test_a_departure_between_distant_polls_has_bounds_and_no_cause(hf: FakeClient) -> None:
+    made = StatusFollower(hf.session)
+    with hf.group("workers").join():
+        drive(made.look())
+        seen_at = made.view.at
+        hf.clock.advance(60)
+    (event,) = drive(made.look())
+    assert (event.not_before, event.text) == (seen_at, f"{hf.session.owner} is gone, cause unknown")
+
+
+def test_only_the_latest_deserted_elections_stay(hf: FakeClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(follow, "MOST_DESERTED", 2)
+    made = StatusFollower(hf.session)
+    for name in "cba":
+        with hf.election(name).campaign():
+            drive(made.look())
+    drive(made.look())
+    drive(made.look())
+    assert [(election.name, election.leader) for election in made.view.elections] == [("a", None), ("b", None)]
+
+
+def test_a_leader_that_publishes_its_state_again_has_not_restarted(hf: FakeClient) -> None:
+    look = follower(hf)
+    with hf.election("x").campaign() as leadership:
+        leadership.note(state="running")
+        leadership.update()
+        look()
+        hf.clock.advance(1)
+        leadership.update(b"news")
+        assert look() == []
+
+
+@pytest.mark.parametrize(
+    ("why", "took_s"),
+    [
+        ("a left, b joined", 2.0),
+        ("a joined, and 3 more", 2.0),
+        ("a left, and 3 more", None),
+        ("a was lost: its lease expired", None),
+        ("a stopped before its lease expired", None),
+        ("a did not come back in time", None),
+        ("a is back", None),
+    ],
+)
+def test_partitions_are_timed_only_if_no_owner_may_have_died(why: str, took_s: float | None) -> None:
+    steps = (
+        ChangeStep("noticed", 1.0),
+        ChangeStep("assigned", 2.0),
+        ChangeStep("every partition is with its owner", 3.0),
+    )
+    assert Failover("partitions", "x", FailoverChange("moved", why, "b", steps)).took_s == took_s
+
+
+def test_a_member_that_left_unseen_is_not_said_to_have_lost_its_lease(hf: FakeClient) -> None:
+    with hf.partitions("orders", 4).join(name="a"):
+        hf.clock.advance(5)
+    with hf.other().partitions("orders", 4).join(name="b"):
+        hf.clock.advance(5)
+        latest = drive(gather(hf.session)).failovers[0]
+    assert ("is gone" in latest.change.why, latest.took_s) == (True, None), latest
 
 
 def test_partitions_that_move_are_told_by_owners_not_one_by_one() -> None:
@@ -69,16 +135,14 @@ def test_a_failover_is_told_when_it_is_new() -> None:
     )
     assert follow.changes(None, Overview(0.0, failovers=(old,))) == []
     told = follow.changes(Overview(0.0, failovers=(old,)), Overview(0.0, failovers=(new, old)))
-    assert told == [StatusEvent(0.0, "election:x", "failover", "b leads (why), took 1.5 s once noticed")]
+    assert told == [StatusEvent(0.0, "election:x", "failover", "b leads (why)")]
 
 
 def test_a_failover_that_went_on_is_told_by_its_last_step() -> None:
     begun = FailoverChange("b leads", "why", "b:1", (ChangeStep("admitted", 1.0), ChangeStep("leads", 1.5)))
     later = begun._replace(steps=(*begun.steps, ChangeStep("CMD started", 3.0)))
     was, now = (Overview(0.0, failovers=(Failover("election", "x", change),)) for change in (begun, later))
-    assert follow.changes(was, now) == [
-        StatusEvent(0.0, "election:x", "failover", "b leads: CMD started, took 2 s once noticed")
-    ]
+    assert follow.changes(was, now) == [StatusEvent(0.0, "election:x", "failover", "b leads: CMD started")]
     assert follow.changes(now, now) == []
 
 

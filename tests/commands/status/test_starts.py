@@ -1,4 +1,4 @@
-"""An ordinary start is no failover, and a failover says what its duration measures."""
+"""An ordinary start is no failover."""
 
 import json
 
@@ -20,5 +20,5 @@ def test_a_first_leader_is_listed_only_in_json(tmp_path):
             assert status("--failovers") == "no failover is recorded\n"
             assert len(json.loads(status("--json"))["failovers"]) == 1
         with client.election("e").campaign():
-            assert "without any wait for a lease to expire" in status()
-            assert status("--failovers").count("without any wait for a lease to expire") == 1
+            assert "last failovers" in status()
+            assert status("--failovers").count("took: ") == 1

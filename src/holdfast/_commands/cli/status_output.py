@@ -19,7 +19,7 @@ from ..._util.numbers import count
 from ...model import MARK, NEVER_EXPIRES_S, PLAIN_LOCK, ClaimView, Snapshot
 from ..status.listing import NONE, LockTotals, is_rate_limit, shown_owner
 from ..status.members import ALIVE, MemberStatus
-from ..status.overview import ElectionStatus, Failover, GroupStatus, Overview
+from ..status.overview import RESTARTING, ElectionStatus, Failover, GroupStatus, Overview
 from ..status.pages import MOST_MARKS
 from ..status.partitions import MemberPartitions, PartitionsStatus, PartitionStatus
 from ..status.recovery_delay import DelayStatus
@@ -40,9 +40,6 @@ NARROW = 90
 
 FAILOVERS = 5
 """How many failovers are shown."""
-
-UNTIMED = "without any wait for a lease to expire"
-"""What the duration of a failover leaves out, since nobody records when a process died."""
 
 MANY = 1000
 """If this many locks are left out, a hint says how to filter them by name."""
@@ -73,7 +70,7 @@ class StatusTables:
             ("partitions", view.partitions, self.partitions(view.partitions)),
             ("locks", locks, self.locks(locks, view.unseen, has_more_marks=view.has_more_marks)),
             ("rate limits", rates, self.rate_limits(rates, view.unseen.rate_limits)),
-            (f"last failovers (timed {UNTIMED})", last, self.failovers(last)),
+            ("last failovers", last, self.failovers(last)),
         ):
             if is_present:
                 yield Lines(Text(title, style="bold"), *(indented(line) for line in part))
@@ -83,12 +80,15 @@ class StatusTables:
         shown, rest = self._bounded([(election, member) for election in elections for member in election.members])
         for election, member in shown:
             leads = member is election.leader
-            since_s = election.since_s if leads and election.since_s is not None else member.claim.age_s
+            since_s = election.since_s if leads else member.claim.age_s
             state = self._state_of_leader(election) if leads else "stands by"
             payload = election.payload if leads else b""
-            cells = state, span(since_s), lease(member), str(member.claim.token)
+            cells = state, "unknown" if since_s is None else span(since_s), lease(member), str(member.claim.token)
             self._row(table, election.name, member, *cells, wide=(short(payload),))
-        yield self._grouped(table, "name")
+            if state == RESTARTING:
+                table.rows[-1].style = "yellow"
+        if shown:
+            yield self._grouped(table, "name")
         yield from _more(rest, "candidate")
         for election in elections:
             if election.leader is None:
@@ -105,8 +105,12 @@ class StatusTables:
         for group, member in shown:
             cells = health(member), span(member.claim.age_s), str(member.claim.token)
             self._row(table, group.name, member, *cells, wide=(short(member.claim.payload),))
-        yield self._grouped(table, "name")
+        if shown:
+            yield self._grouped(table, "name")
         yield from _more(rest, "member")
+        for group in groups:
+            if not group.members:
+                yield Text(f"{printable_name(group.name)} has no members", style="red")
 
     def partitions(self, sets: Sequence[PartitionsStatus]) -> Iterator[RenderableType]:
         for partitions in sets:
@@ -171,7 +175,8 @@ class StatusTables:
             state = "admitted"
         if lock.kind == MARK:
             state = printable(lock.name.partition(":")[0])
-        since = span(claim.age_s) if _has_age(lock, claim) else "unknown"
+        since_s = claim.age_s if state == "waits" else claim.held_s
+        since = span(since_s) if _has_age(lock, claim) else "unknown"
         never_ends = lock.kind == PLAIN_LOCK and claim.remaining_s >= NEVER_EXPIRES_S
         ends_in = "never" if never_ends else span(claim.remaining_s)
         cells = lock.kind, printable_name(lock.name), printable(shown_owner(lock.kind, claim.owner)), state, since
@@ -182,7 +187,7 @@ class StatusTables:
         table = self._table("when", "where", "what", "took", "why", "by", right=("took",))
         for failover in failovers:
             change = failover.change
-            cells = change.what, exact(change.took_s), change.why, change.by
+            cells = change.what, _took(failover), change.why, change.by
             table.add_row(
                 clock(failover.at, date=self.wide), printable_address(failover.address), *map(printable, cells)
             )
@@ -324,11 +329,11 @@ def waits(lock: Snapshot, *, is_held_back: bool = False) -> str:
     text = f"{len(waiting):,} {verb} for {lock.kind}:{printable_name(lock.name)}{longest}"
     if not holding:
         return f"{text}; nobody holds it now"
-    oldest = max(holding, key=lambda claim: claim.age_s)
+    oldest = max(holding, key=lambda claim: claim.held_s)
     others = f" and {len(holding) - 1:,} more" if len(holding) > 1 else ""
     relation = "first is" if is_held_back else "held by"
-    asked = f" (asked {span(oldest.age_s)} ago)" if _has_age(lock, oldest) else ""
-    return f"{text}; {relation} {printable(oldest.owner)}{asked}{others}"
+    held = f" (for {span(oldest.held_s)})" if _has_age(lock, oldest) else ""
+    return f"{text}; {relation} {printable(oldest.owner)}{held}{others}"
 
 
 def _has_age(lock: Snapshot, claim: ClaimView) -> bool:
@@ -348,4 +353,8 @@ def story(failover: Failover) -> Iterator[str]:
         after = "" if before is None else f"+{exact(step.at - before)}"
         yield f"  {clock(step.at, date=True, millis=True)}  {after:>9}  {printable(step.what)}"
         before = step.at
-    yield f"  took {exact(change.took_s)}, {UNTIMED}"
+    yield f"  took: {_took(failover)}"
+
+
+def _took(failover: Failover) -> str:
+    return "unknown" if failover.took_s is None else exact(failover.took_s)

@@ -15,7 +15,8 @@ from ..._util.clock import wall
 from ...model import CHANGED, NUDGE, Signal
 from ...sync import Client
 from ..core_access import drive
-from ..status.follow import DELAY_KINDS, StatusEvent, StatusFollower
+from ..status.events import StatusEvent
+from ..status.follow import StatusFollower
 from .engine_options import looking_options
 from .formatting import clock, span
 from .output import literal_console, printable
@@ -36,6 +37,9 @@ Show the status of an engine live: leaders, members, owners of partitions, and w
 The status is read again after each change that the engine signals, and at least at the --interval. If the engine cannot
 be reached, the command says so and keeps trying.
 """
+
+TEXT_ONLY_KINDS = ("held_back", "resumed", "restart")
+"""The kinds of events that --json leaves out, since programs rely on the documented kinds."""
 
 EVENTS = 6
 """How many events the screen shows."""
@@ -58,16 +62,21 @@ def command(client: Client, prefix: str, interval: float, as_json: bool) -> None
             for event in drive(follower.look()):
                 if not as_json:
                     click.echo(line(event))
-                elif event.kind not in DELAY_KINDS:  # programs rely on the documented kinds
-                    click.echo(json.dumps(event._asdict()))
+                elif event.kind not in TEXT_ONLY_KINDS:
+                    click.echo(as_json_line(event))
             sys.stdout.flush()
             drive(follower.wait())
     show(follower)
 
 
+def as_json_line(event: StatusEvent) -> str:
+    return json.dumps({name: value for name, value in event._asdict().items() if value is not None})
+
+
 def line(event: StatusEvent) -> str:
     where = f"{printable_address(event.address)}: " if event.address else ""
-    return f"{clock(event.at, date=True)}  {where}{printable(event.text)}"
+    bound = "" if event.not_before is None else f" (at some time since {clock(event.not_before, date=True)})"
+    return f"{clock(event.at, date=True)}  {where}{printable(event.text)}{bound}"
 
 
 def show(follower: StatusFollower) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any
 
 from ...model import ClaimView, Snapshot
@@ -45,7 +46,7 @@ def document(view: Overview, everything: bool = False) -> dict[str, Any]:
                 "what": failover.change.what,
                 "why": failover.change.why,
                 "by": failover.change.by,
-                "took_s": round(failover.change.took_s, 3),
+                "took_s": failover.took_s and round(failover.took_s, 3),
                 "steps": [{"at": step.at, "what": step.what} for step in failover.change.steps],
             }
             for failover in view.failovers
@@ -127,6 +128,8 @@ def text(payload: bytes) -> str:
 
 def document_pieces(view: Overview, everything: bool, pages: Iterable[Sequence[Snapshot]]) -> Iterator[str]:
     """Yield the text of ``status --json`` in pieces. ``view`` has the first page of locks, and ``pages`` the others."""
+    # Programs take an entry of `elections` as proof that somebody takes part.
+    view = replace(view, elections=tuple(election for election in view.elections if election.members))
     for number, (name, part) in enumerate(document(view, everything).items()):
         yield ("," if number else "{") + f"\n  {json.dumps(name)}: "
         if name != "locks":

@@ -6,7 +6,8 @@ It is read in several requests, so it is no consistent snapshot, and programs sh
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
@@ -25,13 +26,19 @@ T = TypeVar("T")
 RECORDED = ("election", "partitions")
 """The kinds that have a cell under their address: the leader's record, or the assignment of partitions."""
 
+RESTARTING = "restarting"
+"""The state that `holdfast lead` publishes between two runs of its command."""
+
+_UNTIMED_REASON = re.compile(r"lease expired|come back in time|may be back|is back|is gone|(?<! joined), and \d+ more$")
+"""Finds a sign, in the reason for an assignment, that partitions may have had no owner before anybody noticed."""
+
 
 @dataclass(frozen=True, slots=True)
 class ElectionStatus:
     """An election: its leader, and the candidates in the order in which they will lead.
 
     ``since_s`` is how long the leader has led, if that is known. ``payload`` and ``state`` are what it has published;
-    `holdfast lead` reports the state of its command there.
+    `holdfast lead` reports the state of its command there. ``published_at`` is when it last did so, by its clock.
     """
 
     name: str
@@ -40,6 +47,7 @@ class ElectionStatus:
     since_s: float | None = None
     payload: bytes = b""
     state: str = ""
+    published_at: float | None = None
 
     @property
     def members(self) -> tuple[MemberStatus, ...]:
@@ -71,6 +79,24 @@ class Failover:
     def at(self) -> float:
         """When the failover was completed, in seconds since 1970 by a client's clock."""
         return self.change.steps[-1].at if self.change.steps else 0.0
+
+    @property
+    def took_s(self) -> float | None:
+        """The time without a leader, or until each partition was with its new owner. None if that is unknown.
+
+        Nobody records when a process dies, so the time is known only if nobody died.
+        """
+        steps = self.change.steps
+        names = [step.what for step in steps]
+        if self.kind == "election":
+            is_known = names[:3] == ["resigned", "admitted", "leads"]
+        else:
+            is_complete = names == ["noticed", "assigned", "every partition is with its owner"]
+            is_known = is_complete and not _UNTIMED_REASON.search(self.change.why)
+        if not is_known:
+            return None
+        took_s = steps[2].at - steps[0].at
+        return took_s if took_s >= 0 else None  # two machines' clocks may differ
 
     @property
     def is_start(self) -> bool:
@@ -109,6 +135,18 @@ class Overview:
     has_more_marks: bool = False
     """Whether there are records of `once` that neither ``locks`` nor ``unseen`` has."""
 
+    def with_members(self) -> list[str]:
+        """Return the addresses of the elections, groups and sets of partitions that have members."""
+        return [
+            *(f"election:{election.name}" for election in self.elections if election.members),
+            *(f"group:{group.name}" for group in self.groups if group.members),
+            *(
+                f"partitions:{shared.name}"
+                for shared in self.partitions
+                if any(portion.member for portion in shared.portions)
+            ),
+        ]
+
     def without_starts(self) -> Overview:
         return replace(self, failovers=tuple(failover for failover in self.failovers if not failover.is_start))
 
@@ -125,14 +163,16 @@ async def gather(
     most: int | None = None,
     *,
     with_marks: bool = True,
+    remembered: Iterable[str] = (),
 ) -> Overview:
     """Read the status of what starts with ``prefix``, with the ``most`` locks that have the most waiters.
 
-    The whole ``kind:name`` of an election or of partitions finds them even without members. A request that exceeds
-    ``patience_s`` raises `Unavailable`. When polling, pass the same ``lengths`` each time.
+    The whole ``kind:name`` of an election or of partitions finds them even without members, as a ``prefix`` or in
+    ``remembered``. A request that exceeds ``patience_s`` raises `Unavailable`. When polling, pass the same ``lengths``
+    each time.
     """
     found = await find(session, prefix, most, patience_s, with_marks=with_marks)
-    return await look_at(session, found, prefix, lengths, patience_s)
+    return await look_at(session, found, prefix, lengths, patience_s, remembered=remembered)
 
 
 async def look_at(
@@ -141,15 +181,13 @@ async def look_at(
     prefix: str = "",
     lengths: LeaseLengths | None = None,
     patience_s: float | None = None,
+    *,
+    remembered: Iterable[str] = (),
 ) -> Overview:
     """Read the status of what the search for ``prefix`` has ``found``. The options are those of `gather`."""
     turnstiles = found.turnstiles
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)
-    addresses = {turnstile.address for turnstile in found.fleet if turnstile.kind in RECORDED}
-    kind, _, name = prefix.partition(":")
-    if kind in RECORDED and name:
-        addresses.add(prefix)
-    cells = await read_records(session, sorted(addresses), patience_s)
+    cells = await read_records(session, recorded_addresses(found.fleet, [prefix, *remembered]), patience_s)
     if lengths is None:
         lengths = LeaseLengths(session.engine.capabilities.ttl_s is None)
     announcing = tuple(turnstile for turnstile in turnstiles if turnstile.announces)
@@ -161,6 +199,13 @@ async def look_at(
         has_more_marks=found.has_more_marks,
         read_at=session.runtime.now(),
     )
+
+
+def recorded_addresses(turnstiles: Iterable[Turnstile], others: Iterable[str]) -> list[str]:
+    """Return the addresses of the elections and sets of partitions among ``turnstiles`` and the ``others``."""
+    addresses = {*(turnstile.address for turnstile in turnstiles), *others}
+    parts = (address.partition(":") for address in sorted(addresses))
+    return [f"{kind}:{name}" for kind, _, name in parts if kind in RECORDED and name]
 
 
 def _set_of(partition: str) -> str:
@@ -221,13 +266,15 @@ def summarize(
             held[name][int(number)] = snapshot
         else:
             locks.append(snapshot)
+    with_members = {election.name for election in elections}
+    elections += [ElectionStatus(name, None, ()) for name in records if name not in with_members]
     sets = tuple(
         partitions.summarize(name, members.get(name, ()), counts.get(name, 0), held[name], assignment)
         for name, assignment in assignments.items()
     )
     return Overview(
         at,
-        elections=tuple(elections),
+        elections=tuple(sorted(elections, key=lambda election: election.name)),
         groups=tuple(groups),
         partitions=sets,
         locks=tuple(locks),
@@ -272,7 +319,13 @@ def _election(snapshot: Snapshot, lengths: LeaseLengths, record: LeadershipRecor
         return ElectionStatus(snapshot.name, leader, candidates)
     since_s = max(0.0, at - record.since)
     return ElectionStatus(
-        snapshot.name, leader, candidates, since_s=since_s, payload=record.payload, state=record.state
+        snapshot.name,
+        leader,
+        candidates,
+        since_s=since_s,
+        payload=record.payload,
+        state=record.state,
+        published_at=record.at,
     )
 
 

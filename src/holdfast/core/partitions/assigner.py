@@ -256,7 +256,9 @@ class Assigner(PartitionObserver):
         if worker.name in self._retired:
             self._retired.discard(worker.name)
             return "left"
-        is_expired = now >= self._ends.get(worker.id, now)
+        if worker.id not in self._ends:  # this process has not seen it go
+            return "is gone"
+        is_expired = now >= self._ends[worker.id]
         return "was lost: its lease expired" if is_expired else "stopped before its lease expired"
 
 

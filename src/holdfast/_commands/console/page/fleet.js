@@ -34,8 +34,24 @@ export function update(data) {
   draw();
 }
 
-const since = (claim) => ({ text: span(now() - fleet.at + claim.age_s), kind: "number" });
+const since = (seconds) => ({ text: seconds === null ? "unknown" : span(now() - fleet.at + seconds), kind: "number" });
 const health = (one) => ({ text: one.health, kind: one.health === "alive" ? "" : "warn" });
+
+// The states in which the command of `holdfast lead` does not serve, and their CSS classes.
+const IDLE_STATES = new Map([["restarting", "warn"], ["holding off", "warn"], ["starting", ""], ["handing over", ""], ["resigned", ""]]);
+
+// Return the cell for a leader's state. It is green only if the leader is known to be at work.
+function leader_state(leader) {
+  if (leader.health !== "alive") return health(leader);
+  if (leader.since_s === null) return fleet.pause ? "admitted" : "leads"; // it has not recorded that it leads
+  return { text: leader.state || "leads", kind: IDLE_STATES.get(leader.state) ?? "good" };
+}
+
+// Format a time, with its date unless that is today.
+function moment(at) {
+  const day = (time) => new Date(time * 1000).toLocaleDateString("en-GB", { day: "numeric", month: "short" });
+  return day(at) === day(now()) ? clock(at) : `${day(at)} ${clock(at)}`;
+}
 
 element("elections").addEventListener("click", ({ target }) => {
   if (target.closest("td button")) hand_over(target.closest("tr").item.one);
@@ -50,16 +66,17 @@ export function draw() {
   ]), ({ one, member }) => member ? [
     one?.name ?? "",
     member.owner,
-    one ? { text: one.leader.state || "leads", kind: "good" } : "stands by",
-    one?.leader.since_s == null ? since(member) : { text: span(now() - fleet.at + one.leader.since_s), kind: "number" },
+    one ? leader_state(member) : member.health === "alive" ? "stands by" : health(member),
+    since(one ? member.since_s : member.age_s),
     one?.candidates.length && changes.allowed ? { text: "Hand over…", button: `Hand over ${one.name}` } : "",
   ] : [one.name, "nobody", { text: "no leader", kind: "warn" }, "", ""]);
 
   element("groups").hidden = !groups.length;
   const members = groups.flatMap((group) =>
-    group.members.map((member, place) => ({ name: place ? "" : group.name, member })));
-  set_rows(element("groups").querySelector("tbody"), members,
-    ({ name, member }) => [name, member.owner, health(member), since(member)]);
+    (group.members.length ? group.members : [null]).map((member, place) => ({ name: place ? "" : group.name, member })));
+  set_rows(element("groups").querySelector("tbody"), members, ({ name, member }) => member
+    ? [name, member.owner, health(member), since(member.age_s)]
+    : [name, "nobody", { text: "no members", kind: "warn" }, ""]);
 
   show_stories(failovers);
   element("nothing").hidden = Boolean(elections.length || groups.length || fleet.partitions.length);
@@ -84,8 +101,8 @@ function fill_story(story, one) {
   story.steps = one.steps.length;
   const [summary, why, steps] = story.children;
   summary.replaceChildren(
-    create("time", { textContent: clock(one.at) }), create("b", { textContent: `${one.kind}:${one.name}` }),
-    create("span", { textContent: one.what }), create("i", { textContent: exact(one.took_s) }),
+    create("time", { textContent: moment(one.at) }), create("b", { textContent: `${one.kind}:${one.name}` }),
+    create("span", { textContent: one.what }), create("i", { textContent: one.took_s === null ? "took: unknown" : exact(one.took_s) }),
   );
   set_text(why, `${one.why}; recorded by ${one.by}`);
   steps.replaceChildren(...one.steps.map((step, place) => create("li", {},
@@ -100,9 +117,11 @@ export function update_events(events, whole) {
   if (whole) list.replaceChildren();
   for (const event of events.slice(-8)) {
     const where = event.address ? create("b", { textContent: event.address }) : "";
-    const className = event.kind === "out" || event.kind === "suspect" ? "warn" : "";
-    const time = create("time", { textContent: clock(event.at) });
-    list.prepend(create("li", { className }, time, where, create("span", { textContent: event.text })));
+    const className = ["out", "suspect", "restart"].includes(event.kind) ? "warn" : "";
+    const is_timed = event.not_before === null;
+    const time = create("time", { textContent: is_timed ? moment(event.at) : "unknown" });
+    const bounds = is_timed ? "" : ` (between ${moment(event.not_before)} and ${moment(event.at)})`;
+    list.prepend(create("li", { className }, time, where, create("span", { textContent: event.text + bounds })));
   }
   while (list.children.length > 8) list.lastChild.remove();
   element("events").hidden = !list.children.length;

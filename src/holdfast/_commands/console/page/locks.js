@@ -83,7 +83,8 @@ export function update({ locks, gone }, whole) {
   draw();
 }
 
-const since = (one, claim) => now() - one.at + claim.age_s;
+// Return how long a holder has held the lock, or a waiter has waited.
+const since = (one, claim) => now() - one.at + (claim.admitted && one.kind !== "barrier" ? claim.held_s : claim.age_s);
 const held = (one) => (one.first ? since(one, one.first) : -1);
 const wait = (one) => (one.next ? since(one, one.next) : -1);
 const KEYS = {
