@@ -157,7 +157,7 @@ def _memberships(was: Overview, now: Overview, shows_expiry: bool) -> Iterator[_
                 yield _Change(address, member.health, f"{who} is {member.health}{left}")
         for id in old_members.keys() - new_members.keys():
             member = old_members[id]
-            how = _departure(member, was, now) if shows_expiry else "is gone, cause unknown"
+            how = _departure(member, was, now) if shows_expiry else "left or died"
             yield _Change(address, "left", f"{member.claim.owner} {how}")
 
 

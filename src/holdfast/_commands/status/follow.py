@@ -86,7 +86,8 @@ class StatusFollower:
         before = self.view
         self.view = self._remember(view)
         engine = self._session.engine.capabilities
-        shows_expiry = engine.ttl_s is None and not engine.tied
+        # Sessions, connections and SQLite's lifelines end a dead process's claims early.
+        shows_expiry = engine.ttl_s is None and not engine.tied and engine.engine != "sqlite"
         return [*self._back(), *changes(before, self.view, shows_expiry=shows_expiry)]
 
     async def _gather(self, lengths: LeaseLengths, patience_s: float) -> Overview:
