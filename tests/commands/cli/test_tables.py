@@ -71,10 +71,8 @@ def test_the_status_fits_and_keeps_its_numbers_whole(width: int) -> None:
 @pytest.mark.parametrize("width", [200, 120, 100, 80])
 def test_each_failover_is_one_row_under_its_columns(width: int) -> None:
     what, by = "web-2.example.com:4712 leads after web-1.example.com:4711", "web-2.example.com:4712"
-    steps = (ChangeStep("gone", 1e9), ChangeStep("leads", 1e9 + 0.21))
-    failover = Failover(
-        "election", "scheduler", FailoverChange(what, "the leader stopped without resigning", by, steps)
-    )
+    steps = (ChangeStep("resigned", 1e9), ChangeStep("admitted", 1e9), ChangeStep("leads", 1e9 + 0.21))
+    failover = Failover("election", "scheduler", FailoverChange(what, "web-1.example.com:4711 has resigned", by, steps))
     (part,) = StatusTables(width).sections(Overview(0.0, failovers=(failover, failover)))
     _, header, *lines = drawn(part, width).splitlines()
     rows = [line for line in lines if line.strip() != "election:scheduler"]
