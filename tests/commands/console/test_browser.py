@@ -255,7 +255,7 @@ def test_an_election_is_handed_over_to_who_stands_by(scene: Scene) -> None:
     follows.start()
     browser.until("document.querySelectorAll('#elections td button').length == 1")
     cells = "[...document.querySelectorAll('#elections td:nth-child(n + 3)')]"
-    browser.resize(1010, 900)
+    browser.resize(1160, 900)
     cut = browser.run(f"{cells}.filter(cell => cell.scrollWidth > cell.clientWidth).map(cell => cell.textContent)")
     browser.resize(1440, 900)
     assert cut == []

@@ -5,8 +5,7 @@ import { post, page } from "./updates.js";
 import { changes, evict } from "./changes.js";
 import { count, is_rate_limit, kind_of, name_of, now, number, span } from "./format.js";
 
-// ROW is the height of a row in pixels. SPARE is how many extra rows are rendered above and below the visible area.
-const ROW = 28, SPARE = 6;
+const SPARE = 6; // how many extra rows are rendered above and below the visible area
 const NEVER_EXPIRES_S = 100 * 365 * 86400; // as in model.py
 const UNBOUNDED = 1 << 30; // as in model.py: the capacity of a read-write lock, and the weight of its writer
 const list = element("list"), body = list.querySelector("tbody"), empty = list.querySelector(".empty");
@@ -152,8 +151,9 @@ function focus_on(one) {
 }
 
 function paint() {
-  const first = Math.max(0, Math.floor(list.scrollTop / ROW) - SPARE);
-  const last = Math.min(shown.length, Math.ceil((list.scrollTop + list.clientHeight) / ROW) + SPARE);
+  const row_height = parseFloat(getComputedStyle(list).getPropertyValue("--row")); // depends on the window's width
+  const first = Math.max(0, Math.floor(list.scrollTop / row_height) - SPARE);
+  const last = Math.min(shown.length, Math.ceil((list.scrollTop + list.clientHeight) / row_height) + SPARE);
   const some = shown.slice(first, last);
   if (!above.isConnected) body.append(above, below);
   const free = [];
@@ -167,8 +167,8 @@ function paint() {
     fill(row, current(shown[place]), place);
     next = row;
   }
-  above.firstChild.style.height = `${first * ROW}px`;
-  below.firstChild.style.height = `${(shown.length - last) * ROW}px`;
+  above.firstChild.style.height = `${first * row_height}px`;
+  below.firstChild.style.height = `${(shown.length - last) * row_height}px`;
   above.hidden = first === 0;
   below.hidden = last === shown.length;
   list.querySelector("table").ariaRowCount = String(shown.length + 1);
@@ -193,7 +193,8 @@ function searched() {
 
 function new_row() {
   const name = create("th", { scope: "row", className: "name" }, create("button", { type: "button" }, create("small"), create("span")));
-  return create("tr", {}, name, create("td", { className: "who" }), ...[1, 2, 3].map(() => create("td", { className: "number" })));
+  const who = create("td", { className: "who" }, create("span"));
+  return create("tr", {}, name, who, ...[1, 2, 3].map(() => create("td", { className: "number" })));
 }
 
 function fill(row, one, place) {
@@ -203,8 +204,8 @@ function fill(row, one, place) {
   set_text(name.firstChild.firstChild, kind_of(one));
   set_text(name.firstChild.lastChild, name_of(one));
   const more = one.holders > 1 ? ` and ${one.holders - 1} more` : "";
-  if (one.first && is_rate_limit(one)) set_text(who, usage(one));
-  else set_text(who, one.first && record(one) ? `nobody: ${record(one)}` : one.first ? one.first.owner + more + (is_held_back ? " (may be held back)" : "") : one.gone ? "free now" : one.at ? "" : "…");
+  if (one.first && is_rate_limit(one)) set_text(who.firstChild, usage(one));
+  else set_text(who.firstChild, one.first && record(one) ? `nobody: ${record(one)}` : one.first ? one.first.owner + more + (is_held_back ? " (may be held back)" : "") : one.gone ? "free now" : one.at ? "" : "…");
   set_text(age, one.first ? span(held(one)) : "");
   set_text(waiting, one.waiting ? number(one.waiting) : "");
   set_text(longest, one.next ? span(wait(one)) : "");
