@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from ..core.partitions.assigner import reassign
     from ..core.partitions.assignment import Assignment
     from ..core.partitions.membership import MemberInfo, member_turnstile, partition_turnstile
+    from ..core.partitions.saves import SaveReport, saves_turnstile
     from ..core.partitions.worker import NOBODY
 else:
     _RECIPES = {
@@ -61,6 +62,7 @@ else:
         "core.partitions.assigner": "reassign",
         "core.partitions.assignment": "Assignment",
         "core.partitions.membership": "MemberInfo member_turnstile partition_turnstile",
+        "core.partitions.saves": "SaveReport saves_turnstile",
         "core.partitions.worker": "NOBODY",
     }
 
@@ -93,6 +95,7 @@ __all__ = [
     "PeriodRun",
     "Periods",
     "Queue",
+    "SaveReport",
     "Session",
     "check_timeout",
     "choose_claims",
@@ -104,6 +107,7 @@ __all__ = [
     "partition_turnstile",
     "periods",
     "reassign",
+    "saves_turnstile",
     "split_payload",
     "ttl_of",
     "writer",

@@ -16,6 +16,7 @@ from ..core.partitions.assignment import Assignment
 from ..core.partitions.callbacks import PartitionEvent
 from ..core.partitions.membership import Participant
 from ..core.partitions.share import ShareBase
+from ..errors import LeaseLost, StaleToken
 from ..model import Turnstile
 from .lease import Lease
 from .lifetime import AsyncClientBase
@@ -181,7 +182,12 @@ class PartitionLease(Lease):
         again, and `load` returns the checkpoint that has survived.
         """
         async with self._lock:
-            await cells.put(self._session, await self._open(), checkpoint, [])
+            try:
+                await cells.put(self._session, await self._open(), checkpoint, [])
+            except (LeaseLost, StaleToken):
+                self._share.saves.note_refused()
+                raise
+        self._share.saves.note_saved()
 
     async def decline(self, for_s: float | timedelta | None = None, why: str = "") -> None:
         """Give up a partition that this member cannot handle, so that another member can try it.

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple, TypeVar
 
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histogram
 
-from .._util import forks
+from .._util import clock, forks
 from ..errors import Misuse
-from .event import ENDS, KINDS, CountsInside, Event, as_monitored
+from .event import ENDS, KINDS, CountsInside, CountsSaves, Event, as_monitored
 from .route_event import AVOIDS, ROUTE_KINDS, RouteEvent
 from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
@@ -76,7 +76,7 @@ class PrometheusSeries(NamedTuple):
     delay: DelayEnd
 
 
-class Prometheus(CountsInside):
+class Prometheus(CountsInside, CountsSaves):
     """A hook that records metrics in one registry."""
 
     def __init__(self, registry: CollectorRegistry, label: Label | None) -> None:
@@ -115,6 +115,14 @@ class Prometheus(CountsInside):
                 "holdfast_held_back_until_timestamp_seconds",
                 "Until when free locks are held back, because the engine may have forgotten a holder.",
                 multiprocess_mode="livemax",
+            )
+            self._saved_at = gauge(
+                "holdfast_checkpoint_saved_timestamp_seconds",
+                "When this process last saved a checkpoint of a partition; 0 if it has saved none.",
+                multiprocess_mode="liveall",  # a working process must not hide a stalled one
+            )
+            self._refused_saves = add(
+                Counter, "holdfast_checkpoints_refused", "Checkpoints that were refused, because the lease had ended."
             )
             self._routes = add(Counter, "holdfast_route_events", "Events of routers and rings.", ("name", "event"))
             self._avoided = gauge(
@@ -172,6 +180,13 @@ class Prometheus(CountsInside):
         key = self._keys(event)
         (self._series.get(key) or self._make(key)).inside.inc(change)
 
+    def count_save(self, event: Event, *, is_refused: bool) -> None:
+        key = self._keys(event)
+        if is_refused:
+            self._refused_saves.labels(*key).inc()
+        else:
+            self._saved_at.labels(*key).set(clock.wall())
+
     def _count_route_event(self, event: RouteEvent) -> None:
         if event.name not in self._routers:
             self._routers.add(event.name)
@@ -182,8 +197,11 @@ class Prometheus(CountsInside):
 
     def _make(self, key: Key) -> PrometheusSeries:
         """Create the series for ``key``. The counters start at 0, or Prometheus would not see the first event."""
-        engine, *_ = key
+        engine, lock_kind, *_ = key
         self._unavailable.labels(engine)
+        if lock_kind == "partitions":
+            self._saved_at.labels(*key)
+            self._refused_saves.labels(*key)
         series = PrometheusSeries(
             events={kind: self._events.labels(*key, kind) for kind in KINDS},
             waiting=self._waiting.labels(*key),

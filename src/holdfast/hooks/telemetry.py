@@ -17,7 +17,7 @@ from opentelemetry.trace import Span, Status, StatusCode, TracerProvider, get_tr
 
 from .._util import clock, forks
 from .._version import __version__
-from .event import ENDS, KINDS, NOT_HELD, CountsInside, Event, as_monitored
+from .event import ENDS, KINDS, NOT_HELD, CountsInside, CountsSaves, Event, as_monitored
 from .route_event import AVOIDS, RouteEvent
 from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
@@ -27,18 +27,20 @@ ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
 class OpenTelemetrySeries:
     """The counts of events for one set of attributes."""
 
-    __slots__ = ("attributes", "delay", "events", "since", "unavailable", "waiting")
+    __slots__ = ("attributes", "delay", "events", "refused_saves", "saved_at", "since", "unavailable", "waiting")
 
     def __init__(self, key: Key) -> None:
         self.attributes: dict[str, str] = dict(zip(ATTRIBUTES, key, strict=False))
         self.events: dict[str, int] = dict.fromkeys(KINDS, 0)
         self.waiting = 0
         self.unavailable = 0
+        self.saved_at = 0.0
+        self.refused_saves = 0
         self.since = HeldSince()
         self.delay = HeldBackUntil()
 
 
-class OpenTelemetry(CountsInside):
+class OpenTelemetry(CountsInside, CountsSaves):
     """A hook that records spans and metrics."""
 
     def __init__(
@@ -67,6 +69,15 @@ class OpenTelemetry(CountsInside):
             [self._held_back],
             "s",
             "For how much longer free locks are held back, because the engine may have forgotten a holder.",
+        )
+        meter.create_observable_gauge(
+            "holdfast.checkpoint.age", [self._save_age], "s", "Time since this process last saved a checkpoint."
+        )
+        meter.create_observable_counter(
+            "holdfast.checkpoint.refused",
+            [self._refused_saves],
+            "{checkpoint}",
+            "Checkpoints that were refused, because the lease had ended.",
         )
         self._wait_s = meter.create_histogram(
             "holdfast.lease.wait.duration",
@@ -97,6 +108,15 @@ class OpenTelemetry(CountsInside):
 
     def count_inside(self, event: Event, change: int) -> None:
         self._inside.add(change, dict(zip(ATTRIBUTES, self._keys(event), strict=False)))
+
+    def count_save(self, event: Event, *, is_refused: bool) -> None:
+        key = self._keys(event)
+        with self._lock:
+            series = self._series.get(key) or self._series.setdefault(key, OpenTelemetrySeries(key))
+            if is_refused:
+                series.refused_saves += 1
+            else:
+                series.saved_at = clock.wall()
 
     def _forget(self) -> None:
         """Discard the spans and counts that a forked child inherited."""
@@ -151,6 +171,16 @@ class OpenTelemetry(CountsInside):
     def _held_back(self, _: CallbackOptions) -> Iterator[Observation]:
         for series in list(self._series.values()):
             yield Observation(max(0.0, series.delay.until - clock.wall()), series.attributes)
+
+    def _save_age(self, _: CallbackOptions) -> Iterator[Observation]:
+        for series in list(self._series.values()):
+            if series.saved_at:
+                yield Observation(max(0.0, clock.wall() - series.saved_at), series.attributes)
+
+    def _refused_saves(self, _: CallbackOptions) -> Iterator[Observation]:
+        for series in list(self._series.values()):
+            if series.attributes["holdfast.kind"] == "partitions":
+                yield Observation(series.refused_saves, series.attributes)
 
     def _trace(self, event: Event) -> None:
         kind = event.kind

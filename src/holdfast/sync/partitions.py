@@ -18,6 +18,7 @@ from ..core.partitions.assignment import Assignment
 from ..core.partitions.callbacks import PartitionEvent
 from ..core.partitions.membership import Participant
 from ..core.partitions.share import ShareBase
+from ..errors import LeaseLost, StaleToken
 from ..model import Turnstile
 from .lease import Lease
 from .lifetime import ClientBase
@@ -183,7 +184,12 @@ class PartitionLease(Lease):
         again, and `load` returns the checkpoint that has survived.
         """
         with self._lock:
-            drive(cells.put(self._session, self._open(), checkpoint, []))
+            try:
+                drive(cells.put(self._session, self._open(), checkpoint, []))
+            except (LeaseLost, StaleToken):
+                self._share.saves.note_refused()
+                raise
+        self._share.saves.note_saved()
 
     def decline(self, for_s: float | timedelta | None = None, why: str = "") -> None:
         """Give up a partition that this member cannot handle, so that another member can try it.

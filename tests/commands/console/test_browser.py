@@ -283,7 +283,9 @@ def test_a_node_is_drained_after_what_would_move_was_shown(scene: Scene) -> None
 @pytest.mark.slow
 def test_partitions_move_on_the_ring_when_a_member_leaves(scene: Scene) -> None:
     def owns() -> str:
-        return "[...document.querySelectorAll('#partitions tbody tr')].map(row => row.cells[2].textContent).join()"
+        return (
+            "[...document.querySelectorAll('#partitions .beside tbody tr')].map(row => row.cells[2].textContent).join()"
+        )
 
     scene.browser.until(f"{owns()} == '32,32,32'")
     fourth = holdfast.connect(scene.server.url, owner="web-4:4714")

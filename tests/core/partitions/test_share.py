@@ -161,7 +161,7 @@ def test_an_idle_member_only_polls(stage):
     stage.until(9)
     assert member.owned.keys() == ALL
     assert stage.times("look", MEMBERS) == [0, 0, 5.01]
-    assert stage.times("read") == [0, 0.0031, 4.3781, 8.7531]
+    assert stage.times("read") == [0, 0.0031, 4.3781, 4.5, 8.7531]  # at 4.5, its only report looks for old ones
     assert not stage.times("look", FIRST)
 
 

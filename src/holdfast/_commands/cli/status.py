@@ -126,7 +126,7 @@ def in_pages(
 
 
 def with_delay(session: Session, view: Overview) -> Overview:
-    return replace(view, delay=drive(read_delay(session)))
+    return view.with_delay(drive(read_delay(session)))
 
 
 def named(prefix: str, exact: bool) -> str:

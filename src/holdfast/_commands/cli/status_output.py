@@ -32,7 +32,7 @@ T = TypeVar("T")
 ROWS = 20
 """The most rows in a table, without --all."""
 
-WHOLE = frozenset({"since", "lease", "lease ends in", "token", "took", "when"})
+WHOLE = frozenset({"since", "lease", "lease ends in", "token", "took", "when", "last save"})
 """The columns of times and tokens, which are kept on one line."""
 
 NARROW = 90
@@ -67,7 +67,7 @@ class StatusTables:
         for title, is_present, part in (
             ("elections", view.elections, self.elections(view.elections)),
             ("groups", view.groups, self.groups(view.groups)),
-            ("partitions", view.partitions, self.partitions(view.partitions)),
+            ("partitions", view.partitions, self.partitions(view.partitions, view.at)),
             ("locks", locks, self.locks(locks, view.unseen, has_more_marks=view.has_more_marks)),
             ("rate limits", rates, self.rate_limits(rates, view.unseen.rate_limits)),
             ("last failovers", last, self.failovers(last)),
@@ -112,17 +112,19 @@ class StatusTables:
             if not group.members:
                 yield Text(f"{printable_name(group.name)} has no members", style="red")
 
-    def partitions(self, sets: Sequence[PartitionsStatus]) -> Iterator[RenderableType]:
+    def partitions(self, sets: Sequence[PartitionsStatus], now: float) -> Iterator[RenderableType]:
         for partitions in sets:
             yield Text(printable_name(partitions.name) + ": " + state_of(partitions))
             has_loads = any(portion.load is not None for portion in partitions.portions)
             numbers = ("owns", "should own", "load") if has_loads else ("owns", "should own")
+            numbers += ("last save", "refused")
             table = self._table("member", "health", *numbers, wide=("process",), right=numbers)
             shown, rest = self._bounded(partitions.portions)
             for portion in shown:
                 should = f"{portion.wanted:,}" if partitions.epoch else ""
                 cells = [printable(portion.name), state(portion), f"{portion.owned:,}", should]
                 cells += [_load(portion.load)] if has_loads else []
+                cells += _saves(portion, now)
                 table.add_row(*cells, *((printable(portion.owner),) if self.wide else ()))
             yield indented(fitted(table, self.width - 2))
             yield from _more(rest, "member")
@@ -271,9 +273,17 @@ def health(member: MemberStatus) -> str:
 def state(portion: MemberPartitions) -> str:
     if portion.member is not None:
         return health(portion.member)
-    if portion.leaving:
-        return "leaving"
-    return "gone: its leases run out" if portion.owned else "away: waited for"
+    if portion.state == "away":
+        return "away: waited for"
+    return "gone: its leases run out" if portion.state == "gone" and portion.owned else portion.state
+
+
+def _saves(portion: MemberPartitions, now: float) -> tuple[str, str]:
+    """Return how long ago a member last saved a checkpoint, and how many of its saves were refused."""
+    if portion.saves is None:
+        return ("unknown", "unknown") if portion.member else ("", "")
+    saved_at = portion.saves.saved_at
+    return "none yet" if saved_at is None else f"{span(max(0.0, now - saved_at))} ago", f"{portion.saves.refused:,}"
 
 
 def state_of(partitions: PartitionsStatus) -> str:
@@ -286,7 +296,9 @@ def state_of(partitions: PartitionsStatus) -> str:
     ]
     if handed := len(partitions.handed_over):
         parts.append(f"{handed:,} between two owners")
-    if unowned := len(partitions.unowned):
+    if held_back := len(partitions.held_back):
+        parts.append(f"{held_back:,} may be held back")
+    if unowned := len(partitions.unowned) - held_back:
         parts.append(f"{unowned:,} without an owner")
     return ", ".join(parts)
 
@@ -295,7 +307,8 @@ def _unsettled(partitions: PartitionsStatus) -> Iterator[str]:
     """Yield lines on the partitions that were declined, have no owner, or are changing owner."""
     for partition, names in partitions.declined.items():
         yield f"partition {partition} was declined by {printable(', '.join(names))}"
-    moves = Counter((place.owner, place.wanted) for place in partitions.places if place.handing_over or not place.owner)
+    places = [place for place in partitions.places if not place.is_held_back]
+    moves = Counter((place.owner, place.wanted) for place in places if place.handing_over or not place.owner)
     for (owner, wanted), number in moves.most_common():
         to = f" to go to {printable(wanted)}" if wanted and wanted != owner else ""
         yield f"{count(number, 'partition')} {'of ' + printable(owner) if owner else 'without an owner'}{to}"

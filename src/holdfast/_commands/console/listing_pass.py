@@ -19,7 +19,7 @@ PINGS = 3
 PROBE_PREFIX = "holdfast-console/"
 """How the name of the lock begins that a console takes to measure the latency."""
 
-INTERNAL_KINDS = ("assign", "handover", "latch", "rounds", "store")
+INTERNAL_KINDS = ("assign", "handover", "latch", "rounds", "savestats", "store")
 """The queue of requests to hand over or leave, and the locks that guard holdfast's own records."""
 
 INTERNAL_LOCK = re.compile(rf"{PROBE_PREFIX}.*|attached:[0-9a-f]{{12}}\S*\.[0-9a-f]+")

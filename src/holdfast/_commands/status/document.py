@@ -100,12 +100,15 @@ def partitions_as_dict(partitions: PartitionsStatus, everything: bool) -> dict[s
                 "wanted": portion.wanted if partitions.epoch else None,
                 "leaving": portion.leaving,
                 "load": portion.load,
+                "state": portion.state,
+                "saves": portion.saves and {"saved_at": portion.saves.saved_at, "refused": portion.saves.refused},
                 "claim": portion.member and {**claim_as_dict(portion.member.claim), "health": portion.member.health},
             }
             for portion in partitions.portions
         ],
         "handing_over": [partition.partition for partition in partitions.handed_over],
         "unowned": [partition.partition for partition in partitions.unowned],
+        "held_back": [partition.partition for partition in partitions.held_back],
         "declined": {str(partition): list(names) for partition, names in partitions.declined.items()},
     }
     if everything:

@@ -81,7 +81,7 @@ class StatusFollower:
                 return []
             self.out_since = runtime.wall()
             return [StatusEvent(self.out_since, "", "out", f"the engine cannot be reached, still trying: {trouble}")]
-        view = replace(view, delay=await read_delay(self._session, self.view.delay if self.view else None))
+        view = view.with_delay(await read_delay(self._session, self.view.delay if self.view else None))
         self._took_s = runtime.now() - self._looked_at
         before = self.view
         self.view = self._remember(view)

@@ -9,12 +9,21 @@ import contextlib
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from types import MappingProxyType
 from typing import TypeVar
 
 from ...contract import Request
 from ...errors import HoldfastError
 from ...model import Snapshot, Turnstile
-from ..core_access import REQUESTS_AT_ONCE, Assignment, FailoverChange, LeadershipRecord, Session, split_payload
+from ..core_access import (
+    REQUESTS_AT_ONCE,
+    Assignment,
+    FailoverChange,
+    LeadershipRecord,
+    Session,
+    saves_turnstile,
+    split_payload,
+)
 from . import partitions
 from .listing import NONE, FoundTurnstiles, LockTotals, find, give_up_at
 from .members import LeaseLengths, MemberStatus
@@ -147,6 +156,12 @@ class Overview:
             ),
         ]
 
+    def with_delay(self, delay: DelayStatus | None) -> Overview:
+        """Return a copy with the recovery delay, in which the partitions that may be held back have no owner."""
+        if delay is None:
+            return self
+        return replace(self, delay=delay, partitions=tuple(status.in_recovery_delay() for status in self.partitions))
+
     def without_starts(self) -> Overview:
         return replace(self, failovers=tuple(failover for failover in self.failovers if not failover.is_start))
 
@@ -188,10 +203,11 @@ async def look_at(
     turnstiles = found.turnstiles
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)
     cells = await read_records(session, recorded_addresses(found.fleet, [prefix, *remembered]), patience_s)
+    reports = await read_save_reports(session, cells, patience_s)
     if lengths is None:
         lengths = LeaseLengths(session.engine.capabilities.ttl_s is None)
     announcing = tuple(turnstile for turnstile in turnstiles if turnstile.announces)
-    view = summarize(session.runtime.wall(), snapshots, cells, lengths)
+    view = summarize(session.runtime.wall(), snapshots, cells, lengths, reports)
     return replace(
         view,
         announcing=announcing,
@@ -229,6 +245,16 @@ async def read_records(session: Session, addresses: Sequence[str], patience_s: f
     return {address: cell.value for address, cell in zip(addresses, replies, strict=True) if cell.value is not None}
 
 
+async def read_save_reports(
+    session: Session, cells: Mapping[str, bytes], patience_s: float | None = None
+) -> dict[str, Mapping[str, bytes]]:
+    """Return the members' reports of their saves, for each set of partitions whose assignment is among ``cells``."""
+    names = list(_of_kind("partitions", cells))
+    requests = [session.engine.read(saves_turnstile(name).address, None, with_value=False) for name in names]
+    replies = await _call_in_batches(session, requests, patience_s)
+    return {name: cell.entries for name, cell in zip(names, replies, strict=True)}
+
+
 async def _call_in_batches(session: Session, requests: Sequence[Request[T]], patience_s: float | None) -> list[T]:
     replies: list[T] = []
     for start in range(0, len(requests), REQUESTS_AT_ONCE):
@@ -241,6 +267,7 @@ def summarize(
     snapshots: Sequence[Snapshot],
     cells: Mapping[str, bytes],
     lengths: LeaseLengths,
+    reports: Mapping[str, Mapping[str, bytes]] = MappingProxyType({}),
 ) -> Overview:
     """Build the status from the snapshots and the values of cells that were read at the time ``at``."""
     lengths.keep({claim.id for snapshot in snapshots for claim in snapshot.claims})
@@ -269,7 +296,9 @@ def summarize(
     with_members = {election.name for election in elections}
     elections += [ElectionStatus(name, None, ()) for name in records if name not in with_members]
     sets = tuple(
-        partitions.summarize(name, members.get(name, ()), counts.get(name, 0), held[name], assignment)
+        partitions.summarize(
+            name, members.get(name, ()), counts.get(name, 0), held[name], assignment, reports=reports.get(name, {})
+        )
         for name, assignment in assignments.items()
     )
     return Overview(

@@ -5,11 +5,11 @@ from __future__ import annotations
 import contextlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from ...errors import HoldfastError
 from ...model import ClaimView, Snapshot
-from ..core_access import NOBODY, Assignment, MemberInfo
+from ..core_access import NOBODY, Assignment, MemberInfo, SaveReport
 from .members import MemberStatus
 
 
@@ -18,6 +18,8 @@ class PartitionStatus:
     """A partition, with its ``owner`` and the member that should own it, ``wanted``. Either may be empty.
 
     ``handing_over`` is true while it moves. ``load`` is what an owner has reported, in the application's unit, or None.
+    ``is_confirmed`` says whether the owner's report rules out that its claim is held back. If not, then in a recovery
+    delay ``owner`` is empty, and ``is_held_back`` is true.
     """
 
     partition: int
@@ -26,6 +28,8 @@ class PartitionStatus:
     handing_over: bool
     claim: ClaimView | None
     load: float | None = None
+    is_confirmed: bool = False
+    is_held_back: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +41,8 @@ class MemberPartitions:
     - ``load``: the total load that the application has reported for them, or None.
     - ``leaving``: true while a departing worker waits for others to take over its partitions.
     - ``member``: the worker's lease and health. None if it is leaving or has left.
+    - ``is_awaited``: true if the worker has left, and its partitions are reserved for its return.
+    - ``saves``: what the worker has published about its checkpoints, or None.
     """
 
     name: str
@@ -46,6 +52,17 @@ class MemberPartitions:
     wanted: int
     leaving: bool = False
     load: float | None = None
+    is_awaited: bool = False
+    saves: SaveReport | None = None
+
+    @property
+    def state(self) -> str:
+        """The health of a member that is present, or else "leaving", "away" or "gone"."""
+        if self.member is not None:
+            return self.member.health
+        if self.leaving:
+            return "leaving"
+        return "away" if self.is_awaited and not self.owned else "gone"
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,15 +89,44 @@ class PartitionsStatus:
     def unowned(self) -> tuple[PartitionStatus, ...]:
         return tuple(place for place in self.places if not place.owner)
 
+    @property
+    def held_back(self) -> tuple[PartitionStatus, ...]:
+        """The unowned partitions whose next owner may be waiting for the end of a recovery delay."""
+        return tuple(place for place in self.places if place.is_held_back)
+
+    def in_recovery_delay(self) -> PartitionsStatus:
+        """Return a copy in which a partition has an owner only if that member has confirmed it.
+
+        The engine admits a claim during the delay too, and only the member knows whether it was given the partition.
+        """
+        doubtful = {place.partition: place.owner for place in self.places if place.owner and not place.is_confirmed}
+        lacking = Counter(doubtful.values())
+        places = (
+            replace(place, owner="", handing_over=False, is_held_back=True) if place.partition in doubtful else place
+            for place in self.places
+        )
+        portions = (replace(portion, owned=portion.owned - lacking[portion.name]) for portion in self.portions)
+        return replace(self, places=tuple(places), portions=tuple(portions))
+
 
 def summarize(
-    name: str, members: Sequence[MemberStatus], count: int, held: Mapping[int, Snapshot], assignment: Assignment
+    name: str,
+    members: Sequence[MemberStatus],
+    count: int,
+    held: Mapping[int, Snapshot],
+    assignment: Assignment,
+    *,
+    reports: Mapping[str, bytes],
 ) -> PartitionsStatus:
-    """Build the status of a set of partitions. ``held`` has the snapshots of those in use, by their number."""
+    """Build the status of a set of partitions.
+
+    ``held`` has the snapshots of those in use, by their number. ``reports`` has the stored `SaveReport` of each member,
+    by its id.
+    """
     if count not in (0, len(assignment.places)):
         assignment = Assignment.new(count)  # the number of partitions has changed, so start afresh
     count = count or len(assignment.places)
-    ownership = _Ownership(members, held, assignment)
+    ownership = _Ownership(members, held, assignment, reports)
     numbers = range(count) if count else sorted(held)
     return PartitionsStatus(
         name=name,
@@ -95,9 +141,21 @@ def summarize(
 class _Ownership:
     """Who owns each partition of a set, and who should. Members go by the names that the assignment uses."""
 
-    def __init__(self, members: Sequence[MemberStatus], held: Mapping[int, Snapshot], assignment: Assignment) -> None:
+    def __init__(
+        self,
+        members: Sequence[MemberStatus],
+        held: Mapping[int, Snapshot],
+        assignment: Assignment,
+        reports: Mapping[str, bytes],
+    ) -> None:
         self._held = held
         self._present, self._leaving = _present_and_leaving(members)
+        self._saves = {
+            name: SaveReport.load(reports[member.claim.id])
+            for name, member in self._present.items()
+            if member.claim.id in reports
+        }
+        self._awaited = {worker.name for worker in assignment.workers if worker.grace_s}
         # By partition. The payload of a partition's claim is the name of its member.
         self._claims = {partition: snapshot.admitted[0] for partition, snapshot in held.items() if snapshot.admitted}
         self._owners = {partition: claim.payload.decode(errors="replace") for partition, claim in self._claims.items()}
@@ -116,13 +174,16 @@ class _Ownership:
         owner = self._owners.get(partition, "")
         wanted = self._wanted.get(partition, "")
         is_moving = bool(owner) and (bool(self._held[partition].waiting) or wanted not in ("", owner))
+        claim = self._claims.get(partition)
+        saves = self._saves.get(owner)
         return PartitionStatus(
             partition=partition,
             owner=self._shown_as.get(owner, ""),
             wanted=self._shown_as.get(wanted, ""),
             handing_over=is_moving,
-            claim=self._claims.get(partition),
+            claim=claim,
             load=self._loads.get(partition),
+            is_confirmed=claim is not None and saves is not None and saves.confirms(claim.id),
         )
 
     def portions(self) -> tuple[MemberPartitions, ...]:
@@ -145,6 +206,8 @@ class _Ownership:
                 wanted=wanted[name],
                 leaving=member is None and name in self._leaving,
                 load=loads.get(name),
+                is_awaited=member is None and name in self._awaited,
+                saves=self._saves.get(name),
             )
 
         return tuple(map(portion, [*self._present, *absent]))

@@ -82,7 +82,7 @@ class Assigner(PartitionObserver):
         super().__init__(session, group, mailbox)
         self._waits = waits
         engine = session.engine.capabilities
-        self._ttl_s = ttl_s if engine.ttl_s is not None else max(engine.min_ttl_s, min(ttl_s, LOCK_TTL_S))
+        self.lock_ttl_s = ttl_s if engine.ttl_s is not None else max(engine.min_ttl_s, min(ttl_s, LOCK_TTL_S))
 
     def act_at(self) -> float:
         """Return when `act` is due."""
@@ -120,7 +120,7 @@ class Assigner(PartitionObserver):
                 if self._make_at() > self._session.runtime.now():
                     return
             self._not_before = now + 2 * intervals.RANK_S + intervals.act_delay_s(self._rank)
-            claim_state = self._session.new_claim_state(self._lock, 1, self._ttl_s)
+            claim_state = self._session.new_claim_state(self._lock, 1, self.lock_ttl_s)
             if await leases.try_acquire(self._session, claim_state):
                 await self._assign(claim_state)
         elif self.transfers.check_at <= now:
@@ -146,7 +146,7 @@ class Assigner(PartitionObserver):
             await session.release_quietly(claim_state)
 
     async def _acquire(self) -> ClaimState:
-        claim_state = self._session.new_claim_state(self._lock, 1, self._ttl_s)
+        claim_state = self._session.new_claim_state(self._lock, 1, self.lock_ttl_s)
         if self._waits:
             await leases.acquire(self._session, claim_state, Queue(), None)
         elif not await leases.try_acquire(self._session, claim_state):

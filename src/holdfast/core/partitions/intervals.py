@@ -49,6 +49,10 @@ REPORT_S = 5.0
 REPORTS_PER_S = 1.0
 """The least time between two writes of one member's loads, and the most writes per second of the whole group."""
 
+SAVE_REPORT_S = 4.0
+SAVE_REPORTS_PER_S = 4.0
+"""The least time between two reports of one member's saves, and the most reports per second of the whole group."""
+
 RETRY_S = 0.3
 RETRIES_PER_S = 50.0
 """The pause of a member that found the assignment's lock taken, and the most tries per second of the whole group."""
@@ -73,6 +77,15 @@ def read_delay_s(members: int) -> float:
 
 def report_s(members: int) -> float:
     return max(REPORT_S, members / REPORTS_PER_S)
+
+
+def save_report_s(members: int, random: float) -> float:
+    return max(SAVE_REPORT_S, members / SAVE_REPORTS_PER_S) * (1 + random / 4)
+
+
+def save_retry_s(rank: int, random: float) -> float:
+    """Return the pause of a member that found the reports' lock taken. The ranks spread out those that collided."""
+    return 1 + (rank + random) / SAVE_REPORTS_PER_S
 
 
 def retry_s(members: int, random: float) -> float:

@@ -99,6 +99,16 @@ class PartitionObserver:
         """When `look` is due. A signal can bring this forward."""
         return min(self._list_at, self._backup_at, self._read_at)
 
+    @property
+    def members(self) -> int:
+        """How many members there were when this one last looked."""
+        return self._members
+
+    @property
+    def rank(self) -> int:
+        """How many of those members joined before this one."""
+        return self._rank
+
     def invalidate(self) -> None:
         """Make a listing of the members and a read of the assignment due at once."""
         self._list_at = self._read_at = 0.0

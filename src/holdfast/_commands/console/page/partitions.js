@@ -2,7 +2,7 @@
 
 import { element, create, set_rows, set_text, create_table } from "./dom.js";
 import { colour, Ring } from "./ring.js";
-import { number } from "./format.js";
+import { number, span } from "./format.js";
 
 let fleet = null, places = {};
 const sets = new Map(); // the elements of each set of partitions, by its name
@@ -19,21 +19,29 @@ export function update(data) {
   draw();
 }
 
-const health = (one) => ({ text: one.health, kind: one.health === "alive" ? "" : "warn" });
+element("filter").addEventListener("input", draw);
+
+// Return whether each word of the filter is in the name of the set, or of one of its members.
+function matches_filter(one) {
+  const names = [`partitions:${one.name}`, ...one.members.flatMap((member) => [member.name, member.owner])];
+  const text = names.join(" ").toLowerCase();
+  return element("filter").value.toLowerCase().split(/\s+/).every((word) => text.includes(word));
+}
 
 export function draw() {
   if (!fleet) return;
-  element("partitions").hidden = !fleet.partitions.length;
+  element("partitions").hidden = !fleet.partitions.some(matches_filter);
   for (const name of sets.keys()) {
     if (!fleet.partitions.some((one) => one.name === name)) { sets.get(name).part.remove(); sets.delete(name); }
   }
   for (const one of fleet.partitions) show_set(one);
 }
 
-// Show one set of partitions: a ring chart of their owners, and a table of the members that share them.
+// Show one set of partitions: a ring chart of their owners, a table of the members, and one of their work.
 function show_set(one) {
   if (!sets.has(one.name)) sets.set(one.name, new_set(one.name));
-  const { ring, state, body, middle } = sets.get(one.name);
+  const { part, ring, state, owners, work, middle } = sets.get(one.name);
+  part.hidden = !matches_filter(one);
   const all = places[one.name] ?? [];
   const changed = JSON.stringify(all);
   if (ring.last !== changed) { ring.last = changed; ring.show(all); }
@@ -41,24 +49,60 @@ function show_set(one) {
   const owned = one.count - one.unowned.length;
   const parts = [one.unowned.length ? `${number(owned)} of ${number(one.count)} owned` : "all owned"];
   if (one.handing_over.length) parts.push(`${number(one.handing_over.length)} between two owners`);
+  if (one.held_back.length) parts.push(`${number(one.held_back.length)} may be held back`);
   set_text(state, parts.join(", "));
   state.className = one.unowned.length ? "warn" : "soft";
-  set_rows(body, one.members, (member) => [
+  set_rows(owners, one.members, (member) => [
     { text: member.name, colour: colour(member.name) },
-    member.claim ? health(member.claim) : { text: member.leaving ? "leaving" : "gone", kind: "warn" },
+    { text: member.state, kind: member.state === "alive" ? "" : "warn" },
     { text: number(member.owned), kind: "number" },
     { text: member.wanted == null ? "" : number(member.wanted), kind: "number" },
   ]);
+  const numbers = numbers_by_owner(all);
+  set_rows(work, one.members.filter((member) => member.claim || member.owned), (member) => [
+    { text: member.name, colour: colour(member.name) },
+    { text: ranges(numbers.get(member.name) ?? []), kind: "ranges" },
+    { text: member.load?.toLocaleString("en", { maximumSignificantDigits: 3 }) ?? "–", kind: "number" },
+    { text: last_save(member.saves), kind: "number" },
+    { text: member.saves ? number(member.saves.refused) : "unknown", kind: member.saves?.refused ? "number warn" : "number" },
+  ]);
+}
+
+// Only the application knows whether there is work to do, so an old checkpoint is no warning.
+function last_save(saves) {
+  if (!saves) return "unknown";
+  return saves.saved_at === null ? "none yet" : `${span(fleet.at - saves.saved_at)} ago`;
+}
+
+function numbers_by_owner(all) {
+  const numbers = new Map();
+  for (const { owner, partition } of all) {
+    if (!numbers.has(owner)) numbers.set(owner, []);
+    numbers.get(owner).push(partition);
+  }
+  return numbers;
+}
+
+// Format ascending numbers as in "0–3, 7".
+function ranges(numbers) {
+  const runs = [];
+  for (const one of numbers) {
+    if (runs.at(-1)?.last === one - 1) runs.at(-1).last = one;
+    else runs.push({ first: one, last: one });
+  }
+  return runs.map(({ first, last }) => (first === last ? first : `${first}–${last}`)).join(", ");
 }
 
 function new_set(name) {
   const ring = new Ring(), state = create("p"), middle = create("b");
   const owners = create_table(`Who owns how many of ${name}`, ["Member"], ["Health"], ["Owns", "number"], ["Should", "number"]);
+  const work = create_table(`The work of each member of ${name}`,
+    ["Member"], ["Partitions"], ["Load", "number"], ["Last save", "number"], ["Refused", "number"]);
   const inside = create("p", {}, middle, create("span", { textContent: "partitions" }));
   const round = create("div", { className: "round", ariaHidden: "true" }, ring.canvas, inside);
   const heading = create("div", { className: "bar" }, create("h3", { textContent: name }), state);
   const contents = create("div", { className: "beside" }, round, create("div", { className: "rows" }, owners));
-  const part = create("div", { className: "set" }, heading, contents);
+  const part = create("div", { className: "set" }, heading, contents, create("div", { className: "rows work" }, work));
   element("partitions").append(part);
-  return { part, ring, state, body: owners.tBodies[0], middle };
+  return { part, ring, state, owners: owners.tBodies[0], work: work.tBodies[0], middle };
 }
