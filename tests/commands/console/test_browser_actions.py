@@ -155,19 +155,33 @@ def test_a_hand_over_shows_its_progress_and_its_outcome_after_its_dialog_is_clos
         candidate.join()
 
 
-def test_a_drain_is_followed_to_its_end_and_the_last_needed_nodes_offer_none(browser: Browser, on: Commands) -> None:
+@pytest.fixture
+def nodes(browser: Browser, on: Commands) -> Iterator[list[RedisServer]]:
+    """The four nodes of a store. The browser shows the plan to drain the first."""
     with contextlib.ExitStack() as stack:
-        nodes = []
+        servers = []
         for number in range(4):
             (folder := on.folder / f"r{number}").mkdir()
-            node = stack.enter_context(RedisServer(folder, "--appendonly", "yes"))
-            nodes.append(f"--node=r{number}={node.url}")
-        assert on.run("store", "create", "sessions", "--partitions", "16", *nodes).code == 0
+            servers.append(stack.enter_context(RedisServer(folder, "--appendonly", "yes")))
+        options = [f"--node=r{number}={server.url}" for number, server in enumerate(servers)]
+        assert on.run("store", "create", "sessions", "--partitions", "16", *options).code == 0
         open_console(browser, on, "--changes", "--store", "sessions")
         click(browser, "#stores td button")
         browser.click("#proceed")
         browser.until(f"{BUTTONS}.includes('Drain')")
-        browser.click("#proceed")
-        assert "draining r0 of the store sessions" in browser.run(NOTICES)
-        browser.until(f"{NOTICES}.includes('drained r0 of the store sessions')")
-        browser.until("!document.querySelector('#stores td button')")
+        yield servers
+
+
+@pytest.mark.usefixtures("nodes")
+def test_a_drain_is_followed_to_its_end_and_the_last_needed_nodes_offer_none(browser: Browser) -> None:
+    browser.click("#proceed")
+    assert "draining r0 of the store sessions" in browser.run(NOTICES)
+    browser.until(f"{NOTICES}.includes('drained r0 of the store sessions')")
+    browser.until("!document.querySelector('#stores td button')")
+
+
+def test_a_drain_that_fails_says_so(browser: Browser, nodes: list[RedisServer]) -> None:
+    for node in nodes[1:]:
+        node.kill()
+    browser.click("#proceed")
+    browser.until(f"{NOTICES}.includes('draining r0 of the store sessions failed: ')")
