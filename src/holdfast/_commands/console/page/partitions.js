@@ -62,7 +62,7 @@ function show_set(one) {
   set_rows(work, one.members.filter((member) => member.claim || member.owned), (member) => [
     { text: member.name, colour: colour(member.name) },
     { text: ranges(numbers.get(member.name) ?? []), kind: "ranges" },
-    { text: member.load?.toLocaleString("en", { maximumSignificantDigits: 3 }) ?? "–", kind: "number" },
+    { text: member.load?.toLocaleString("en", { maximumFractionDigits: member.load < 100 ? 3 : 0 }) ?? "–", kind: "number" },
     { text: last_save(member.saves), kind: "number" },
     { text: member.saves ? number(member.saves.refused) : "unknown", kind: member.saves?.refused ? "number warn" : "number" },
   ]);
