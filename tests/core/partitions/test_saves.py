@@ -1,4 +1,4 @@
-"""What members publish about their saves. In virtual time."""
+"""What members publish about their saves. Mostly in virtual time."""
 
 from __future__ import annotations
 
@@ -6,8 +6,11 @@ from typing import Any
 
 import pytest
 
+import holdfast
 from holdfast import LeaseLost, StaleToken, Unavailable
+from holdfast.core.partitions import intervals
 from holdfast.core.partitions.saves import SaveReport, SaveReporter
+from holdfast.lab.servers import eventually
 from tests.core.partitions.test_membership import joined
 from tests.support.apis import Api, go
 
@@ -134,3 +137,18 @@ def test_a_report_with_further_fields_is_read_and_a_broken_one_is_not() -> None:
     assert SaveReport.load(b'{"saved_at": 5, "refused": 1, "later": true}') == SaveReport(5.0, 1)
     for broken in (b"", b"[]", b'{"saved_at": "x", "refused": 1}', b'{"saved_at": 1, "refused": 1, "given": "AA=="}'):
         assert SaveReport.load(broken) is None
+
+
+@pytest.mark.live
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["postgres", "zookeeper", "etcd"])
+def test_reports_are_written_and_deleted_on_real_servers(
+    engine: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(intervals, "SAVE_REPORT_S", 0.1)
+    with holdfast.connect(request.getfixturevalue(f"{engine}_url")) as hf:
+        shares = [hf.partitions("reported", 2).join() for _ in range(2)]
+        cell = hf.cell("savestats:reported")
+        eventually(lambda: len(cell.read(None).entries) == 2)
+        shares[1].leave()
+        eventually(lambda: [*cell.read(None).entries] == [shares[0].member_id])
