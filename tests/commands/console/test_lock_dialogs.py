@@ -209,6 +209,7 @@ def test_the_login_says_where_the_access_token_is_and_shows_no_raw_error(browser
     browser.type("pasted\N{HORIZONTAL ELLIPSIS}")  # no HTTP header can contain this character
     browser.press("Enter")
     assert browser.until(PROBLEM).startswith("the access token is missing or wrong")
+    assert browser.run("document.activeElement.id") == "token"
 
     console.kill()
     console.wait()

@@ -50,14 +50,14 @@ element("cancel").addEventListener("click", () => dialog.close());
 function show_state(state, problem = "") {
   const can_confirm = state === "asking";
   const is_changing = state === "waiting" && Boolean(shown.key);
-  const had_focus = dialog.contains(document.activeElement);
   set_text(element("problem"), problem);
   set_text(element("waiting"), is_changing ? "This is under way. It goes on if you close this dialog." : "Waiting for the console…");
   element("waiting").hidden = state !== "waiting";
   element("proceed").hidden = element("token").closest("label").hidden = !can_confirm;
   set_text(element("cancel"), can_confirm ? "Cancel" : "Close");
   element("cancel").hidden = Boolean(shown.is_required);
-  if (had_focus) element(can_confirm ? "token" : "cancel").focus();
+  // A control that was hidden has lost the focus.
+  if (dialog.open) element(can_confirm ? "token" : "cancel").focus();
 }
 
 // Send a request with the access token in the dialog, and return the reply. Otherwise throw an error that says why not.

@@ -33,7 +33,7 @@ export async function post(path, body, bearer = token.get()) {
   try {
     return await fetch(path, { method: "POST", body: JSON.stringify(body), headers: authorization(bearer) });
   } catch (cause) {
-    throw new Error(`${NO_ANSWER}, and may or may not have received this request; check that it still runs`, { cause });
+    throw new Error(`${NO_ANSWER}; check that it still runs`, { cause });
   }
 }
 
