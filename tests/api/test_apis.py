@@ -68,7 +68,7 @@ WITHOUT_IO = {
     "Election": {"observe", "running"},
     "Leadership": {"on_hand_over"},
     "Group": {"watch", "events"},
-    "Share": {"events"},
+    "Share": {"events", "stop"},
 }
 
 

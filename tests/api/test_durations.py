@@ -17,7 +17,7 @@ import pytest
 import redis
 import redis.asyncio
 
-from holdfast import AcquireTimeout, Adaptive, Backoff, LockOptions, Misuse, Poll, compat
+from holdfast import AcquireTimeout, Adaptive, Backoff, HashRing, LockOptions, Misuse, Poll, Router, compat, current_try
 from tests.support.apis import Api, go
 from tools.public_names import entries
 
@@ -30,6 +30,7 @@ CALLED_BY_HOLDFAST = re.compile(
 
 PASSES_IT_ON = re.compile(
     r".*\.(ShardedCache\..*|AsyncMethods\..*|(decr|get_or_fill|LeaderOnly\.__init__):ttl_s)|.*:period_s"
+    r"|.*\.Router\.call(_many)?:timeout_s"
 )
 """These leave the conversion to another function."""
 
@@ -123,3 +124,14 @@ def test_a_duration_given_as_a_string_is_answered_with_the_right_types(api: Api,
             hf.lock("job", **{option: "5"})
 
     api.run(scenario)
+
+
+def test_a_routers_calls_convert_their_timeout() -> None:
+    def time_left(*_: object) -> float:
+        return current_try().remaining_s
+
+    router = Router(HashRing(["a"]), repeatable=True)
+    hour = timedelta(hours=1)
+    assert 3000 < router.call("key", time_left, timeout_s=hour) <= 3600
+    ((_, left_s),) = router.call_many(["key"], time_left, timeout_s=hour)
+    assert 3000 < left_s <= 3600
