@@ -116,8 +116,7 @@ class StatusTables:
         for partitions in sets:
             yield Text(printable_name(partitions.name) + ": " + state_of(partitions))
             has_loads = any(portion.load is not None for portion in partitions.portions)
-            numbers = ("owns", "should own", "load") if has_loads else ("owns", "should own")
-            numbers += ("last save", "refused")
+            numbers = ("owns", "should own", *["load"] * has_loads, "last save", "refused")
             table = self._table("member", "health", *numbers, wide=("process",), right=numbers)
             shown, rest = self._bounded(partitions.portions)
             for portion in shown:
