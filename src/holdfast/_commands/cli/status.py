@@ -147,7 +147,7 @@ def print_overview(
         click.echo("nobody holds anything" + named(prefix, exact))
         return
     console = console_for_results()
-    tables = StatusTables(console.width, rows, is_held_back=view.delay is not None)
+    tables = StatusTables(console.width, rows, is_held_back=view.delay is not None, times_waits=view.times_waits)
 
     def show(part: Any, is_first: bool = False) -> None:
         if not is_first:

@@ -17,7 +17,7 @@ from rich.text import Text
 from ..._printable import printable_address, printable_name
 from ..._util.numbers import count
 from ...model import MARK, NEVER_EXPIRES_S, PLAIN_LOCK, ClaimView, Snapshot
-from ..status.listing import NONE, LockTotals, is_rate_limit, shown_owner
+from ..status.listing import NONE, LockTotals, is_rate_limit, may_include_wait, shown_owner
 from ..status.members import ALIVE, MemberStatus
 from ..status.overview import RESTARTING, ElectionStatus, Failover, GroupStatus, Overview
 from ..status.pages import MOST_MARKS
@@ -53,8 +53,11 @@ class StatusTables:
     While locks are held back, only its own process knows whether an admitted claim holds its lock.
     """
 
-    def __init__(self, width: int, rows: int | None = ROWS, *, is_held_back: bool = False) -> None:
+    def __init__(
+        self, width: int, rows: int | None = ROWS, *, is_held_back: bool = False, times_waits: bool = True
+    ) -> None:
         self._is_held_back = is_held_back
+        self._times_waits = times_waits
         self.width = width - 2  # less the indentation
         self.wide = width >= NARROW
         self.rows = rows
@@ -153,7 +156,7 @@ class StatusTables:
                 "only some locks, give the start of their names: holdfast status lock:NAME"
             )
         waited_for, _ = self._bounded([lock for lock in busiest_first if lock.waiting])
-        yield from (Text(waits(lock, is_held_back=self._is_held_back)) for lock in waited_for)
+        yield from (Text(self._waits(lock)) for lock in waited_for)
 
     def rate_limits(self, rates: Sequence[Snapshot], unseen: int) -> Iterator[RenderableType]:
         table = self._table(*RATE_COLUMNS, right=RATE_COLUMNS[1:])
@@ -167,7 +170,7 @@ class StatusTables:
         """Yield the same as `locks` and `rate_limits` in plain lines, which is much faster than tables of ``rich``."""
         locks, rates = _locks_and_rates(page)
         yield from _plain(self._claim_columns, [self._cells(lock, claim) for lock in locks for claim in lock.claims])
-        yield from ("  " + waits(lock, is_held_back=self._is_held_back) for lock in locks if lock.waiting)
+        yield from ("  " + self._waits(lock) for lock in locks if lock.waiting)
         yield from _plain(("rate limit", *RATE_COLUMNS[1:]), [_rate_cells(rate) for rate in rates])
 
     def _cells(self, lock: Snapshot, claim: ClaimView) -> tuple[str, ...]:
@@ -176,12 +179,37 @@ class StatusTables:
             state = "admitted"
         if lock.kind == MARK:
             state = printable(lock.name.partition(":")[0])
-        since_s = claim.age_s if state == "waits" else claim.held_s
-        since = span(since_s) if _has_age(lock, claim) else "unknown"
+        if not _has_age(lock, claim):
+            since = "unknown"
+        elif state == "waits":
+            since = span(claim.age_s)
+        else:
+            since = self._held(lock, claim)
         never_ends = lock.kind == PLAIN_LOCK and claim.remaining_s >= NEVER_EXPIRES_S
         ends_in = "never" if never_ends else span(claim.remaining_s)
         cells = lock.kind, printable_name(lock.name), printable(shown_owner(lock.kind, claim.owner)), state, since
         return (*cells, *[ends_in] * self.wide, str(claim.token))
+
+    def _held(self, lock: Snapshot, claim: ClaimView) -> str:
+        """Return how long ``claim`` has held ``lock``."""
+        is_bound = lock.kind != MARK and may_include_wait(claim, times_waits=self._times_waits)
+        return f"at most {span(claim.held_s)}" if is_bound else span(claim.held_s)
+
+    def _waits(self, lock: Snapshot) -> str:
+        """Return a line that says how many wait for ``lock`` and since when, and who holds it."""
+        waiting = lock.waiting
+        holding = lock.admitted
+        first_s = max(claim.age_s for claim in waiting)
+        verb = "waits" if len(waiting) == 1 else "wait"
+        longest = f" for {span(first_s)}" if len(waiting) == 1 else f", the first for {span(first_s)}"
+        text = f"{len(waiting):,} {verb} for {lock.kind}:{printable_name(lock.name)}{longest}"
+        if not holding:
+            return f"{text}; nobody holds it now"
+        oldest = max(holding, key=lambda claim: claim.held_s)
+        others = f" and {len(holding) - 1:,} more" if len(holding) > 1 else ""
+        relation = "first is" if self._is_held_back else "held by"
+        held = f" (for {self._held(lock, oldest)})" if _has_age(lock, oldest) else ""
+        return f"{text}; {relation} {printable(oldest.owner)}{held}{others}"
 
     def failovers(self, failovers: Sequence[Failover]) -> Iterator[RenderableType]:
         """Yield a table of failovers. It has the columns "why" and "by" only if there is room for them."""
@@ -329,23 +357,6 @@ def _load(load: float | None) -> str:
     if load is None:
         return ""
     return f"{load:.3g}" if load < 100 else f"{load:,.0f}"
-
-
-def waits(lock: Snapshot, *, is_held_back: bool = False) -> str:
-    """Return a line that says how many wait for ``lock`` and since when, and who holds it."""
-    waiting = lock.waiting
-    holding = lock.admitted
-    first_s = max(claim.age_s for claim in waiting)
-    verb = "waits" if len(waiting) == 1 else "wait"
-    longest = f" for {span(first_s)}" if len(waiting) == 1 else f", the first for {span(first_s)}"
-    text = f"{len(waiting):,} {verb} for {lock.kind}:{printable_name(lock.name)}{longest}"
-    if not holding:
-        return f"{text}; nobody holds it now"
-    oldest = max(holding, key=lambda claim: claim.held_s)
-    others = f" and {len(holding) - 1:,} more" if len(holding) > 1 else ""
-    relation = "first is" if is_held_back else "held by"
-    held = f" (for {span(oldest.held_s)})" if _has_age(lock, oldest) else ""
-    return f"{text}; {relation} {printable(oldest.owner)}{held}{others}"
 
 
 def _has_age(lock: Snapshot, claim: ClaimView) -> bool:

@@ -118,7 +118,9 @@ def screen(follower: StatusFollower, events: list[StatusEvent], width: int, heig
     if view is not None:
         if view.delay is not None:
             parts += [Text(delay_notice(view.delay, view.at), style="yellow"), Text("")]
-        for part in StatusTables(width, max(3, height // 2), is_held_back=view.delay is not None).sections(view):
+        rows = max(3, height // 2)
+        tables = StatusTables(width, rows, is_held_back=view.delay is not None, times_waits=view.times_waits)
+        for part in tables.sections(view):
             parts += [part, Text("")]
         if view.is_empty:
             parts.append(Text("nobody holds anything"))

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import re
-
 from ...model import Turnstile
 from ..core_access import Session
+from ..status.internal import is_internal
 from ..status.pages import MOST_MARKS, Pages
 
 SLICE_S = 0.1
@@ -15,22 +14,6 @@ SHORT_PAGES = 2
 
 PINGS = 3
 """How many pings measure the round trip. The fastest counts."""
-
-PROBE_PREFIX = "holdfast-console/"
-"""How the name of the lock begins that a console takes to measure the latency."""
-
-INTERNAL_KINDS = ("assign", "handover", "latch", "rounds", "savestats", "store")
-"""The queue of requests to hand over or leave, and the locks that guard holdfast's own records."""
-
-INTERNAL_LOCK = re.compile(rf"{PROBE_PREFIX}.*|attached:[0-9a-f]{{12}}\S*\.[0-9a-f]+")
-"""The names of a console's probe, and of the ticket that lets a detached lease be attached only once."""
-
-
-def is_internal(turnstile: Turnstile) -> bool:
-    """Return whether holdfast takes this lock for its own purposes."""
-    if turnstile.kind == "lock":
-        return INTERNAL_LOCK.fullmatch(turnstile.name) is not None
-    return turnstile.kind in INTERNAL_KINDS
 
 
 class ListingPass:

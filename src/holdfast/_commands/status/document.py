@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from ...model import ClaimView, Snapshot
+from .listing import may_include_wait
 from .members import MemberStatus
 from .overview import Overview
 from .partitions import PartitionsStatus
@@ -37,7 +38,7 @@ def document(view: Overview, everything: bool = False) -> dict[str, Any]:
             for group in view.groups
         ],
         "partitions": [partitions_as_dict(partitions, everything) for partitions in view.partitions],
-        "locks": [lock_as_dict(snapshot) for snapshot in view.locks],
+        "locks": [lock_as_dict(snapshot, times_waits=view.times_waits) for snapshot in view.locks],
         "failovers": [
             {
                 "kind": failover.kind,
@@ -76,14 +77,21 @@ def member_as_dict(member: MemberStatus) -> dict[str, Any]:
     return {**claim_as_dict(member.claim), "health": member.health, "payload": text(member.claim.payload)}
 
 
-def lock_as_dict(snapshot: Snapshot) -> dict[str, Any]:
+def lock_as_dict(snapshot: Snapshot, *, times_waits: bool = True) -> dict[str, Any]:
     return {
         "kind": snapshot.kind,
         "name": snapshot.name,
         "capacity": snapshot.capacity,
         "holders": len(snapshot.admitted),
         "waiting": len(snapshot.waiting),
-        "claims": [{**claim_as_dict(claim), "payload": text(claim.payload)} for claim in snapshot.claims],
+        "claims": [
+            {
+                **claim_as_dict(claim),
+                "held_is_bound": may_include_wait(claim, times_waits=times_waits),
+                "payload": text(claim.payload),
+            }
+            for claim in snapshot.claims
+        ],
     }
 
 
@@ -139,7 +147,8 @@ def document_pieces(view: Overview, everything: bool, pages: Iterable[Sequence[S
             yield json.dumps(part, indent=2).replace("\n", "\n  ")
             continue
         separator = "["
-        for lock in itertools.chain(part, (lock_as_dict(snapshot) for page in pages for snapshot in page)):
+        others = (lock_as_dict(snapshot, times_waits=view.times_waits) for page in pages for snapshot in page)
+        for lock in itertools.chain(part, others):
             yield separator + "\n    " + json.dumps(lock, indent=2).replace("\n", "\n    ")
             separator = ","
         yield "[]" if separator == "[" else "\n  ]"

@@ -144,6 +144,9 @@ class Overview:
     has_more_marks: bool = False
     """Whether there are records of `once` that neither ``locks`` nor ``unseen`` has."""
 
+    times_waits: bool = True
+    """The engine's `Capabilities.times_waits`."""
+
     def with_members(self) -> list[str]:
         """Return the addresses of the elections, groups and sets of partitions that have members."""
         return [
@@ -213,6 +216,7 @@ async def look_at(
         announcing=announcing,
         unseen=found.unlisted,
         has_more_marks=found.has_more_marks,
+        times_waits=session.engine.capabilities.times_waits,
         read_at=session.runtime.now(),
     )
 

@@ -84,6 +84,9 @@ export function update({ locks, gone }, whole) {
 
 // Return how long a holder has held the lock, or a waiter has waited.
 const since = (one, claim) => now() - one.at + (claim.admitted && one.kind !== "barrier" ? claim.held_s : claim.age_s);
+// Format that time. On some engines, a holder's time may include its wait.
+const since_text = (one, claim) =>
+  (claim.held_is_bound && !record(one) && one.kind !== "barrier" ? "at most " : "") + span(since(one, claim));
 const held = (one) => (one.first ? since(one, one.first) : -1);
 const wait = (one) => (one.next ? since(one, one.next) : -1);
 const KEYS = {
@@ -206,7 +209,7 @@ function fill(row, one, place) {
   const more = one.holders > 1 ? ` and ${one.holders - 1} more` : "";
   if (one.first && is_rate_limit(one)) set_text(who.firstChild, usage(one));
   else set_text(who.firstChild, one.first && record(one) ? `nobody: ${record(one)}` : one.first ? one.first.owner + more + (is_held_back ? " (may be held back)" : "") : one.gone ? "free now" : one.at ? "" : "…");
-  set_text(age, one.first ? span(held(one)) : "");
+  set_text(age, one.first ? since_text(one, one.first) : "");
   set_text(waiting, one.waiting ? number(one.waiting) : "");
   set_text(longest, one.next ? span(wait(one)) : "");
   row.className = one.waiting ? "wanted" : one.gone || !one.at || record(one) ? "soft" : "";
@@ -268,7 +271,7 @@ function detail() {
   set_rows(element("detail").querySelector("tbody"), one.claims.slice(0, 200), (claim) => [
     claim.owner,
     describe_claim(one, claim),
-    { text: plain && !claim.token ? "unknown" : span(since(one, claim)), kind: "number" },
+    { text: plain && !claim.token ? "unknown" : since_text(one, claim), kind: "number" },
     { text: plain && claim.remaining_s >= NEVER_EXPIRES_S ? "never" : span(claim.remaining_s - (now() - one.at)), kind: "number" },
     { text: String(claim.token), kind: "number" },
     changes.allowed ? { text: "Evict…", button: `Evict ${claim.owner}` } : "",
