@@ -121,6 +121,17 @@ def test_the_history_says_how_a_member_has_gone(stage, grace_s, at, retires, how
     assert stored(stage).history[-1].why == f"b (host) {how}" + (" and may be back" if grace_s else "")
 
 
+@pytest.mark.parametrize("at", [1, 2])
+def test_the_history_guesses_no_cause_on_an_engine_with_sessions(stage, at):
+    view = pair(stage, ttl_s=2)
+    engine = stage.session.engine
+    engine.capabilities = replace(engine.capabilities, ttl_s=2.0)
+    stage.remove("b1", MEMBERS)
+    look(stage, view, at)
+    act(stage, view)
+    assert stored(stage).history[-1].why == "b (host) is gone"
+
+
 @pytest.fixture
 def waits_for_b(stage):
     """The view of a member that keeps the partitions of "b" for it until second 11."""

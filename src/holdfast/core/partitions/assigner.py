@@ -258,6 +258,8 @@ class Assigner(PartitionObserver):
             return "left"
         if worker.id not in self._ends:  # this process has not seen it go
             return "is gone"
+        if self._session.engine.capabilities.ttl_s is not None:  # nobody can see when another's session expires
+            return "is gone"
         is_expired = now >= self._ends[worker.id]
         return "was lost: its lease expired" if is_expired else "stopped before its lease expired"
 
