@@ -80,6 +80,26 @@ def test_new_names_show_in_half_a_minute_for_a_twentieth_of_the_time(
     assert STEPS * STEP_S <= round(hf.session.runtime.wall() - redis.last["listed"]["at"], 3) <= longest_s
 
 
+def test_new_names_show_soon_after_a_listing_has_waited_for_a_stalled_server(
+    hf: FakeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    redis = SharedRedis(hf, monkeypatch)
+    runtime = hf.session.runtime
+    stalls_s = [5.0]
+
+    async def call(request: Any, timeout_s: float) -> Any:
+        if request.op == "list" and stalls_s:
+            await runtime.sleep(stalls_s.pop())
+        return await redis._call(request, timeout_s)
+
+    monkeypatch.setattr(runtime, "call", call)
+    redis.run(6)
+    assert not stalls_s
+    with hf.lock("new"):
+        redis.run(20)
+        assert "new" in redis.locks
+
+
 def test_a_search_is_answered_during_a_listing_which_does_not_take_the_answer_back(
     hf: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -46,12 +46,15 @@ class ListingPass:
 
     async def measure_server_s(self) -> float:
         """Estimate the server's part of `took_s`, for an engine whose pages each visit equally many keys."""
-        count = len(self._pages_s)
+        *others_s, slowest_s = sorted(self._pages_s)
+        # One page may have waited for a stalled server. Taken as work, that would put off the next listing for minutes.
+        pages_s = [*others_s, min(slowest_s, max([SLICE_S, *others_s]))]
+        count = len(pages_s)
         if count <= SHORT_PAGES:
-            return self.took_s
+            return sum(pages_s)
         # On a busy machine, other work delays most pages. The fastest tenth shows what a page itself takes.
-        page_s = sorted(self._pages_s)[max(SHORT_PAGES, count // 10)]
-        undisturbed_s = min(self.took_s, count * page_s)
+        page_s = pages_s[max(SHORT_PAGES, count // 10)]
+        undisturbed_s = min(sum(pages_s), count * page_s)
         round_trip_s = min([await self._time_ping() for _ in range(PINGS)])
         return max(0.0, undisturbed_s - count * round_trip_s)
 
