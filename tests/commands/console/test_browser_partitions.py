@@ -102,6 +102,7 @@ def test_the_section_stays_when_the_last_member_dies(browser: Browser, server: R
             seen = browser.run("document.querySelector('#status-time').textContent")
             browser.until(f"document.querySelector('#status-time').textContent != {json.dumps(seen)}")
         assert "0 of 12 owned" in browser.run(SECTION)
+        assert not browser.run("document.querySelector('.work').checkVisibility()")  # it would have no rows
 
 
 def test_partitions_that_are_held_back_are_not_owned(browser: Browser, server: RedisServer, on: Commands) -> None:

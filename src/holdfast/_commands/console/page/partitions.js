@@ -59,7 +59,9 @@ function show_set(one) {
     { text: member.wanted == null ? "" : number(member.wanted), kind: "number" },
   ]);
   const numbers = numbers_by_owner(all);
-  set_rows(work, one.members.filter((member) => member.claim || member.owned), (member) => [
+  const working = one.members.filter((member) => member.claim || member.owned);
+  work.closest(".work").hidden = !working.length;
+  set_rows(work, working, (member) => [
     { text: member.name, colour: colour(member.name) },
     { text: ranges(numbers.get(member.name) ?? []), kind: "ranges" },
     { text: member.load?.toLocaleString("en", { maximumFractionDigits: member.load < 100 ? 3 : 0 }) ?? "–", kind: "number" },
