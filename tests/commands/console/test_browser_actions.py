@@ -25,6 +25,14 @@ BUTTONS = "[...document.querySelectorAll('#confirm .bar button:not([hidden])')].
 NOTICES = "document.querySelector('#notice').innerText"
 PROBLEM = "document.querySelector('#problem').textContent"
 
+PATIENT_EVICTIONS = """
+import functools
+from holdfast._commands.console import app
+
+app.evict = functools.partial(app.evict, timeout_s=3600)
+"""
+"""Keeps an eviction under way until the holder leaves, however long the test's clicks take."""
+
 
 @pytest.fixture
 def on(tmp_path: Path) -> Iterator[Commands]:
@@ -58,7 +66,7 @@ def close_dialogs(browser: Browser) -> None:
 
 def hold_stubbornly(on: Commands, name: str) -> subprocess.Popen[bytes]:
     """Start a `run` whose command ignores SIGTERM. Pause it, or it would kill that command 10 s into an eviction."""
-    holder = on.holding(name, "--ttl", "120", script="trap '' TERM")
+    holder = on.holding(name, "--ttl", "3600", script="trap '' TERM")
     holder.send_signal(signal.SIGSTOP)
     return holder
 
@@ -68,7 +76,7 @@ def test_an_eviction_shows_its_progress_and_its_outcome_and_leaves_other_dialogs
 ) -> None:
     holder = hold_stubbornly(on, "stubborn")
     with connect(on, "web-1:4711") as hf, hf.lock("other", ttl_s=600) as other:
-        open_console(browser, on, "--changes")
+        open_console(browser, on, "--changes", prelude=PATIENT_EVICTIONS)
         ask_to_evict(browser, "stubborn")
         browser.click("#proceed")
         assert browser.run(BUTTONS) == ["Close"]
@@ -103,7 +111,7 @@ def test_a_second_eviction_works_meanwhile_and_a_lost_reply_is_an_unknown_outcom
     hold_stubbornly(on, "stubborn")
     with connect(on, "web-1:4711") as hf:
         other = hf.lock("other", ttl_s=600).acquire()
-        console = open_console(browser, on, "--changes")
+        console = open_console(browser, on, "--changes", prelude=PATIENT_EVICTIONS)
         ask_to_evict(browser, "stubborn")
         browser.click("#proceed")
         close_dialogs(browser)
