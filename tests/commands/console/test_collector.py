@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from holdfast import Unavailable
 from holdfast._commands.console.collector import StatusCollector
 from holdfast._commands.status.pages import MOST_MARKS
 from holdfast._runtime.threads import drive
@@ -114,3 +115,36 @@ def test_a_search_is_answered_during_a_listing_which_does_not_take_the_answer_ba
         redis.run(2 * STEPS * STEP_S)
         assert not redis.steps % STEPS
         assert "new" in redis.locks
+
+
+@pytest.mark.parametrize(("op", "in_view"), [("page", []), ("look", []), ("look", ["lock:report"])])
+def test_a_refused_poll_of_locks_is_reported_until_it_works_and_is_retried_with_pauses(
+    hf: FakeClient, monkeypatch: pytest.MonkeyPatch, op: str, in_view: list[str]
+) -> None:
+    rounds: list[str] = []
+
+    def note_round(kind: str, data: Any) -> None:
+        if kind == "polled":
+            rounds.append(data["trouble"])
+
+    def refuse(*_: Any, **__: Any) -> None:
+        raise Unavailable("no permission")
+
+    def run(count: int) -> float:
+        began = hf.session.runtime.now()
+        for _ in range(count):
+            drive(collector.wait())
+            drive(collector.round())
+        return hf.session.runtime.now() - began
+
+    collector = StatusCollector(hf.session, note_round)
+    collector.in_view = in_view
+    with hf.lock("report"):
+        run(5)
+        assert rounds == [""] * 5
+        with monkeypatch.context() as patch:
+            patch.setattr(type(hf.session.engine), op, refuse)
+            assert run(30) >= 5
+        assert set(rounds[-20:]) == {"no permission"}
+        run(10)
+        assert rounds[-1] == ""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import signal
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +18,7 @@ from holdfast.core.hand_over_requests import requests_turnstile
 from holdfast.model import UNBOUNDED, Claim, Turnstile
 from holdfast.sync import Client
 from tests.support.commands import Commands
-from tests.support.console import ROWS, open_console
+from tests.support.console import ROWS, RUN_HOLDFAST, open_console
 from tests.support.job_members import until
 from tools.browser import Browser
 
@@ -25,6 +26,7 @@ pytestmark = [pytest.mark.live, pytest.mark.slow]
 
 DETAIL = "document.querySelector('#detail').innerText"
 PROBLEM = "document.querySelector('#problem').textContent"
+STATUS = "document.querySelector('#status').textContent"
 FOCUSED = "document.activeElement.closest('tr')?.textContent"
 
 
@@ -114,13 +116,54 @@ def test_an_open_dialog_says_when_it_gets_no_updates(browser: Browser, on: Comma
         browser.until(f"{DETAIL}.includes('Out of date: the console does not answer')")
 
 
+def test_the_page_is_not_live_while_the_console_is_paused(browser: Browser, on: Commands) -> None:
+    console = open_console(browser, on)
+    browser.until(f"{STATUS} == 'live'")
+    browser.run(f"""
+        window.states = [];
+        new MutationObserver(() => states.push({STATUS}))
+            .observe(document.querySelector('#status'), {{childList: true}});
+    """)
+    console.send_signal(signal.SIGSTOP)
+    browser.until("states.includes('updates are late')")  # before the page gives up the connection
+    console.send_signal(signal.SIGCONT)
+    browser.until(f"{STATUS} == 'live'")
+
+
+def test_the_page_is_not_live_while_only_the_reads_of_locks_fail(
+    browser: Browser, on: Commands, first: Client, tmp_path: Path
+) -> None:
+    refusing = tmp_path / "refusing"
+    prelude = f"""
+import os, holdfast
+from holdfast._commands.console.collector import StatusCollector
+
+async def read_or_refuse(collector, turnstiles, *more, read=StatusCollector._read):
+    if turnstiles and os.path.exists({str(refusing)!r}):
+        raise holdfast.Unavailable("no permission")
+    await read(collector, turnstiles, *more)
+
+StatusCollector._read = read_or_refuse
+"""
+    with first.lock("report"):
+        open_console(browser, on, prelude=prelude)
+        wait_for_row(browser, "report", "web-1")
+        open_first_lock(browser)
+        refusing.touch()
+        browser.until(f"{STATUS} == 'the locks cannot be read'")
+        browser.until(f"{DETAIL}.includes('Out of date: the locks cannot be read')")
+        browser.until("document.querySelector('#status-time').textContent == 'no permission'")
+        refusing.unlink()
+        browser.until(f"{STATUS} == 'live'")
+
+
 def test_a_visit_after_a_pause_in_polling_shows_no_former_holder(
     browser: Browser, on: Commands, first: Client, second: Client, tmp_path: Path
 ) -> None:
     # This console pauses as soon as its last page has closed, and creates a file when it does.
     paused = tmp_path / "paused"
     program = f"""
-import pathlib, runpy, sys, threading
+import pathlib, threading
 from holdfast._commands.console import updates
 
 class Active(threading.Event):
@@ -135,10 +178,8 @@ def start(hub, start=updates.UpdateHub.start):
 
 updates.LINGER_S = 0.0
 updates.UpdateHub.start = start
-sys.argv = ["holdfast", "console", "--listen", ":0"]
-runpy.run_module("holdfast", run_name="__main__")
 """
-    console = on.start(before=(sys.executable, "-c", program))
+    console = on.start("console", "--listen", ":0", before=(sys.executable, "-c", program + RUN_HOLDFAST))
     assert console.stdout is not None
     url = console.stdout.readline().decode().strip()
     with first.lock("report"):

@@ -114,7 +114,11 @@ class UpdateHub:
 
     def publish(self, kind: str, data: Any) -> None:
         """Send an update to all pages, and keep it for later ones. Any thread may call this."""
-        if kind == "locks":
+        change: Callable[[], None] | None
+        if kind == "polled":  # kept for a later page, it would pass off old data as live
+            change = None
+            text = json.dumps(data)
+        elif kind == "locks":
             locks = {f"{lock['kind']}:{lock['name']}": json.dumps(lock) for lock in data["locks"]}
             change = partial(self._keep_locks, locks, data["gone"])
             text = _locks_as_json([*locks.values()], json.dumps(data["gone"]))
@@ -132,10 +136,11 @@ class UpdateHub:
         for address in gone:
             self._locks.pop(address, None)
 
-    def _send(self, change: Callable[[], None], text: str) -> None:
+    def _send(self, change: Callable[[], None] | None, text: str) -> None:
         """Apply ``change`` to the status that later pages start from, and send its event, ``text``, to all pages."""
         # With an `await` before the loop, a page that connects in between could miss the event.
-        change()
+        if change is not None:
+            change()
         for name, page in [*self.pages.items()]:
             if page.messages.qsize() < MAX_UNSENT_UPDATES:
                 page.messages.put_nowait(text)

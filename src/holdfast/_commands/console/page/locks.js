@@ -32,7 +32,7 @@ export const set_held_back = (value) => { if (value !== is_held_back) { is_held_
 export const set_more_records = (value) => { if (value !== more_records) { more_records = value; stale = true; draw(); } };
 export const set_kinds = (value) => { kinds = value; };
 export const set_outage = (value) => { if (value !== outage) { outage = value; draw(); } };
-export const address = (one) => `${one.kind}:${one.name}`;
+const address = (one) => `${one.kind}:${one.name}`;
 // Return the latest state of a lock. One that was free in between is a new object in `known`.
 const current = (one) => known.get(address(one)) ?? one;
 // Return "done", "begun" or "queued" for a record of `once`, which nobody holds, and "" for a lock.

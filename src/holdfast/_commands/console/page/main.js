@@ -11,11 +11,16 @@ import { follow } from "./updates.js";
 import * as stores from "./stores.js";
 import { clock, set_clock, now, number, span } from "./format.js";
 
+const LATE_MS = 3000; // the console ends a round of polls every second, so data is old after this long without one
+
 let engine = null, has_locks = false;
 let has_fleet = false; // whether this connection has brought an answer of the engine
 let listed_at = null; // when the last complete listing of names began
 let held_back_until = 0;
 let silent = "connecting"; // why no updates are arriving, or "" if they are
+let last_round = null; // the outcome of the latest round of polls that this connection has brought
+let is_late = false; // whether the next round is overdue, as when the console is paused or a request hangs
+let late_timer;
 
 // The console sends an empty list of locks also before its first answer from the engine.
 const has_data = () => has_locks && has_fleet;
@@ -24,7 +29,7 @@ const has_data = () => has_locks && has_fleet;
 const handlers = {
   hello(data) {
     has_locks = has_fleet = false;
-    state();
+    note_round(null);
     set_text(element("engine"), data.engine);
     document.title = `${data.engine} · holdfast`;
     changes.allowed = data.changes;
@@ -57,6 +62,7 @@ const handlers = {
     listed_at = data.at;
     tick();
   },
+  polled: note_round,
   stores: stores.update,
   times: charts.update,
   events: fleet.update_events,
@@ -71,14 +77,31 @@ const handlers = {
   },
 };
 
+function note_round(round) {
+  last_round = round;
+  is_late = false;
+  clearTimeout(late_timer);
+  late_timer = setTimeout(() => { is_late = true; state(); }, LATE_MS);
+  state();
+}
+
+// Return why the displayed data is old, or "" if it is not.
+function why_old() {
+  if (silent) return silent;
+  if (engine?.out_since) return "the engine does not answer";
+  if (last_round?.trouble) return "the locks cannot be read";
+  return is_late && has_data() ? "updates are late" : "";
+}
+
 // Show whether the page is up to date, or why it is not. Screen readers announce this text. They do not announce the
 // time beside it, which changes every second.
 function state() {
-  const out = silent || (engine?.out_since ? "the engine does not answer" : "");
-  set_text(element("status"), out || (has_data() ? "live" : "reading"));
+  const out = why_old();
+  const is_read = has_data() && last_round;
+  set_text(element("status"), out || (is_read ? "live" : "reading"));
   document.body.classList.toggle("old", Boolean(out));
   document.body.classList.toggle("blank", !has_data());
-  locks.set_outage(out || (has_data() ? "" : "the console is reading the engine"));
+  locks.set_outage(out || (is_read ? "" : "the console is reading the engine"));
   if (has_data()) locks.set_complete();
   tick();
 }
@@ -101,7 +124,7 @@ function tick() {
   const seen = fleet.seen();
   const as_of = seen ? `as of ${clock(seen)}` : "";
   const outage = since && [`for ${span(now() - since)}`, as_of].filter(Boolean).join("; ") + `: ${engine.trouble}`;
-  set_text(element("status-time"), engine ? outage || as_of : "");
+  set_text(element("status-time"), engine ? outage || last_round?.trouble || as_of : "");
   set_text(element("listed"), engine && listed_at ? `(the list is ${span(now() - listed_at)} old)` : "");
 }
 
