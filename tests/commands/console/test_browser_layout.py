@@ -39,7 +39,7 @@ CUT_OFF = """(selector) => {
 WIDEST_DURATIONS = r"""
 for (const cell of document.querySelectorAll('td.number')) {
   if (/^\d+ s$/.test(cell.textContent)) cell.textContent = '59 min 59 s';
-  if (/^at most /.test(cell.textContent)) cell.textContent = 'at most 59 min 59 s';
+  if (/^≤ /.test(cell.textContent)) cell.textContent = '≤ 59 min 59 s';
   if (cell.textContent == 'none yet') cell.textContent = '59 min 59 s ago';
 }"""
 

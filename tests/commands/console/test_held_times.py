@@ -39,12 +39,12 @@ def test_a_holder_that_has_not_reported_its_wait_has_held_for_at_most_its_age(br
         assert "at most" not in on.run("status", "reported").out
 
         open_console(browser, on, "--changes")
-        browser.until(f"/paused.*at most.*reported.* s$/.test({ROWS}.join())")
-        assert "at most" not in browser.run(ROWS)[1]
+        browser.until(f"/paused.*≤.*reported.* s$/.test({ROWS}.join())")
+        assert "≤" not in browser.run(ROWS)[1]
         for width in (390, 1280):
             browser.resize(width, 800)
             assert cut_off(browser, "#list") == []
             browser.click("#list tbody button")
-            browser.until("document.querySelector('#detail').innerText.includes('at most')")
+            browser.until("document.querySelector('#detail').innerText.includes('≤')")
             assert cut_off(browser, "#detail") == []
             browser.press("Escape")

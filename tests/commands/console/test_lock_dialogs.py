@@ -53,6 +53,8 @@ def wait_for_row(browser: Browser, *words: str) -> None:
 
 
 def open_first_lock(browser: Browser) -> None:
+    # Rows may arrive before the first poll is complete. Until then, the dialog says that it is out of date.
+    browser.until("document.querySelector('#status').textContent == 'live'")
     browser.click("#list tbody button")
     browser.until("document.querySelector('#detail').open")
 
@@ -260,3 +262,16 @@ def test_the_login_says_where_the_access_token_is_and_shows_no_raw_error(browser
     browser.run("window.fetch = async () => new Response('<html>Bad Gateway</html>', {status: 502})")  # as a proxy does
     browser.press("Enter")
     browser.until(f"{PROBLEM}.includes('HTTP status 502')")
+
+
+def test_a_lock_that_is_gone_before_its_first_reading_is_free(browser: Browser, on: Commands) -> None:
+    open_console(browser, on)
+    browser.until("document.querySelector('#status').textContent == 'live'")
+    # The page gets these two updates if a lock is released between the listing and the reading of its holders.
+    lock = "{kind: 'lock', name: 'brief', capacity: 1, holders: 0, waiting: 0, claims: [], at: null}"
+    browser.run(f"import('./locks.js').then(locks => locks.update({{locks: [{lock}], gone: []}}))")
+    wait_for_row(browser, "brief")
+    browser.click("#list tbody button")
+    browser.until("document.querySelector('#detail-text').textContent == 'Not read yet.'")
+    browser.run("import('./locks.js').then(locks => locks.update({locks: [], gone: ['lock:brief']}))")
+    browser.until("document.querySelector('#detail-text').textContent == 'Nobody holds or waits for it now.'")

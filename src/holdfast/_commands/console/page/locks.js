@@ -86,7 +86,7 @@ export function update({ locks, gone }, whole) {
 const since = (one, claim) => now() - one.at + (claim.admitted && one.kind !== "barrier" ? claim.held_s : claim.age_s);
 // Format that time. On some engines, a holder's time may include its wait.
 const since_text = (one, claim) =>
-  (claim.held_is_bound && !record(one) && one.kind !== "barrier" ? "at most " : "") + span(since(one, claim));
+  (claim.held_is_bound && !record(one) && one.kind !== "barrier" ? "≤ " : "") + span(since(one, claim));
 const held = (one) => (one.first ? since(one, one.first) : -1);
 const wait = (one) => (one.next ? since(one, one.next) : -1);
 const KEYS = {
@@ -256,7 +256,7 @@ function describe_claim(one, claim) {
 
 // Return the sentence above the dialog's table.
 function summarize(one) {
-  if (!one.at) return "Not read yet.";
+  if (!one.at && !one.gone) return "Not read yet.";
   if (!one.claims.length) return "Nobody holds or waits for it now.";
   return record(one) ? "A record of once. Nobody holds it." : `${describe_holders(one)}; ${number(one.waiting)} waiting`;
 }
