@@ -49,7 +49,7 @@ def cut_off(browser: Browser, selector: str) -> list[str]:
     return list(browser.run(f"{WIDEST_DURATIONS}; ({CUT_OFF})('{selector}')"))
 
 
-@pytest.mark.parametrize("width", [390, 1280])
+@pytest.mark.parametrize("width", [390, 1160, 1280])
 def test_no_name_duration_event_or_button_is_cut_off(browser: Browser, tmp_path: Path, width: int) -> None:
     browser.resize(width, 800)
     with contextlib.ExitStack() as stack:
