@@ -46,12 +46,15 @@ PYTEST   = $(BIN)/python -m pytest $(PYTEST_OPTIONS)
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-old-libraries test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
+.PHONY: help help-more venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-old-libraries test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
 .NOTPARALLEL:
 
+# Prints the targets that have a description, under their headings. The argument is awk's condition on a heading.
+list-targets = awk -F ':.*\#\# ' '/^\#\# / { shown = $(1); if (shown) { printf "%s%s\n", gap, substr($$0, 4); gap = "\n" } } \
+  shown && /^[a-z-]+:.*\#\# / { printf "  make %-19s %s\n", $$1, $$2 }' Makefile
+
 help:
-	@awk -F ':.*## ' '/^## / { printf "%s%s\n", gap, substr($$0, 4); gap = "\n" } \
-	  /^[a-z-]+:.*## / { printf "  make %-19s %s\n", $$1, $$2 }' Makefile
+	@$(call list-targets,/Daily work/)
 	@echo
 	@echo "  PYTHON=/path/to/python  VENV=folder  PYTEST_ARGS='-k fence'"
 
@@ -86,12 +89,25 @@ docs: $(VENV)/.ready-docs ## build the site from README and docs into build/docs
 long: $(VENV)/.ready-test ## all tests that `make test` leaves out: test-rest, and those marked slow
 	@$(PYTEST) --groups skip $(PYTEST_ARGS)
 
-## Set-up and parts of the build
-
 venv: $(VENV)/.ready-check ## create a virtual environment with all development tools
 
 servers: ## install the servers that tests start by themselves (their services stay off)
 	@sh tools/servers.sh
+
+sim: $(VENV)/.ready-test ## simulate each workload on each engine (SEEDS=1-200 SIM_ARGS='--engine redis', or --reach)
+	@$(BIN)/python -m simulator --seeds '$(SEEDS)' $(SIM_ARGS)
+
+storm: $(VENV)/.ready-test ## check all workloads under pauses, kills, network cuts and restarts (MINUTES=10 ENGINE=redis STORM_ARGS=…)
+	@$(BIN)/holdfast storm --for '$(MINUTES)m' $(if $(ENGINE),--engine '$(ENGINE)') $(STORM_ARGS)
+
+clean: ## remove the virtual environments, build output and caches
+	rm -rf $(VENV) $(VENV)-lowest $(VENV)-oldest $(VENV)-traced $(VENV)*-hiredis build dist src/*.egg-info src/holdfast/placement/_kernel*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+help-more: ## list the other targets: more tests, benchmarks and releases
+	@$(call list-targets,!/Daily work/)
+
+## Parts of the build
 
 blocking: $(VENV)/.ready-check ## generate the blocking API from the asyncio API, and the packages' exports
 	@$(BIN)/python -m tools.unasync
@@ -105,10 +121,6 @@ compile-tests: $(VENV)/.ready-test ## compile all tests once; in a fresh clone, 
 
 pictures: $(VENV)/.ready-test ## retake the console's screenshots for docs/status.md in a real browser
 	@HOLDFAST_PICTURES=docs/pictures $(BIN)/python -m pytest -q tests/commands/console/test_browser.py
-
-clean: ## remove the virtual environments, build output and caches
-	rm -rf $(VENV) $(VENV)-lowest $(VENV)-oldest $(VENV)-traced $(VENV)*-hiredis build dist src/*.egg-info src/holdfast/placement/_kernel*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis
-	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 ## More tests
 
@@ -163,14 +175,8 @@ sanitize: $(VENV)/.ready-test ## test the C extension under gcc's sanitizers, an
 
 ## Searches for faults
 
-sim: $(VENV)/.ready-test ## simulate each workload on each engine (SEEDS=1-200 SIM_ARGS='--engine redis', or --reach)
-	@$(BIN)/python -m simulator --seeds '$(SEEDS)' $(SIM_ARGS)
-
 one-process: $(VENV)/.ready-test ## look for faults among the threads, tasks and signals of one client (SEEDS=1-1000)
 	@$(BIN)/python -m simulator.one_process --seeds '$(SEEDS)' --keep-going
-
-storm: $(VENV)/.ready-test ## check all workloads under pauses, kills, network cuts and restarts (MINUTES=10 ENGINE=redis STORM_ARGS=…)
-	@$(BIN)/holdfast storm --for '$(MINUTES)m' $(if $(ENGINE),--engine '$(ENGINE)') $(STORM_ARGS)
 
 report: $(VENV)/.ready-test ## run a short storm; write an HTML report and its screenshot (ENGINE=redis STORM_ARGS=…)
 	@rm -rf build/report

@@ -1,5 +1,6 @@
-"""The Makefile installs each set of packages once."""
+"""The Makefile installs each set of packages once, and lists its targets."""
 
+import re
 import shutil
 import subprocess
 
@@ -20,3 +21,13 @@ def test_after_make_venv_only_the_benches_install_more(tmp_path, monkeypatch):
     make("venv")
     targets = ["demo", "test", "check", "generate", "docs", "bench"]
     assert [target for target in targets if "venv.sh" in make("--dry-run", target)] == ["bench"]
+
+
+def test_help_shows_a_dozen_targets_and_a_second_target_shows_the_rest():
+    def listed(target):
+        printed = subprocess.check_output(["make", target], cwd=ROOT, text=True)
+        return re.findall(r"^  make (\S+)", printed, re.MULTILINE)
+
+    described = re.findall(r"^([a-z-]+):.*## ", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    assert len(listed("help")) == 12
+    assert listed("help") + listed("help-more") == described
