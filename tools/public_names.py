@@ -77,7 +77,7 @@ PAGES: dict[Page, list[Names]] = {
         both_apis("rate_limit", "RateLimit*"),
         top("core.locks.options", "LockOptions*"),
         top("core.locks.claimants", "Claimant*"),
-        top("core.work", "work"),
+        top("core.ownership.work", "work"),
     ],
     Page("leases", "Leases"): [both_apis("lease", "Lease* StickyLease*"), both_apis("lock_set", "Leases*")],
     Page("waiting", "Ways to wait"): [top("core.locks.waiting", "Strategy* Queue Adaptive Backoff Poll Spin")],

@@ -88,7 +88,7 @@ A request that outlasts its caller's timeout gets only a quarter of a second, wh
 """
 
 SHRUNK: Mapping[str, Mapping[str, object]] = {
-    "core.held_leases": {"REMEMBERED": 8},
+    "core.ownership.held_leases": {"REMEMBERED": 8},
     "core.renewal.recent_releases": {"KEPT": 8},
     "engines.zookeeper.state": {"MAX_NODES": 8},
     "engines.etcd.state": {"MAX_KEYS": 8},

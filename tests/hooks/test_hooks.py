@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 
 from holdfast import AcquireTimeout, LeaseLost, Misuse, Poll, Unavailable, aio, sync
 from holdfast._runtime.threads import drive
-from holdfast.core import releasing
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE, LockSpec
+from holdfast.core.ownership import releasing
 from holdfast.engines.memory import MemoryEngine
 from holdfast.hooks import ENDS, KINDS, Event
 from holdfast.hooks.event import HookReporter

@@ -11,9 +11,9 @@ from typing import Any, cast
 from .._clients import foreign_locks
 from .._runtime.blocks import Block
 from .._util.clock import in_seconds
-from ..core import releasing
-from ..core.held_leases import Acquisition
 from ..core.locks import both
+from ..core.ownership import releasing
+from ..core.ownership.held_leases import Acquisition
 from ..errors import Misuse
 from . import tasks  # asyncio only
 from .lease import Lease

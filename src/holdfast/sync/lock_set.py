@@ -10,11 +10,11 @@ from typing import Any, Never, cast
 from .._runtime.blocks import Block
 from .._runtime.threads import drive
 from .._util.clock import in_seconds
-from ..core import releasing
-from ..core.held_leases import Acquisition
 from ..core.locks import extending, several
 from ..core.locks.foreign_calls import ForeignLeaseCalls, ForeignLockCalls
 from ..core.locks.options import refuse_acquire_options
+from ..core.ownership import releasing
+from ..core.ownership.held_leases import Acquisition
 from ..errors import AcquireTimeout
 from .lease import Lease
 from .lifetime import ClientBase

@@ -10,8 +10,8 @@ from unittest import mock
 import pytest
 
 from holdfast import AcquireTimeout, LeaseLost, Misuse
-from holdfast.core.held_leases import HeldLeases
 from holdfast.core.locks.lease import LeaseBase
+from holdfast.core.ownership.held_leases import HeldLeases
 from holdfast.sync.lock import JobLock, Lock
 from tests.core.test_continuity import forget, watched
 from tests.support import slow_server

@@ -6,7 +6,7 @@ from holdfast import model
 from holdfast.contract import LostRacesUnwritten
 from holdfast.core import claim_layers
 from holdfast.core.locks import queueing
-from holdfast.core.own_waits import OwnWaits
+from holdfast.core.ownership.own_waits import OwnWaits
 from holdfast.errors import AcquireTimeout, Unavailable
 from holdfast.model import Signal
 from tests.support.scripted import START_S, done, unavailable

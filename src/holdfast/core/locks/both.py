@@ -14,9 +14,9 @@ from typing import Any, Generic, Protocol, TypeVar, cast
 from ..._runtime.blocks import Block, BlockManager
 from ..._util.messages import get_logger
 from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, add_wait
-from .. import releasing
 from ..claim_state import ClaimState
-from ..held_leases import HeldLeases
+from ..ownership import releasing
+from ..ownership.held_leases import HeldLeases
 from ..session import CLEANUP_S, Session
 from .lease import LeaseBase
 from .nesting import strategy_for

@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Any
 
 from ..._insides.strands import PerThread
-from ...core.work import work
+from ...core.ownership.work import work
 
 _apps: Any = import_module("django.apps")
 _signals: Any = import_module("django.core.signals")

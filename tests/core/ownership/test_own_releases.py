@@ -19,8 +19,8 @@ from holdfast import AcquireTimeout, LeaseLost, Misuse, testing
 from holdfast._clients import last_release
 from holdfast._insides import call_stack, trio_blocks
 from holdfast._runtime import trio_tasks
-from holdfast.core import releasing
-from tests.core.test_held_leases import apart, in_a_thread
+from holdfast.core.ownership import releasing
+from tests.core.ownership.test_held_leases import apart, in_a_thread
 from tests.programs.holding import PassingOn, blocking_with
 from tests.support.apis import Api, go, held
 

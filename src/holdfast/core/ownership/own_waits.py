@@ -8,11 +8,11 @@ from __future__ import annotations
 import weakref
 from typing import Protocol
 
-from .._runtime.interface import Mailbox, Runtime
-from .._util.messages import get_logger
-from ..contract import Engine
-from ..model import NEVER_S, UNBOUNDED, Signal, Turnstile
-from .claim_state import ClaimState
+from ..._runtime.interface import Mailbox, Runtime
+from ..._util.messages import get_logger
+from ...contract import Engine
+from ...model import NEVER_S, UNBOUNDED, Signal, Turnstile
+from ..claim_state import ClaimState
 from .held_leases import HeldLeases
 
 log = get_logger("holdfast.session")

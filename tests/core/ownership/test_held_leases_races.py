@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 import holdfast
-from holdfast.core.held_leases import HeldLeases
+from holdfast.core.ownership.held_leases import HeldLeases
 from holdfast.engines.memory import MemoryEngine
 
 

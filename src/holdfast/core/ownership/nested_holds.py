@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from .._insides import call_stack, other_stacks
-from .._insides.strands import Strand
+from ..._insides import call_stack, other_stacks
+from ..._insides.strands import Strand
 from . import work
 from .held_leases import Acquisition, HeldLeases, Holdable
 

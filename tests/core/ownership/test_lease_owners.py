@@ -21,8 +21,8 @@ import pytest
 import holdfast
 from holdfast import AcquireTimeout, Misuse, sync, testing
 from holdfast._clients import last_release
-from holdfast.core import held_leases, own_waits
-from holdfast.core import work as works
+from holdfast.core.ownership import held_leases, own_waits
+from holdfast.core.ownership import work as works
 from holdfast.engines.memory import MemoryEngine
 from holdfast.lab.servers import eventually
 from tests.support.apis import Api, go, held

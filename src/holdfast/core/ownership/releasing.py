@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import weakref
 
-from .._insides import call_stack
-from .._insides.strands import Strand
-from .._util import forks
-from ..errors import LeaseLost, Misuse
+from ..._insides import call_stack
+from ..._insides.strands import Strand
+from ..._util import forks
+from ...errors import LeaseLost, Misuse
 from . import work
 from .held_leases import Acquisition, HeldLease, HeldLeases, Holdable
 

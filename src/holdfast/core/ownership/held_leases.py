@@ -30,15 +30,15 @@ from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Literal, Protocol
 
-from .. import model
-from .._insides.call_stack import Entrant, Origin
-from .._insides.strands import Strand
-from .._runtime.blocks import Block, BlockManager
-from .._util.contexts import in_context
-from .._util.messages import get_logger
-from ..model import NEVER_S, Signal
+from ... import model
+from ..._insides.call_stack import Entrant, Origin
+from ..._insides.strands import Strand
+from ..._runtime.blocks import Block, BlockManager
+from ..._util.contexts import in_context
+from ..._util.messages import get_logger
+from ...model import NEVER_S, Signal
+from ..claim_state import ClaimState, lost_message
 from . import work
-from .claim_state import ClaimState, lost_message
 
 log = get_logger("holdfast.session")
 

@@ -7,8 +7,8 @@ import pytest
 
 from holdfast import model
 from holdfast._insides.strands import Strand
-from holdfast.core import held_leases, releasing
 from holdfast.core.locks import lease as leases
+from holdfast.core.ownership import held_leases, releasing
 from holdfast.errors import LeaseLost, Misuse
 from holdfast.model import Signal, Turnstile
 from tests.support.scripted import Box
