@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from celery import Celery
@@ -513,3 +514,20 @@ def test_once_does_not_take_a_row_for_a_session(hf: Any, choice: Any) -> None:
     user = MigrationRecorder.Migration(id=1)  # a model that needs no installed application
     with pytest.raises(holdfast.Misuse, match="same_arguments"):
         hf.once("pay:{key}", **choice)(lambda key, user: "receipt")("k", user)
+
+
+@pytest.mark.parametrize(("method", "name"), [("lock", "a"), ("locks", ["a", "b"]), ("rwlock", "a")])
+def test_a_patch_of_the_clients_class_reaches_hf(method: str, name: Any) -> None:
+    from holdfast.integrations.django import hf
+
+    with mock.patch.object(holdfast.Client, method) as patched:
+        assert getattr(hf, method)(name, timeout_s=5) is patched.return_value
+    patched.assert_called_once_with(name, timeout_s=5)
+
+
+@pytest.mark.parametrize("side", ["read", "write"])
+def test_a_patch_of_a_read_write_locks_class_reaches_hf(side: str) -> None:
+    from holdfast.integrations.django import hf
+
+    with mock.patch.object(holdfast.RWLock, side) as patched:
+        assert getattr(hf.rwlock("a"), side)() is patched.return_value
