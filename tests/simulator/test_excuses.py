@@ -129,7 +129,7 @@ def test_lost_races_excuse_only_the_overtaking_of_a_waiter_whose_place_has_expir
 
 
 def test_after_a_pause_a_handshake_that_has_outlasted_its_caller_is_one_connection_more() -> None:
-    plan = saved_plan("rush@postgres", 45)
+    plan = saved_plan("rush@postgres", 124)
     KINDS[plan.protocol].backend.require()
     outcome = run(plan)
     assert outcome.violations == []
