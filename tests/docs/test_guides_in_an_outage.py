@@ -9,6 +9,7 @@ import pytest
 import holdfast
 from holdfast import testing
 from holdfast.core import leader_job
+from holdfast.core.partitions.consumer import Consumer
 from tests.support import ROOT
 from tests.support.pages import blocks
 
@@ -18,7 +19,7 @@ def code_with(words: str, page: str) -> str:
 
 
 class Outage:
-    """An outage that begins with a program's first output. The first `tick` after a minute ends it."""
+    """An outage that begins with a program's first output. It lasts for a minute."""
 
     def __init__(self, hf: Any) -> None:
         self.hf = hf
@@ -34,6 +35,9 @@ class Outage:
 
     def tick(self, seconds: float = 1) -> None:
         self.hf.clock.advance(seconds)
+        self.end_if_due()
+
+    def end_if_due(self) -> None:
         if self.ends_at is not None and self.hf.clock.now() >= self.ends_at:
             assert self.hf.clock.now() < self.ends_at + 60, "the work has not resumed"
             self.hf.engine.available()
@@ -41,12 +45,20 @@ class Outage:
 
 
 def test_a_member_works_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    program = code_with("share.events", "partitions.md").replace("range(20)", "iter(outage.tick, 'never')")
+    program = code_with("share.run(step)", "partitions.md").replace("threading.Timer(1, share.stop).start()", "")
+    pause = Consumer._pause
+
+    async def pause_and_look(consumer: Consumer[Any]) -> None:
+        await pause(consumer)  # this moves the simulated clock
+        outage.end_if_due()
+
     with testing.client() as hf:
         outage = Outage(hf)
         monkeypatch.setattr(holdfast, "connect", lambda: hf)
+        monkeypatch.setattr(Consumer, "_pause", pause_and_look)
         with pytest.raises(SystemExit):
-            exec(program, {"print": outage.print, "outage": outage})
+            exec(program, {"print": outage.print})
+        assert outage.is_over
 
 
 def test_a_leader_leads_again(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -59,7 +59,10 @@ class Peer:
         assert self.process.stdout
         error, value = json.loads(self.process.stdout.readline())
         if error:
-            raise getattr(errors, error)(value)
+            name, *bases = error
+            # A private class, as that for a lost write, stands for all its public bases.
+            kind = getattr(errors, name, None) or type(name, tuple(getattr(errors, base) for base in bases), {})
+            raise kind(value)
         return value
 
     def signal(self, number: signal.Signals) -> None:
@@ -202,7 +205,7 @@ def main() -> None:
         try:
             answer: Any = [None, getattr(orders, operation)(*args)]
         except errors.HoldfastError as error:
-            answer = [type(error).__name__, str(error)]
+            answer = [[kind.__name__ for kind in (type(error), *type(error).__bases__)], str(error)]
         print(json.dumps(answer), flush=True)
 
 

@@ -38,6 +38,8 @@ class Watched(MemoryEngine):
         self.reads: list[tuple[str, tuple[str, ...]]] = []
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
+        if cell.startswith("savestats:"):  # it has an entry for each worker, and none for an item
+            return super().read(cell, keys, with_value)
         assert keys is not None, "a whole cell was read"
         self.reads.append((cell, tuple(keys)))
         self.entries = max(self.entries, len(keys))
