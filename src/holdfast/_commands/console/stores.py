@@ -92,7 +92,8 @@ class StoreOverview:
             self._wake.clear()
             stores = [self._status(name) for name in self._names]
             self._publish("stores", stores)
-            is_moving = any(store.get("moving") or (store["drain"] and store["drain"]["is_running"]) for store in stores)
+            is_draining = any(store["drain"]["is_running"] for store in stores if store["drain"])
+            is_moving = is_draining or any(store.get("moving") for store in stores)
             if not self._closed.is_set():  # `close` may have woken this thread before the `clear` above
                 self._wake.wait(MOVING_S if is_moving else LOOK_S)
             active.wait()
