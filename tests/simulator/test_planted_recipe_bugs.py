@@ -17,7 +17,6 @@ from holdfast.core import (
     eviction,
     hand_over,
     latch,
-    nested_holds,
     once,
     worker_ids,
 )
@@ -28,6 +27,7 @@ from holdfast.core.locks import both, several
 from holdfast.core.locks.kept_lease import KeptLease
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.once import queued
+from holdfast.core.ownership import nested_holds
 from holdfast.core.partitions import assignment, loads, preferences
 from holdfast.core.partitions.assigner import Assigner
 from holdfast.core.partitions.membership import Membership
