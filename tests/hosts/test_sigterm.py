@@ -408,13 +408,20 @@ ON_TRIO = """
 import trio
 
 def step():
-    main_thread = threading.main_thread().ident
-    while sys._current_frames()[main_thread].f_code.co_name != "get_events":  # trio waits for I/O
-        time.sleep(0.01)
     ready()
     idle()
 
 async def work(*_):
+    handler = signal.getsignal(signal.SIGTERM)
+    assert callable(handler)
+
+    def once_trio_waits_for_io(number, frame):
+        # An exit inside a background task would abandon nothing: trio would cancel the rest, and wait for `step`.
+        if frame.f_code.co_name == "get_events":
+            handler(number, frame)
+        threading.Timer(0.01, signal.pthread_kill, (threading.get_ident(), number)).start()
+
+    signal.signal(signal.SIGTERM, once_trio_waits_for_io)
     await trio.to_thread.run_sync(step)
 
 async def lock():
