@@ -154,12 +154,21 @@ class Browser:
     def until(self, script: str, patience_s: float = PATIENCE_S) -> Any:
         """Wait until ``script`` has a true value in the page, and return that value."""
         until = time.monotonic() + patience_s
-        while not (found := self.run(script)):
+        while not (found := self._look(script)):
             if time.monotonic() > until:
                 text = self.run("document.body.innerText")
                 raise TimeoutError(f"not true within {patience_s:.0f} s: {script}\nthe text of the page: {text}")
             time.sleep(0.05)
         return found
+
+    def _look(self, script: str) -> Any:
+        """Run ``script``, or return None if the page is replaced meanwhile, as when it reloads itself."""
+        try:
+            return self.run(script)
+        except RuntimeError as error:
+            if "navigated or closed" not in str(error):
+                raise
+            return None
 
     def type(self, text: str) -> None:
         """Type ``text`` into the element that has the focus."""
