@@ -23,16 +23,6 @@ ASKS_FOR_TOKEN = "document.querySelector('#confirm')?.open"
 
 
 @pytest.fixture
-def browser() -> Iterator[Browser]:
-    try:
-        started = Browser()
-    except FileNotFoundError as missing:
-        pytest.skip(str(missing))
-    with started:
-        yield started
-
-
-@pytest.fixture
 def desktop(tmp_path: Path) -> Iterator[Commands]:
     """Run commands on a desktop whose browser only writes its arguments to the file ``opened``."""
     program = tmp_path / "browser"

@@ -41,7 +41,8 @@ def read_in_pieces(state: SessionState, reads: Iterable[Any], guard: Any = None)
         if isinstance(received[-1], _BROKEN):
             state.checked(received[-1], wrote=False)  # the next piece might reach another server, without a `sync`
         replies += received[: len(piece)]
-        earlier, guarded = guarded, received[len(piece) :]
+        earlier = guarded
+        guarded = received[len(piece) :]
         if earlier and _data(earlier[0]) != _data(guarded[0]):
             break
         size = sum(len(_data(reply)) for reply in received)
