@@ -16,7 +16,7 @@ import holdfast
 from holdfast import aio, hooks, placement, sync, testing
 from holdfast._commands.cli.main import VERBS
 from tools import public_names
-from tools.reference import catalog, docstrings, members, pages, source
+from tools.reference import catalog, docstrings, members, pages, source, topics
 from tools.reference.__main__ import main
 from tools.reference.signatures import Signature
 
@@ -153,3 +153,14 @@ def test_a_most_used_name_without_a_section_is_refused(monkeypatch: pytest.Monke
     monkeypatch.setitem(public_names.MOST_USED, "Client.mutex", "take a lock")
     with pytest.raises(LookupError, match=r"holdfast\.Client\.mutex has no section"):
         list(pages.most_used_paragraphs(catalog.Catalog()))
+
+
+def test_a_topic_shows_the_docstrings_of_its_modules_without_their_summaries(monkeypatch, tmp_path: Path) -> None:
+    file = tmp_path / "rules.py"
+    file.write_text('"""For maintainers.\n\nPass ``x`` to `connect`.\n"""')
+    listed = catalog.Catalog()
+    monkeypatch.setattr(source, "module", {"rules": source.Module("rules", file)}.get)
+    written = topics.paragraphs(listed, topics.Topic("page", "Title", {"Rules": "rules"}))
+    assert list(written) == ["## Rules", "Pass `x` to [`connect`](clients.md#holdfastconnect)."]
+    with pytest.raises(LookupError, match="absent has no docstring"):
+        topics.module_paragraphs(listed, "absent")

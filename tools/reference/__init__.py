@@ -8,5 +8,6 @@ The pages of the Python API are made from the text of the source, so no version 
 - `members`, `received`: find the public members, and the types that users get from them.
 - `source`: finds definitions in the source code.
 - `command`: writes the Markdown for the command line.
+- `topics`: writes the pages whose text is the docstring of a module.
 - `extension`: gives each name its anchor and its place in the search, while the site is built.
 """

@@ -1,0 +1,52 @@
+"""Write the pages whose text is the docstring of a module, such as the rules of an engine.
+
+The first paragraph of such a docstring is for readers of the source, and is left out. The rest is Markdown with the
+backticks of any docstring: double for code, and single for a name that gets a link. It may have tables and headings.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from . import source
+from .catalog import Catalog
+from .docstrings import markdown
+
+
+@dataclass(frozen=True)
+class Topic:
+    """One page that is made from the docstrings of modules."""
+
+    name: str
+    """The name of the file, without ``.md``."""
+    title: str
+    sections: dict[str, str]
+    """The module for each ``##`` heading. The text for the heading "" stands directly below the title."""
+
+
+TOPICS: list[Topic] = []
+
+
+def module_paragraphs(catalog: Catalog, name: str) -> list[str]:
+    """Return a module's docstring as Markdown, without its first paragraph. Raises `LookupError` if nothing is left."""
+    module = source.module(name)
+    docstring = (ast.get_docstring(module.tree) or "") if module else ""
+    _summary, _, text = docstring.partition("\n\n")
+    if not text:
+        raise LookupError(f"{name} has no docstring of several paragraphs: correct it in tools/reference/topics.py")
+
+    def link(path: str) -> str:
+        address = catalog.address(path, catalog.entries["holdfast.connect"])
+        return f"[`{path}`]({address})" if address else f"`{path}`"
+
+    return markdown(text, link)
+
+
+def paragraphs(catalog: Catalog, topic: Topic) -> Iterator[str]:
+    """Yield the Markdown of a page, without its title."""
+    for heading, module in topic.sections.items():
+        if heading:
+            yield f"## {heading}"
+        yield from module_paragraphs(catalog, module)
