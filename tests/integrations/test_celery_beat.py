@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import signal
 import subprocess
@@ -167,6 +168,9 @@ def test_a_task_that_is_due_while_the_broker_is_down_is_sent_late(
         successor = LeaderScheduler(app)
         successor.tick()
         successor.close()
+        # Celery 5.4 leaves each task's AsyncResult in a reference cycle, and its finalizer unsubscribes from the result
+        # backend. So it must be collected while the server runs, and not during a later test.
+        gc.collect()
         with redis.Redis.from_url(broker.url) as client:
             assert client.llen("celery") == (0 if case == "expired" else 1)
 
