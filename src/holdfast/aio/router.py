@@ -37,10 +37,11 @@ class Router(RouterBase):
         repeatable: bool | None = None,
         timeout_s: float | timedelta | None = None,
     ) -> T:
-        """Return what the last ``await send(node)`` returns, or raise its error. Any other result is closed.
+        """Await ``send(node)`` with the node of ``key``, and return its result. Fail over as `holdfast.Router.call`
+        does.
 
-        At the end of ``timeout_s``, ``send`` is cancelled and `TimeoutError` is raised. A cancellation from outside
-        says nothing about the node. With ``hedge_s``, ``send`` runs in other tasks, and the slower one is cancelled.
+        When ``timeout_s`` is over, ``send`` is cancelled and `TimeoutError` is raised. A cancellation from outside does
+        not count against the node. With ``hedge_s``, ``send`` runs in other tasks, and the slower task is cancelled.
         Hedging needs asyncio.
         """
         current = self._begin(self._routes.first, key, repeatable, timeout_s)
@@ -75,9 +76,9 @@ class Router(RouterBase):
         repeatable: bool | None = None,
         timeout_s: float | timedelta | None = None,
     ) -> list[tuple[list[KeyT], T]]:
-        """Do as `holdfast.Router.call_many` does, but send the groups concurrently, under asyncio or trio.
+        """Like `holdfast.Router.call_many`, but send the groups concurrently, under asyncio or trio.
 
-        ``send`` may run in other tasks, which all end before this call does. At the end of ``timeout_s`` it is
+        ``send`` may run in other tasks, which all end before this call does. When ``timeout_s`` is over, ``send`` is
         cancelled, and `BatchFailed` is raised with a `TimeoutError` as its cause.
         """
         batch = self._begin(self._begin_batch, keys, repeatable, timeout_s)

@@ -28,10 +28,19 @@ forks.in_child(lambda: list(map(GroupRing._abandon, _rings)))
 
 
 class GroupRing(PlacementView, StaysInProcess):
-    """A read-only placement whose nodes are a group's members. Made by `Group.ring`.
+    """A read-only placement whose nodes are a group's members. `Group.ring` creates it.
 
-    It is updated in the background until it is closed or garbage-collected, or its block ends. Lookups do no I/O. They
+    The ring is updated in the background until it is closed or garbage-collected, or its ``with`` block ends. It polls
+    the members six times per lease, so create only one ring in each process, after any fork. Lookups do no I/O. They
     raise `Unavailable` while there is no node, and `Misuse` in a forked child.
+
+    The ring normally follows a change at once, or within 2.5 seconds in a large group. A member that dies stays in the
+    ring until its lease expires. Two clients can briefly disagree about a key, so use partitions if only one process
+    may write a key's data.
+
+    While the engine is unreachable, the ring stays as it is. Members that vanish after an outage, or all at once, are
+    kept for ``grace_s``. At most twice as many are kept as the group has ever had at one time. The last member is also
+    kept if it leaves without draining, since that looks like an outage.
     """
 
     algorithm = ""  # each ring has its own; this one is for a mock of the class
