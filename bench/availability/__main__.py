@@ -2,7 +2,7 @@
 
 A full run writes docs/measured/availability.md. Each fault is a part. ``--quick`` watches too briefly for a lease to
 expire. `bench.common.parts` has the options. ``--part locks --publish`` writes all tables of locks, and needs no
-results of hashing. ``--part safety`` and ``--part hashing`` can also be published alone.
+results of hashing. ``--part safety``, ``--part pairs`` and ``--part hashing`` can also be published alone.
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from typing import TypeVar
 
 from ..common import parts
-from . import page, safety, trial
+from . import page, pairs, safety, trial
 from .contenders import CONTENDERS, SAFETY_CONTENDERS, Contender
 from .faults import FAULTS, Fault
 from .hashing import trial as hashing
@@ -25,13 +26,15 @@ from .tally import Downtime
 RECOVERY_S = 45.0
 QUICK_RECOVERY_S = 8.0
 
+T = TypeVar("T")
+
 
 def _side_by_side(
-    measure: Callable[[Service, Fault, float], object],
+    measure: Callable[[Service, Fault, float], T],
     candidates: Sequence[Contender],
     fault: Fault,
     options: argparse.Namespace,
-) -> dict[str, object]:
+) -> dict[str, T]:
     contenders = [contender for contender in candidates if fault.applies_to(contender.engine)]
     recovery_s = QUICK_RECOVERY_S if options.quick else RECOVERY_S
     with contextlib.ExitStack() as stack, ThreadPoolExecutor(len(contenders)) as threads:
@@ -39,6 +42,13 @@ def _side_by_side(
         services = [stack.enter_context(running(contender, elects=fault.needs_leader)) for contender in contenders]
         outcomes = threads.map(lambda service: measure(service, fault, recovery_s), services)
         return {contender.title: outcome for contender, outcome in zip(contenders, outcomes, strict=True)}
+
+
+def _pair(pair: pairs.Pair, options: argparse.Namespace) -> dict[str, list[Downtime]]:
+    contenders = (pair.holdfast, pair.peer)
+    count = 1 if options.quick else pairs.TRIALS
+    trials = [_side_by_side(trial.measure, contenders, pair.fault, options) for _ in range(count)]
+    return {contender.name: [outcomes[contender.title].locking for outcomes in trials] for contender in contenders}
 
 
 def _hashing(fault: hashing.Fault, options: argparse.Namespace) -> dict[str, list[Downtime]]:
@@ -56,6 +66,7 @@ BENCH = parts.Bench(
             f"locks-safety-{name}": partial(_side_by_side, safety.measure, SAFETY_CONTENDERS, fault)
             for name, fault in safety.FAULTS.items()
         },
+        **{f"pairs-{name}": partial(_pair, pair) for name, pair in pairs.PAIRS.items()},
         **{f"hashing-{name}": partial(_hashing, fault) for name, fault in hashing.FAULTS.items()},
     },
     page.report,

@@ -21,7 +21,12 @@ class Engine(NamedTuple):
     can_fill: bool = True
 
 
+def _durable_redis(folder: Path) -> RedisServer:
+    return RedisServer(folder, "--appendonly", "yes", "--appendfsync", "always")
+
+
 REDIS = Engine("Redis", RedisServer)
+DURABLE_REDIS = Engine("Redis", _durable_redis)
 POSTGRES = Engine("PostgreSQL", PostgresServer)
 ZOOKEEPER = Engine("ZooKeeper", ZooKeeperServer, can_fill=False)
 

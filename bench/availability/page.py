@@ -13,6 +13,7 @@ from .faults import FAULTS
 from .hashing.contenders import BARE_RINGS
 from .hashing.contenders import CONTENDERS as HASHING_CONTENDERS
 from .hashing.trial import FAULTS as HASHING_FAULTS
+from .pairs import PAIRS
 from .tally import Downtime, median
 from .trial import Outcome
 
@@ -61,6 +62,16 @@ def _range(trials: Sequence[Downtime]) -> str:
     return f"{min(totals):.1f} to {max(totals):.1f}"
 
 
+def _pairs_table(results: Results) -> str:
+    rows = []
+    for name, pair in PAIRS.items():
+        if trials := results.get(f"pairs-{name}"):
+            ours, theirs = trials[pair.holdfast.name], trials[pair.peer.name]
+            medians = [cell(median(ours)), cell(median(theirs))]
+            rows.append([pair.title, pair.peer.name, *medians, _range(ours), _range(theirs), str(len(ours))])
+    return table(["fault", "the peer is", "holdfast", "peer", "holdfast, range", "peer, range", "trials"], rows, words=2)
+
+
 def _hashing_table(results: Results, titles: Collection[str], cell_of: Callable[[Sequence[Downtime]], str]) -> str:
     rows = []
     for name, fault in HASHING_FAULTS.items():
@@ -82,7 +93,7 @@ def _hashing_aims(results: Results) -> Iterator[aims.Aim]:
 
 
 def section_of(part: str) -> str:
-    """Return "locks", "locks-safety" or "hashing"."""
+    """Return "locks", "locks-safety", "pairs" or "hashing"."""
     return part.rpartition("-")[0]
 
 
@@ -96,9 +107,11 @@ def _tables(results: Results) -> dict[str, str]:
     if "locks-safety" in sections:
         tables["safety"] = _safety_table(results, _harm_cell)
         tables["safety-seconds"] = _safety_table(results, lambda harm: cell(harm.downtime))
+    if "pairs" in sections:
+        tables["pairs"] = _pairs_table(results)
     if "hashing" in sections:
         tables["hashing"] = _hashing_table(results, HASHING_CONTENDERS, lambda trials: cell(median(trials)))
-        tables["hashing-ranges"] = _hashing_table(results, BARE_RINGS.keys(), _range)
+        tables["hashing-ranges"] = _hashing_table(results, HASHING_CONTENDERS, _range)
     return tables
 
 

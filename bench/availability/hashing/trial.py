@@ -26,7 +26,7 @@ READS_PER_S = 70
 CALM_S = 4.0
 RECOVERY_S = 25.0
 TOLERATED_LAG_S = 0.5
-SEEDS = (1, 2, 3)
+SEEDS = (1, 2, 3, 4, 5)
 
 
 class Fault(NamedTuple):
