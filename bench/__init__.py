@@ -14,5 +14,5 @@
 - `store`: the key-value store.
 - `soak`: leaks in a long run.
 
-`common` has what they share. docs/project/benches.md lists the commands.
+`common` has what they share. bench/README.md lists the commands.
 """

@@ -1,6 +1,6 @@
 """Measure a service under faults: ``python -m bench.availability``, or `make bench-availability`.
 
-A full run writes docs/measured/availability.md. Each fault is a part. ``--quick`` watches too briefly for a lease to
+A full run writes bench/results/availability.md. Each fault is a part. ``--quick`` watches too briefly for a lease to
 expire. `bench.common.parts` has the options. ``--part locks --publish`` writes all tables of locks, and needs no
 results of hashing. ``--part safety``, ``--part pairs`` and ``--part hashing`` can also be published alone.
 """

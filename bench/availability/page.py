@@ -1,4 +1,4 @@
-"""The tables of docs/measured/availability.md."""
+"""The tables of bench/results/availability.md."""
 
 from __future__ import annotations
 
@@ -69,7 +69,8 @@ def _pairs_table(results: Results) -> str:
             ours, theirs = trials[pair.holdfast.name], trials[pair.peer.name]
             medians = [cell(median(ours)), cell(median(theirs))]
             rows.append([pair.title, pair.peer.name, *medians, _range(ours), _range(theirs), str(len(ours))])
-    return table(["fault", "the peer is", "holdfast", "peer", "holdfast, range", "peer, range", "trials"], rows, words=2)
+    head = ["fault", "the peer is", "holdfast", "peer", "holdfast, range", "peer, range", "trials"]
+    return table(head, rows, words=2)
 
 
 def _hashing_table(results: Results, titles: Collection[str], cell_of: Callable[[Sequence[Downtime]], str]) -> str:

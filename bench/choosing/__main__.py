@@ -1,7 +1,7 @@
 """Benchmark a lock on each server setup that `holdfast choose lock` can recommend, with the recommended settings.
 
 `make bench-choosing` writes choose/measured/deployments.json, which ships with the package, and the table of
-docs/choosing.md. It uses `choose.measure_locks`, the same code that ``--measure`` runs on a user's own server.
+bench/results/choosing.md. It uses `choose.measure_locks`, the same code that ``--measure`` runs on a user's own server.
 """
 
 from __future__ import annotations

@@ -1,36 +1,36 @@
-"""Write the table of docs/choosing.md from the data of `holdfast choose lock`. A test fails if it is out of date."""
+"""Write the table of deployments in bench/results/choosing.md from the data of `holdfast choose lock`."""
 
 from __future__ import annotations
 
 import re
 import sys
-from pathlib import Path
 
 from holdfast._commands.choose.deployments import DEPLOYMENTS, FAULTS
 from holdfast._commands.choose.lock_figures import shipped_lock_figures
 from holdfast._util.numbers import duration
 
-PAGE = Path(__file__).parents[2] / "docs" / "choosing.md"
+from ..common import pages, tables
+
+PAGE = pages.FOLDER / "choosing.md"
 PLACE = re.compile(r"(?<=<!-- table: deployments -->\n).*?(?=<!-- end -->)", re.DOTALL)
 
 
 def table() -> str:
     """Return a Markdown table that compares the ways to deploy a lock engine, one per row.
 
-    The columns show what happens after each kind of failure. The last column is the time to acquire and
-    release an uncontended lock.
+    The columns show what happens after each kind of failure, and the speed of a lock without and with contention.
     """
     figures = shipped_lock_figures().figures
-    rows = [
-        ["engine", *FAULTS, "a free lock"],
-        ["---"] * (1 + len(FAULTS)) + ["---:"],
-        *([one.title, *map(one.kind_after, FAULTS), duration(figures[one.key].pair_s)] for one in DEPLOYMENTS),
-    ]
-    return "".join(f"| {' | '.join(row)} |\n" for row in rows)
+    rows = []
+    for deployment in DEPLOYMENTS:
+        lock = figures[deployment.key]
+        speeds = [duration(lock.pair_s), tables.brief(lock.handovers_per_s)]
+        rows.append([deployment.title, *map(deployment.kind_after, FAULTS), *speeds])
+    return tables.table(["engine", *FAULTS, "a free lock", "hand-overs/s"], rows, words=1 + len(FAULTS))
 
 
 def written(page: str) -> str:
-    """Take ``page``, the text of docs/choosing.md, and return it with its table of lock engines generated afresh."""
+    """Return ``page``, the text of bench/results/choosing.md, with its table of deployments generated afresh."""
     return PLACE.sub(f"\n{table()}\n", page)
 
 

@@ -22,7 +22,7 @@ Number = float | list[float] | None
 
 def ship(name: str, origin: Origin, markdown: str) -> None:
     """Save the tables of ``markdown`` as ``<name>.json``, with one line for each row, which keeps diffs readable."""
-    data = {"page": f"docs/measured/{name}.md", **source(origin), "tables": tables(markdown)}
+    data = {"page": f"bench/results/{name}.md", **source(origin), "tables": tables(markdown)}
     text = json.dumps(data, ensure_ascii=False, indent=1)
     text = re.sub(r"\[\s+([^\[\]{}]*?)\s+\]", lambda found: f"[{' '.join(found[1].split())}]", text)
     text = re.sub(r"\[\s+((?:[^\[\]{}]|\[[^\[\]{}]*\])*?)\s+\]", lambda found: f"[{' '.join(found[1].split())}]", text)

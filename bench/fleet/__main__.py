@@ -1,6 +1,6 @@
 """Measure a fleet of ten processes: ``python -m bench.fleet``, or `make bench-fleet`.
 
-A full run writes docs/measured/fleet.md. The storms run only with ``--part storm``.
+A full run writes bench/results/fleet.md. The storms run only with ``--part storm``.
 `bench.common.parts` has the options.
 """
 

@@ -44,7 +44,7 @@ def report(found: Found) -> str:
 
 
 def blocks(found: Found, origin: Origin) -> dict[str, str]:
-    """Return the tables of docs/measured/fleet.md, by their places."""
+    """Return the tables of bench/results/fleet.md, by their places."""
     rounds = either(len(kinds["owner"]) for kinds in found.sharing.values())
     kills, resignations = (either(map(len, times)) for times in zip(*found.elections.values(), strict=True))
     run = f"{origin}\nLeaders killed: {kills}. Leaders that resigned: {resignations}. Rounds of partitions: {rounds}.\n"

@@ -1,6 +1,6 @@
 """Compare holdfast's locks with those of other libraries: ``python -m bench.locks``, or `make bench`.
 
-A full run writes locks.md, servers.md and waiting.md in docs/measured, and the figures of other locks that
+A full run writes locks.md, servers.md and waiting.md in bench/results, and the figures of other locks that
 `holdfast choose` shows. `bench.common.parts` has the options.
 """
 

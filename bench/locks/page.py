@@ -1,4 +1,4 @@
-"""The tables of docs/measured/locks.md: a few figures of each lock."""
+"""The tables of bench/results/locks.md: a few figures of each lock."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Measure only the ratios of a free lock with a new name, and of a rate limit: ``python -m bench.locks.ratios``.
 
-It takes about five minutes. With ``--publish``, it writes these two tables of docs/measured/locks.md.
+It takes about five minutes. With ``--publish``, it writes these two tables of bench/results/locks.md.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def measure() -> dict[str, str]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="bench.locks.ratios", description="Measure new names and a rate limit.")
-    parser.add_argument("--publish", action="store_true", help="write the two tables of docs/measured/locks.md")
+    parser.add_argument("--publish", action="store_true", help="write the two tables of bench/results/locks.md")
     options = parser.parse_args()
     tables = measure()
     print("\n".join(tables.values()))

@@ -1,7 +1,7 @@
 """Measure PostgreSQL's contests with commits that take 2 ms: ``python -m bench.locks.slow_commits``.
 
 An enter that holds the lock's row while its commit is flushed delays the release, which ``fsync = off`` hides.
-It takes about 90 seconds. With ``--publish``, it writes only its own table of docs/measured/locks.md.
+It takes about 90 seconds. With ``--publish``, it writes only its own table of bench/results/locks.md.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def measure(effort: Effort) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="bench.locks.slow_commits", description="Measure with commits of 2 ms.")
-    parser.add_argument("--publish", action="store_true", help="write the table of docs/measured/locks.md")
+    parser.add_argument("--publish", action="store_true", help="write the table of bench/results/locks.md")
     options = parser.parse_args()
     block = f"{measure(Effort())}\n{Origin('python -m bench.locks.slow_commits --publish', machine())}"
     print(block)

@@ -1,4 +1,4 @@
-"""Measure the ways of waiting on Redis, as `holdfast bench waiting` does, for docs/measured/waiting.md."""
+"""Measure the ways of waiting on Redis, as `holdfast bench waiting` does, for bench/results/waiting.md."""
 
 from __future__ import annotations
 

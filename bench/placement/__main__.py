@@ -1,6 +1,6 @@
 """Compare consistent hashing with other libraries and with a minimal C extension, on real keys.
 
-A full run writes docs/measured/placement.md and the figures of `holdfast choose ring`. `parts` has the options.
+A full run writes bench/results/placement.md and the figures of `holdfast choose ring`. `parts` has the options.
 """
 
 from __future__ import annotations

@@ -1,16 +1,16 @@
-"""Format the capacities and costs, and put the figures into docs/choosing.md."""
+"""Format the capacities and costs, and put the figures into bench/results/choosing.md."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from pathlib import Path
 
+from ..common import pages
 from ..common.tables import brief, table
 from .costs import WRITES_PER_S, Costs
 from .model import capacity, members
 
-PAGE = Path(__file__).parents[2] / "docs" / "choosing.md"
+PAGE = pages.FOLDER / "choosing.md"
 TITLES = {
     "sqlite": "SQLite", "redis": "Redis", "quorum": "Redis quorum", "postgres": "PostgreSQL", "etcd": "etcd",
     "zookeeper": "ZooKeeper", "mysql": "MySQL", "mongodb": "MongoDB", "kubernetes": "Kubernetes", "consul": "Consul",

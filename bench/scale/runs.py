@@ -23,7 +23,7 @@ LOCKS = 4000
 
 
 def busiest_on_ring(count: int, locks: int = LOCKS) -> float:
-    """Spread locks over ``count`` servers as docs/choosing.md does, and return the busiest one's share of the time."""
+    """Spread locks over ``count`` servers with a hash ring, and return the busiest one's share of the time."""
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(serving(RedisServer)) for _ in range(count)]
         engines = {f"redis-{n}": stack.enter_context(holdfast.connect(one.url)) for n, one in enumerate(servers)}

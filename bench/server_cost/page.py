@@ -26,7 +26,7 @@ def details(costs: Costs) -> str:
 
 
 def ratios(found: Mapping[str, Costs]) -> str:
-    """Return the table of docs/measured/servers.md: holdfast's costs on each server, divided by those by hand."""
+    """Return the table of bench/results/servers.md: holdfast's costs on each server, divided by those by hand."""
     rows = [
         [operation, *(", ".join(_ratio(costs[operation][kind]) for kind in (TIME, BYTES)) for costs in found.values())]
         for operation in OPERATION

@@ -1,6 +1,6 @@
 """Measure the key-value store beside its peers: ``python -m bench.store``, or `make bench-store`.
 
-A full run writes docs/measured/store.md. `bench.common.parts` has the options.
+A full run writes bench/results/store.md. `bench.common.parts` has the options.
 """
 
 from __future__ import annotations

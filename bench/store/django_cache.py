@@ -1,7 +1,7 @@
 """Measure what Django's cache API costs on `ShardedCache`, beside Django's RedisCache and django-redis's ShardClient.
 
 This is the part "django" of `make bench-store`. ``python -m bench.store.django_cache --publish`` runs it alone, and
-writes only its section of docs/measured/store.md.
+writes only its section of bench/results/store.md.
 
 Each backend has its own servers and processes, so that no backend pays for the background threads of another.
 """
@@ -318,7 +318,7 @@ def _counter_table(costs: Costs) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Measure Django's cache API on ShardedCache, beside its peers.")
-    parser.add_argument("--publish", action="store_true", help="write this section of docs/measured/store.md")
+    parser.add_argument("--publish", action="store_true", help="write this section of bench/results/store.md")
     options = parser.parse_args()
     costs = measure()
     print(report(costs))

@@ -50,12 +50,12 @@ def report(found: Found) -> str:
 
 
 def publish(found: Found, origin: Origin) -> None:
-    """Write docs/measured/store.md, except for the section on Django's cache."""
+    """Write bench/results/store.md, except for the section on Django's cache."""
     pages.write("store", blocks(found, origin), owns=lambda place: place not in django_cache.PLACES)
 
 
 def blocks(found: Found, origin: Origin) -> dict[str, str]:
-    """Return the tables of docs/measured/store.md, by their places."""
+    """Return the tables of bench/results/store.md, by their places."""
     assert found.speeds
     assert found.idle
     assert found.idle.bulk

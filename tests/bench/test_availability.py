@@ -57,7 +57,7 @@ def test_the_page_has_the_range_of_the_trials_but_no_verdict(measured: Path) -> 
     router = [Downtime(0, 0, 6, True), Downtime(0, 1, 19, True), Downtime(0, 1, 0, True)]
     page.publish({"hashing-spike": {"HTTP: Router": router, "HTTP: bare ring": router[-1:]}}, Origin("command", "host"))
     text = (measured / "availability.md").read_text()
-    assert "| a spike of 3 s | 1.0 to 20.0 | – |" in text
+    assert "| a spike of 3 s | 1.0 to 20.0 | 1.0 to 1.0 | – |" in text
     assert "falls short" not in text
 
 

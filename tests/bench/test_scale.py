@@ -1,4 +1,4 @@
-"""The benchmark of scale measures its costs, and derives the table of docs/choosing.md from them."""
+"""The benchmark of scale measures its costs, and derives the table of bench/results/choosing.md from them."""
 
 from __future__ import annotations
 

@@ -233,6 +233,6 @@ def commands(server: RedisServer) -> int:
 
 
 def test_the_page_about_waiting_shows_the_chart() -> None:
-    docs = ROOT / "docs"
-    ElementTree.parse(docs / "measured/waiting.svg")
-    assert "(waiting.svg)" in (docs / "measured/waiting.md").read_text()
+    results = ROOT / "bench" / "results"
+    ElementTree.parse(results / "waiting.svg")
+    assert "(waiting.svg)" in (results / "waiting.md").read_text()

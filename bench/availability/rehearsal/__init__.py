@@ -5,4 +5,4 @@
 """
 
 PLACES = ("rehearsal-run", "rehearsal")
-"""The places in docs/measured/availability.md that the rehearsal writes."""
+"""The places in bench/results/availability.md that the rehearsal writes."""

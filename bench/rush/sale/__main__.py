@@ -1,4 +1,4 @@
-"""Measure the sale, and write its figures into docs/measured/rush.md. ``make generate`` copies them to the READMEs.
+"""Measure the sale, and write its figures into bench/results/rush.md. ``make generate`` copies them to the READMEs.
 
 ``--quick`` runs one round, and writes nothing. ``--part pairs`` compares ``max_waiters`` with a bound by hand.
 """

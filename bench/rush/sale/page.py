@@ -1,4 +1,4 @@
-"""The sale's table in docs/measured/rush.md, the table of its pairs, and its aims."""
+"""The sale's table in bench/results/rush.md, the table of its pairs, and its aims."""
 
 from __future__ import annotations
 

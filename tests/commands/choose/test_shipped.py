@@ -20,7 +20,7 @@ from holdfast._commands.choose.lock_figures import shipped_lock_figures
 from holdfast._commands.choose.locking_modes import strategies
 from tests.support import ROOT
 
-MADE = {name: ROOT / "docs" / "measured" / f"{name}.md" for name in ("locks", "waiting", "placement")}
+MADE = {name: ROOT / "bench" / "results" / f"{name}.md" for name in ("locks", "waiting", "placement")}
 GUARANTEES = (ROOT / "docs" / "project" / "guarantees.md").read_text()
 
 

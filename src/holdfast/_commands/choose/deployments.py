@@ -1,6 +1,6 @@
 """The deployments that `holdfast choose lock` can recommend, and what faults do to them.
 
-They agree with `docs/project/guarantees.md`, and `tests/commands/choose/test_shipped.py` names the test of each fault.
+They agree with `tests/FAULTS.md`, and `tests/commands/choose/test_shipped.py` names the test of each fault.
 Power failures are not tested: their outcome is deduced from what was written to disk.
 """
 
@@ -53,7 +53,7 @@ class Deployment:
     servers: int
     faults: Mapping[str, FaultOutcome]
     engine: str = ""
-    """The engine's name in the headings of `docs/measured/locks.md`."""
+    """The engine's name in the headings of `bench/results/locks.md`."""
     setting_of: str = ""
     """The ``key`` of the deployment from which this one differs only in its settings, or ""."""
     claim_lasts_s: Callable[[float], float] = lambda ttl_s: ttl_s
