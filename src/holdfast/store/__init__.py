@@ -3,7 +3,7 @@
 A replicated key-value store, which keeps each value on several independent servers, called nodes.
 
 The store stays available when some nodes fail, and moves data when nodes are added or removed.
-docs/project/architecture.md follows one write through the subpackages. Each subpackage imports only from those later in
+ARCHITECTURE.md follows one write through the subpackages. Each subpackage imports only from those later in
 this list:
 
 - `client`: the API for threads and for asyncio, and `client.admin`, which creates stores and changes their nodes.

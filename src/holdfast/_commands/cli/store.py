@@ -84,10 +84,20 @@ for _verb in store_data.VERBS:
 )
 @engine_options
 def create(client: Client, name: str, nodes: Nodes, adopt: bool, **options: int) -> None:
-    """Create a store on the given nodes. All nodes must be reachable, and must not have
-    data of another store with the same name.
+    """Create a store on the given nodes. All nodes must be reachable, and must not have data of another store with the
+    same name.
 
-    To register a store that already exists on these nodes, and keep its data, use --adopt.
+    The list of nodes is saved on the engine, with their passwords in plain text. Use an engine that keeps its data on
+    disk, and protect its backups. To hide the passwords from the process list, use --node file:PATH or --nodes FILE.
+    These files are read only once, so change passwords later with `holdfast store set-url`.
+
+    To register a store that already exists on these nodes, and keep its data, use --adopt. That moves a hard-coded list
+    of nodes to an engine without downtime: switch your programs to the engine one at a time, and change nodes only
+    after all have switched.
+
+    --adopt also restores a list that the engine has lost, so keep the output of `holdfast store status --json` with
+    your backups. And it moves a list to another engine, while no nodes are being added or removed. After that, never
+    change nodes through the old engine.
     """
     StoreAdmin.create(client, name, unique_nodes(nodes), adopt=adopt, **options)
     say(
@@ -129,6 +139,9 @@ def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: floa
     """Add, remove, drain or reweight the nodes of a store while it is in use, and move its data accordingly.
 
     Without --add, --remove, --drain or --weight, resume a change that was interrupted.
+
+    If the command is interrupted while it deletes the old copies, your programs finish the deletion, except on a
+    removed node.
     """
     admin = StoreAdmin(client, name)
     planned = admin.plan(**wanted) if wanted else None
@@ -152,10 +165,14 @@ def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: floa
 @flag_option("--metrics", help="Print gauges for each node in the text format of Prometheus.")
 @looking_options
 def status(client: Client | None, name: str, map: StoreMap | None, as_json: bool, metrics: bool) -> None:
-    """Show the state of each node of a store. While nodes are being added or removed, also show the
-    progress of moving the data.
+    """Show the state of each node of a store. While nodes are being added or removed, also show the progress of moving
+    the data.
 
-    The exit code is 1 if a node has a problem.
+    The exit code is 1 if a node has a problem. The output also reports a clock that is off by 15 minutes, and a node
+    whose absence keeps deleted keys from being purged. With --metrics, the gauges are holdfast_store_node_serving and
+    holdfast_store_node_holds_up_purging.
+
+    This command compares no data. Before you restart a node, run `holdfast store wait` instead.
     """
     if as_json and metrics:
         raise click.UsageError("give either --json or --metrics")
@@ -189,8 +206,12 @@ def status(client: Client | None, name: str, map: StoreMap | None, as_json: bool
 def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: bool, without: tuple[str, ...]) -> None:
     """Compare all copies of a store's data, and update those that are out of date.
 
-    Long-running clients do this by themselves every few minutes. If you have only short-lived clients, run this command
-    regularly: it also frees the memory of deleted and expired keys.
+    Long-running clients do this by themselves every few minutes. They save their progress on the nodes, so clients that
+    live for a minute are enough. If your clients live for only seconds, or have keep=False, run this command regularly:
+    it also frees the memory of deleted and expired keys.
+
+    If all servers of a strict store were down at once, and lack "appendfsync always", start them all and use
+    --accept-loss. Nothing is lost if they all used an append-only file and were shut down cleanly.
 
     The exit code is 1 if a node was skipped because it is not in service, or is still behind.
     """
@@ -272,10 +293,14 @@ def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float 
 @static_nodes
 @engine_options
 def restored(client: Client | None, name: str, map: StoreMap | None, node: str, url: str | None) -> None:
-    """Declare that NODE was put back from a disk snapshot or a backup, and so lacks writes that it has acknowledged.
+    """Declare that NODE was restored from a disk snapshot or a backup, and so lacks writes that it has acknowledged.
 
-    Start its server where no program reaches it, such as on another port, and run this command with --at. Then start it
-    at its own address. Its answers do not count until the other nodes have filled it.
+    Start its server where no program reaches it, such as on another port, and run this command with --at. Then start
+    the server at its own address, and run `holdfast store wait`. The node's answers do not count until the other nodes
+    have refilled it. Without this command, programs could read overwritten values.
+
+    If the other nodes are intact, it is simpler to start the server without data. If you restore most or all nodes, run
+    this command for each, and then `holdfast store repair --accept-loss`.
     """
     admin = StoreAdmin(client, name, map=map)
     admin.mark_restored(node, None if url is None else read_url(url))
@@ -299,6 +324,10 @@ def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[
 
     If your program has the URLs in its source code, you must edit them yourself. Pass all the old URLs with --node, so
     that this command can find the store. It checks the new servers, and prints a list to paste into your code.
+
+    To move a server, stop it, start it at the new address with its data files, and run this command. The command fails
+    if the new server lacks the node's data, or the old server is still running. To change a password, add the new one
+    beside the old one (ACL SETUSER), run this command, and then remove the old password.
     """
     if len(dict(urls)) < len(urls):
         raise Misuse("a node is given twice in the NODE=URL arguments: name each node once, with its new URL")

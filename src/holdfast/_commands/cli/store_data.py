@@ -139,7 +139,8 @@ def count(store: ShardedStore, prefix: str) -> None:
 def export(store: ShardedStore, prefix: str) -> None:
     """Write all keys that begin with PREFIX to stdout as lines of JSON, with their values and TTLs.
 
-    The store can stay in use during the export. To load the output into a store, use `holdfast store import`.
+    The store can stay in use during the export, so the output is not a consistent snapshot. To load the output into a
+    store, use `holdfast store import`.
     """
     for line in dump.to_lines(store.export(prefix)):
         click.echo(line)
@@ -179,14 +180,21 @@ def import_(
     SOURCE is a file written by `holdfast store export`, - for stdin, or a Redis URL such as redis://host. To read that
     URL from a file or an environment variable, write file:PATH or env:NAME.
 
-    Values that programs have already written to the store are kept. An interrupted import can be run again.
+    Values that programs have already written to the store are kept. An import from Redis also skips the keys that
+    programs have deleted from the store within the last hour. An interrupted import can be run again.
 
     A Redis server can stay in use during the import. Its keys of type string are copied, and then compared with the
     copies. Keys of other types are listed but not copied. The exit code is 1 if there are such keys, or if values were
     still changing at the end.
 
-    To move several shards into one store, import each of them. --delete keeps the keys that came from other servers,
-    databases or files. It also keeps those whose source is unknown, and then exits with 1.
+    To leave a Redis server without downtime, import it, switch your programs one at a time, and import it again with
+    --delete. For several shards, or the primaries of a Redis Cluster, run both imports for each. If two sources have
+    the same key, the later import wins, with a warning.
+
+    --delete keeps the keys that came from other servers, databases or files. It recognizes a server by its address or
+    by the IDs in INFO, so a server for which both have changed counts as another source. The nodes remember a source
+    for a year, unless they are all replaced or evict the record. --delete also keeps the keys whose source is unknown,
+    and then exits with 1.
 
     If the source lacks most of its imported keys, as an empty or mistyped one does, --delete asks first. Without a
     terminal it changes nothing and exits with 2 if that is all of them, or more than 10 and over three quarters.

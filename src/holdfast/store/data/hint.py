@@ -5,6 +5,9 @@ whatever the hints lack. So a hint may be small, and with `MOST_HINTS` that boun
 
 A delivery writes a hint's record to the node as it is. So a record without its value must not keep its stamp:
 the node would seem to have the write, and no repair would bring the value.
+
+In a cache, the hint for a value beyond `MOST_HINT_BYTES` therefore only removes the older value, and the repair copies
+the new one.
 """
 
 from __future__ import annotations

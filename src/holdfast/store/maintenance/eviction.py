@@ -5,6 +5,20 @@ but most values and tombstones do.
 
 Redis counts each read as a use, so a plain pass over a cache would make all keys look as fresh as those in use, and as
 the marker. So while a node is evicting, maintenance only *peeks* at records, and a copy inherits its original's usage.
+
+A node counts as evicting once ``INFO`` shows three quarters of ``maxmemory`` in use. Then these rules apply:
+
+- A routine repair replaces outdated and deleted values, but copies no evicted key back.
+- A node that missed writes or restarted drops the values that the other nodes lack, since they may have evicted the
+  tombstone. Each such key misses once.
+- Peeking needs ``CLIENT NO-TOUCH``, from Redis 7.2. Without it, a repair puts back each key's idle time or frequency
+  with ``OBJECT``, ``DUMP`` and ``RESTORE``. That rewrites the key, also for Redis's replicas and append-only file, and
+  drops it from local caches. If one of these commands is forbidden too, repairs lower the hit rate.
+
+The store's own keys can be evicted too. Any running program writes the history of server lists again (for a history
+that is lost anyway, see `list_repair`). The marker is restored from a spare copy, and programs probe it every second.
+The node is refilled if both copies are evicted between two probes, or the marker is evicted after ten seconds without a
+probe.
 """
 
 from __future__ import annotations

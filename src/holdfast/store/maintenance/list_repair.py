@@ -6,6 +6,9 @@ only shows that the older records of its key are outdated.
 
 If the history of the lists was lost, no node is proven. A record that all its nodes have then stays: one of them has
 got each write, if the servers were changed one at a time.
+
+A value that only an unproven node has is dropped, unless it was written over five seconds after the old list was last
+used. Such values exist if the key's other node was down during the deploy.
 """
 
 from __future__ import annotations
