@@ -1,4 +1,10 @@
-"""Consistent hashing: algorithms that assign keys to nodes."""
+"""Consistent hashing: algorithms that assign keys to nodes.
+
+To implement an algorithm in another language, follow the exact rules at the top of its file (for `Rendezvous`,
+`scores`). Every algorithm starts from the hash of the key. A node's hash is the XXH64 of its name, and ``mix`` is the
+finalizer of SplitMix64. `Rendezvous`, `Anchor` and `Maglev` order the replicas after the primary by rendezvous hashing.
+Test vectors are in tests/placement/ring_golden.json and tests/placement/placement_golden.json.
+"""
 
 from . import _kernel
 from ._kernel import hash_key
@@ -18,7 +24,11 @@ from .ring import HashRing
 
 
 def kernel() -> str:
-    """Return ``"c"`` if compiled C code looks up keys, or ``"python"`` if Python does."""
+    """Return ``"c"`` if compiled C code looks up keys, or ``"python"`` if Python does.
+
+    The result is ``"python"`` if holdfast was installed without a C compiler. Lookups are then much slower, and
+    installing the package ``xxhash`` helps.
+    """
     return _kernel.NAME
 
 

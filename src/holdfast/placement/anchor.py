@@ -97,6 +97,9 @@ class Anchor(Placement):
 
     If keys are replicated across zones, adding or removing a node may move two replicas of a key. The alternative
     algorithm `Choose` moves only one.
+
+    In `get_nodes`, each node after a key's first costs a pass over all nodes. With more than a few thousand nodes, or
+    without the C extension, use `HashRing` for replicas.
     """
 
     algorithm: ClassVar[str] = "anchor"

@@ -38,9 +38,15 @@ class SlotChange(NamedTuple):
 class Placement(PlacementView):
     """Assigns keys to nodes. This is the base class of all algorithms, such as `HashRing`.
 
-    ``nodes`` are names, or a mapping from names to weights or to `Node` objects. Lookups take no lock: each sees the
-    nodes before or after a change, never a mixture. Wrong arguments raise `Misuse`, and features that an algorithm
-    lacks raise `Unsupported`.
+    ``nodes`` are names, or a mapping from names to weights or to `Node` objects. A weight is any number above 0. Names
+    are compared exactly, so ``cache-3`` and ``cache-3:6379`` are different nodes.
+
+    A key is text, bytes, an integer or a `UUID`. ``1``, ``"1"`` and ``b"1"`` are the same key, as are a `UUID` and its
+    ``str()``. ``hash`` names the hash function for keys. Changing the hash function or the algorithm moves nearly all
+    keys.
+
+    Lookups take no lock: each sees the nodes before or after a change, never a mixture. Wrong arguments raise `Misuse`,
+    and features that an algorithm lacks raise `Unsupported`.
     """
 
     _own_hash: ClassVar[str] = ""

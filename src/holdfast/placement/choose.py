@@ -59,6 +59,8 @@ class Choose(Placement):
 
     The order of the nodes matters, because they are numbered as given. Removing a node frees its number, and a new node
     takes the lowest free number.
+
+    Lookups become slow after most nodes have been removed. Then create a new `Choose`, and move the data to it.
     """
 
     algorithm: ClassVar[str] = "choose"

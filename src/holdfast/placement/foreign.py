@@ -28,7 +28,7 @@ def _finder_of(find: Callable[[int], int]) -> Finder:
 
 
 class NginxRing(WholeWeights, HashRing):
-    """A hash ring that places keys as nginx does with ``hash KEY consistent``.
+    """A hash ring that places keys as nginx 1.22 does with ``hash KEY consistent``.
 
     Name the nodes exactly as the ``server`` lines do. Excluding a node is like marking it ``down``.
     """
@@ -57,7 +57,10 @@ class NginxRing(WholeWeights, HashRing):
 
 
 class UhashRing(WholeWeights, HashRing):
-    """A hash ring that places keys as uhashring's ``HashRing`` does by default. ``points`` is its ``vnodes``."""
+    """A hash ring that places keys as the ``HashRing`` of uhashring 2.5 does by default. ``points`` is its ``vnodes``.
+
+    uhashring hashes a ``bytes`` key as its ``repr``, so look up ``repr(key)`` for such a key.
+    """
 
     algorithm: ClassVar[str] = "uhashring"
     _own_hash: ClassVar[str] = "md5_be"
@@ -72,7 +75,10 @@ class UhashRing(WholeWeights, HashRing):
 
 
 class PymemcacheRendezvous(Placement):
-    """Places keys as pymemcache's ``HashClient`` does. Name the nodes ``host:port``, always with the port."""
+    """Places keys as the ``HashClient`` of pymemcache 4 does. Name the nodes ``host:port``, always with the port.
+
+    pymemcache hashes a ``bytes`` key as its ``repr``, so look up ``repr(key)`` for such a key.
+    """
 
     algorithm: ClassVar[str] = "pymemcache"
     _own_hash: ClassVar[str] = "murmur3"
@@ -115,10 +121,13 @@ class _Numbered(Placement):
 
 
 class KafkaPartitioner(_Numbered):
-    """Places keys on partitions as Kafka's Java producer does.
+    """Places keys on partitions as the Java producer of Kafka 3.9 does.
 
     ``nodes`` names the partitions in order, or is their number: then they are called "0", "1" and so on. Text and UUIDs
     are hashed as Kafka serializes them; for any other serializer, pass its bytes. A new partition moves most keys.
+
+    librdkafka agrees with Java only with ``partitioner=murmur2_random``. `get_nodes` and ``exclude=`` follow holdfast's
+    own rules, and do not show Kafka's replicas.
     """
 
     algorithm: ClassVar[str] = "kafka"
@@ -141,6 +150,8 @@ class RedisSlots(_Numbered):
     ``ranges`` has each node's hash slots as ``CLUSTER NODES`` prints them, in the order of the nodes, with commas
     between nodes: ``"0-99 200-8191, 100-199 8192-16383"``. Without it, they are divided as in a new cluster of
     ``redis-cli --cluster create``.
+
+    `get_nodes` and ``exclude=`` follow holdfast's own rules, and do not show the cluster's replicas.
     """
 
     algorithm: ClassVar[str] = "redis-cluster"

@@ -80,6 +80,9 @@ class Jump(Placement):
     """Assigns keys evenly to numbered shards by jump consistent hashing, which needs almost no memory.
 
     The order of the nodes matters, and only the last one can be removed. Weights are not supported.
+
+    The results agree with other implementations of jump hashing if node number i is their bucket i, and they start from
+    the same hash of the key.
     """
 
     algorithm: ClassVar[str] = "jump"

@@ -47,6 +47,10 @@ class Maglev(Placement):
     data that has to be copied.
 
     ``table_size`` must be a prime number. For even shares, it should be at least a hundred times the number of nodes.
+
+    Each change of nodes refills the table, which is slow for a very large table. In `get_nodes`, each node after a
+    key's first costs a pass over all nodes. With more than a few thousand nodes, or without the C extension, use
+    `HashRing` for replicas.
     """
 
     algorithm: ClassVar[str] = "maglev"

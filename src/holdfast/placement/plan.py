@@ -78,7 +78,22 @@ class KeyStep(Step):
 
 @dataclass(frozen=True)
 class Plan:
-    """A plan for moving data after nodes were added or removed. `Placement.plan` creates it."""
+    """A plan for moving data after nodes were added or removed. `Placement.plan` creates it.
+
+    Run the steps in order. After each step, delete its keys from the node ``step.drop``, if there is one.
+
+    To move data that is in use, take all programs through four phases. Start a phase only after every process has
+    entered the previous one:
+
+    1. Read from and write to the old nodes.
+    2. Write to both the old and the new nodes. Once all processes do so, copy the data.
+    3. Read from the new nodes, and still write to both.
+    4. Use only the new nodes. Delete the old copies only in this phase.
+
+    A copy could overwrite a newer value, so give values versions, and keep the higher version. Timestamps work as
+    versions only if your clocks differ by less than the time between two writes to a key. Until phase 4, delete a key
+    by writing a tombstone with a version, or the copy could bring the key back.
+    """
 
     before: str
     """The `Placement.fingerprint` of the old placement."""
@@ -146,7 +161,11 @@ class Plan:
         return ranges[start:stop]
 
     def place(self, key: Key) -> int:
-        """Return the hash of ``key``, to tell which step's range contains it."""
+        """Return the 64-bit hash of ``key``, which tells you which step's range contains the key.
+
+        To select a step's keys in SQL, store this hash in an indexed BIGINT column. BIGINT is signed, so subtract
+        ``2**63`` from the hash and from both bounds of the step.
+        """
         hasher = FOREIGN_HASHES.get(self.hash) or hasher_of(self.hash)
         return hash_key(key) if hasher is None else hasher(key_bytes(key))
 
@@ -163,10 +182,13 @@ class Plan:
         return {key: tuple(steps) for key, steps in steps_by_key.items()}
 
     def apply(self, move: Callable[[Step], object], *, done: int = 0) -> Iterator[int]:
-        """Call ``move`` with each step while you iterate, and yield after each how many are done.
+        """Return an iterator that calls ``move`` with each step, and yields the number of finished steps after each.
 
-        To resume after a crash, pass the last number as ``done``. The interrupted step is repeated, so ``move`` must
-        cope with data that was already moved.
+        To resume after a crash, save that number, and pass it as ``done``. The interrupted step is repeated, so
+        ``move`` must cope with data that was already moved.
+
+        Run the plan under a lock. Name the saved number after the ``fingerprint()`` of both placements, so that no
+        other plan uses it. A plan that was made with ``keys=`` changes with the keys, so save its `to_dict` too.
         """
         check_whole("done", done, 0, len(self.steps), most_is="the number of steps in this plan")
         return self._run_steps(move, done)

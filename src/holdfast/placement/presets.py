@@ -82,6 +82,8 @@ class Ketama(_Circle):
     modes: 160 for the weighted mode, or 100 for the mode without weights.
 
     A node of low weight may get no keys at all. Changing one node's weight also moves keys between other nodes.
+
+    The ring follows libmemcached 1.1 and twemproxy 0.5. By default, it can have about 100,000 nodes.
     """
 
     algorithm: ClassVar[str] = "ketama"

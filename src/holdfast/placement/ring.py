@@ -1,13 +1,14 @@
 """Consistent hashing on a ring, with virtual nodes (Karger et al., "Consistent hashing and random trees", 1997).
 
-Every node has many points on a circle of 2**64 hashes. A key belongs to the node whose point comes first
-at or after the key's hash.
+Every node has many points on a circle of 2**64 hashes. With the default hash function, the exact rules are:
 
-To compute a node's point i, append i as four little-endian bytes to the node's name in UTF-8, and hash the result.
-Because i always takes four bytes, no two points are hashed from the same input.
+1. A node has ``round(points * weight)`` points, rounded half to even, at least 1 and at most 2**20.
+2. Point i, counted from 0, is the XXH64 with seed 0 of the node's name in UTF-8, followed by i as four little-endian
+   bytes. Because i always takes four bytes, no two points are hashed from the same input.
+3. A key belongs to the first point at or after its own XXH64. After the last point comes the first one.
+4. If two points are equal, the node whose name sorts first wins.
 
-A node's number of points is the option ``points`` times its weight, rounded, and at least one. Its points do not depend
-on other nodes. So when a node changes, keys move only to it or away from it.
+A node's points do not depend on other nodes. So when a node changes, keys move only to it or away from it.
 """
 
 from __future__ import annotations
@@ -42,12 +43,20 @@ SMALL_WEIGHT = 0.25
 class HashRing(Placement):
     """A consistent hash ring, which assigns keys to nodes.
 
-    ``nodes`` are names, or a mapping from names to weights or to `Node` objects. ``points`` is the number of points on
-    the ring for a node of weight 1. With more points, the nodes' shares are more even, but the ring needs more memory.
-    The order of the nodes does not matter.
+    ``nodes`` are names, or a mapping from names to weights or to `Node` objects. The order of the nodes does not
+    matter. Keys are text, bytes, integers or UUIDs. When a node is added, removed or reweighted, keys move only to or
+    from that node.
+
+    ``points`` is the number of points (virtual nodes) on the ring for a node of weight 1. With more points, the nodes'
+    shares are more even, but the ring needs more memory. A ring has at most 2**24 points, which is about 100,000 nodes
+    by default.
 
     A node gets ``points`` times its weight, so keep the weights near 1 or above. If most are so small that the shares
-    become uneven, a warning is logged. Changing ``points``, or scaling all weights by one factor, moves keys.
+    become uneven, the logger ``holdfast.placement`` warns, and suggests a value for ``points``. Changing ``points``, or
+    scaling all weights by one factor, moves keys. If the ring already places data, multiply the weights instead of
+    ``points``, and move the data with a `plan`.
+
+    Keep the default ``hash``. With ``"fnv1a_64"``, the shares are uneven, and a warning is logged.
 
     Lookups take no lock: each sees the nodes before or after a change, never a mixture. Wrong arguments raise `Misuse`.
     """

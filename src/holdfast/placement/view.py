@@ -96,13 +96,18 @@ class PlacementView(Lookup):
     def get_nodes(self, key: Key, n: int, *, exclude: Iterable[str] = (), allow_fewer: bool = False) -> list[str]:
         """Return the ``n`` distinct nodes that store the replicas of ``key``, with the primary first.
 
-        Increasing ``n`` only appends nodes to the list. The nodes are spread evenly over as many zones (such as data
-        centers) as possible. A node without a zone counts as a zone of its own.
+        Increasing ``n`` only appends nodes to the list. With most algorithms, adding or removing a node moves at most
+        one replica of each key.
+
+        The nodes are spread evenly over as many zones (such as data centers) as possible. A node without a zone counts
+        as a zone of its own. Give zones similar sizes: if ``n`` is at least the number of zones, a zone's only node
+        gets a replica of every key.
 
         ``exclude`` names nodes to skip, such as those that are down. Other nodes take their places, and the key's
         remaining nodes stay the same. Unknown names in ``exclude`` are ignored.
 
-        Raises `Misuse` if fewer than ``n`` nodes are left. With ``allow_fewer``, it returns those, perhaps none.
+        Raises `Misuse` if fewer than ``n`` nodes are left. With ``allow_fewer``, it returns the nodes that are left,
+        perhaps none.
         """
         if not is_whole(n):
             raise Misuse(f"n must be a whole number (how many nodes to return for the key), not {shown(n)}")
@@ -307,8 +312,10 @@ class PlacementView(Lookup):
         return f"{xxh64(repr(parts).encode(errors='surrogatepass'), 0):016x}"
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the nodes and hashing settings as a dict that can be saved as JSON or TOML. `from_dict`
-        reads it back.
+        """Return the nodes and hashing settings as a dict that can be saved as JSON or TOML. `from_dict` reads it back.
+
+        `Jump`, `Choose` and `Anchor` depend on the order in which nodes were added and removed, so programs must share
+        them in this form instead of as a list of names.
         """
         table = self._table
         nodes = {name: node_data(node) for name, node in sorted(table.state.nodes.items())}

@@ -48,7 +48,9 @@ is the same on every machine, and needs no engine.
                                           b = { weight = 2, zone = "eu-1" }
 
 The contents of a file decide its format. It can also be a table with the columns name, weight and zone (CSV with any
-separator), JSON, YAML, or the output of to_dict(). On the command line, a=2,b=1 gives weights.
+separator), JSON, YAML, or the output of to_dict(). On the command line, a=2,b=1 gives weights. Only TOML keeps every
+name exactly as written. A list of servers for memcached or twemproxy works too, with --algorithm ketama. The algorithms
+jump, choose and anchor depend on the order of earlier changes, so give them the output of to_dict().
 
 With --json, each line of the output is {"key": …, "nodes": […]}, and the summary is one document.
 """

@@ -46,8 +46,13 @@ def load(given: Source | Sequence[Source], **options: Any) -> Placement:
     ``given`` is the path of a file that lists them, or a text such as ``a,b,c`` or a JSON list. Pass a sequence of
     these to combine several lists. Keyword arguments, such as ``algorithm="ring"``, override the file's options.
 
-    Raises `Misuse` if the file cannot be read or is invalid. Raises `Unsupported` if the file asks for a feature that
-    the chosen hashing algorithm lacks.
+    ``holdfast place --help`` describes the formats. Only TOML keeps every name exactly as written. In TOML, ``hash``
+    and options such as ``hash_tag`` go beside ``algorithm``. A list of servers for memcached or twemproxy works too,
+    but does not select the algorithm, so pass ``algorithm="ketama"``. A whole configuration file of twemproxy or nginx
+    is rejected.
+
+    Raises `Misuse` if the file cannot be read, is invalid, or has an ambiguous line. Raises `Unsupported` if the file
+    asks for a feature that the chosen hashing algorithm lacks.
     """
     wanted = {name: value for name, value in options.items() if value is not None}
     sources = [given] if isinstance(given, str | os.PathLike) else list(given)
