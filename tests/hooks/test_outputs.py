@@ -267,14 +267,13 @@ def test_a_log_record_has_fields_that_formatters_for_structured_logs_can_write(
 # -- the page
 
 
-def test_the_manual_names_every_kind_of_event_and_every_metric() -> None:
-    page = (ROOT / "docs" / "observing.md").read_text()
+def test_the_reference_names_every_kind_of_event_and_every_metric() -> None:
+    page = (ROOT / "docs" / "reference" / "hooks.md").read_text()
     observed = Observed()
     with sync.Client(MemoryEngine(), hooks=observed.hooks) as hf, hf.lock("x"):
         pass
     named = set(re.findall(r"`(holdfast[\w.]+)`", " ".join(re.findall(r"^\|.*", page, re.MULTILINE))))
-    reference = (ROOT / "docs" / "reference" / "hooks.md").read_text()
-    kinds = set(re.findall(r"^(\w+)  ", reference, re.MULTILINE))
+    kinds = set(re.findall(r"^(\w+)  ", page, re.MULTILINE))
     samples = {sample.name for metric in observed.registry.collect() for sample in metric.samples}
     assert set(KINDS) <= kinds
     assert {re.sub("_(bucket|sum|count)$", "", name) for name in samples if not name.endswith("_created")} <= named

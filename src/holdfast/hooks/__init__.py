@@ -45,11 +45,32 @@ AnyHook = Callable[[Event | RouteEvent], None]
 def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None = None) -> AnyHook:
     """Return a hook that records Prometheus metrics about leases.
 
-    ``registry`` defaults to prometheus_client's global registry.
+    ``registry`` defaults to prometheus_client's global registry. The hook records these metrics:
 
-    The keyword argument ``label`` is a function that maps a lock's name to a category, such as "invoice:42" to
-    "invoice". The category appears in the metrics as the label ``name``. Use few categories, because each creates time
-    series that are never removed.
+    | metric | meaning |
+    | --- | --- |
+    | ``holdfast_lease_events_total`` | events, with their kind in the label ``event`` |
+    | ``holdfast_unavailable_total`` | attempts that failed in an outage; its only label is ``engine`` |
+    | ``holdfast_lease_wait_seconds`` | histogram of the time from the attempt to ``held`` or ``gave_up`` |
+    | ``holdfast_lease_held_seconds`` | histogram of the time from ``held`` to the end of the lease |
+    | ``holdfast_leases_held`` | leases that this process holds |
+    | ``holdfast_leases_waiting`` | this process's waiters in the engine's queue |
+    | ``holdfast_leases_waiting_inside`` | waiters that are queued within the process, and not yet in the engine |
+    | ``holdfast_oldest_lease_timestamp_seconds`` | when the oldest held lease was acquired, or 0 |
+    | ``holdfast_held_back_until_timestamp_seconds`` | when the recovery delay ends; 0 or past if there is none |
+    | ``holdfast_checkpoint_saved_timestamp_seconds`` | when a partition's checkpoint was last saved, or 0 |
+    | ``holdfast_checkpoints_refused_total`` | checkpoint saves that raised `StaleToken` or `LeaseLost` |
+    | ``holdfast_route_events_total`` | events of routers and rings, by their ``name`` and the ``event`` |
+    | ``holdfast_nodes_avoided`` | nodes that a router currently avoids, by the router's ``name`` |
+
+    The metrics of leases have the labels ``engine`` and ``kind``. The keyword argument ``label`` is a function that
+    maps a lock's name to a category, such as "invoice:42" to "invoice". The category appears in the metrics as the
+    label ``name``. Use few categories, because each creates time series that are never removed. Categories after the
+    first 200 are reported as ``other``.
+
+    If several worker processes share one endpoint, use prometheus_client's multiprocess mode. Call
+    ``multiprocess.mark_process_dead(worker.pid)`` in gunicorn's ``child_exit``, or a killed worker appears to hold its
+    locks forever. Without that mode, create the hook after the fork.
 
     Hooks for the same registry share their metrics, so this function can be called again, as in a notebook. If one call
     has a ``label`` and the next has none, or the reverse, the metrics start anew, and the earlier hooks record nothing.
@@ -69,7 +90,38 @@ def opentelemetry(
 ) -> AnyHook:
     """Return a hook that reports leases to OpenTelemetry.
 
-    Each wait and each held lease gets a span, and metrics count the events. The global providers are used by default.
+    The global providers are used by default. Spans are named after the kind of lock, as in ``hold semaphore``:
+
+    | span | covers | is an error if |
+    | --- | --- | --- |
+    | ``wait lock`` | an attempt that had to wait, or that gave up | the attempt gave up |
+    | ``hold lock`` | the lease, with a span event for each renewal | the lease was lost |
+
+    Both are children of the current span, and your own spans do not nest inside them. They have the attributes
+    ``holdfast.engine``, ``holdfast.kind``, ``holdfast.name``, ``holdfast.claim``, ``holdfast.token`` and
+    ``holdfast.wait``, the wait in seconds. ``holdfast.end`` says how a lease ended.
+
+    | metric | meaning |
+    | --- | --- |
+    | ``holdfast.lease.events`` | events, with their kind in the attribute ``holdfast.event`` |
+    | ``holdfast.unavailable`` | attempts that failed in an outage |
+    | ``holdfast.lease.wait.duration`` | histogram of the time from the attempt to ``held`` or ``gave_up`` |
+    | ``holdfast.lease.hold.duration`` | histogram of the time from ``held`` to the end of the lease |
+    | ``holdfast.lease.count`` | this process's leases and waiters, by the attribute ``holdfast.state`` |
+    | ``holdfast.lease.waiting_inside`` | waiters that are queued within the process, and not yet in the engine |
+    | ``holdfast.lease.oldest.age`` | seconds since the oldest held lease was acquired, or 0 |
+    | ``holdfast.lease.held_back.remaining`` | seconds until the recovery delay ends, or 0 |
+    | ``holdfast.checkpoint.age`` | seconds since a partition's checkpoint was last saved |
+    | ``holdfast.checkpoint.refused`` | checkpoint saves that raised `StaleToken` or `LeaseLost` |
+    | ``holdfast.route.events`` | events of routers and rings, by ``holdfast.name`` and ``holdfast.event`` |
+    | ``holdfast.route.avoided`` | nodes that a router currently avoids, by ``holdfast.name`` |
+
+    The metrics of leases have the attributes ``holdfast.engine`` and ``holdfast.kind``. The histograms add
+    ``error.type`` after a failure.
+
+    Without this hook, requests to Redis, PostgreSQL, MySQL and SQLite make no spans under ``opentelemetry-instrument``,
+    ``ddtrace-run`` or Sentry. Your calls to MongoDB, DynamoDB and S3 make their driver's spans. Background work, such
+    as renewals, is not traced. With gevent, call ``monkey.patch_all()`` before OpenTelemetry or Sentry starts.
 
     Pass a function as ``label=`` to group locks in the metrics. For example, it could turn the lock name "invoice:42"
     into "invoice". Its result becomes the attribute ``holdfast.name``, so keep the number of different results small.

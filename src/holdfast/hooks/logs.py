@@ -38,7 +38,8 @@ def log_events(event: Event | RouteEvent) -> None:
 
     For structured logs, the record has the fields ``holdfast_event``, ``holdfast_kind``, ``holdfast_name``,
     ``holdfast_token``, ``holdfast_claim``, ``holdfast_engine``, ``holdfast_elapsed_s`` and ``holdfast_why``. Handlers
-    find the event itself as ``record.event``.
+    find the event itself as ``record.event``. To see the fields in structlog, add ``structlog.stdlib.ExtraAdder()`` to
+    its ``foreign_pre_chain``.
 
     A `RouteEvent` goes to ``holdfast.route``: ``avoided`` and ``kept`` at WARNING, other changes of nodes at INFO.
     """
