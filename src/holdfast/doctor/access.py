@@ -21,7 +21,7 @@ def password(access: ServerAccess) -> Findings:
         yield _lack(access)(
             "this client did not need a password",
             ("everybody who can reach the server can take and remove every lock, and read and change all cells"),
-            "give the server a password, and add it to the URL (docs/least-privilege.md)",
+            "give the server a password, and add it to the URL (docs/managed-services.md#least-privilege)",
         )
 
 
@@ -30,13 +30,13 @@ def tls(access: ServerAccess) -> Findings:
         yield _lack(access)(
             "the connection is not encrypted",
             ("anyone who can intercept the connection can read passwords and cells, and can impersonate the server"),
-            "set up TLS on the server, and turn on TLS in the connection URL (docs/connecting.md#tls)",
+            "set up TLS on the server, and turn on TLS in the connection URL (docs/engines.md#tls)",
         )
     elif not access.verified:
         yield _lack(access)(
             "the connection is encrypted, but the server's certificate or host name is not checked",
             "another server could impersonate this one, and learn the password",
-            "have TLS check both (docs/connecting.md#tls)",
+            "have TLS check both (docs/engines.md#tls)",
         )
     else:
         yield fine("the connection is encrypted, and the server's certificate is checked")

@@ -241,7 +241,8 @@ def rights(node: NodeFacts) -> Finding:
         return unsafe(
             f"the user {says['user']} lacks the right {says['lacks']}",
             "calls that need this right fail, so locks do not work reliably",
-            "as the owner of the schema, GRANT the missing rights (docs/least-privilege.md lists them); "
+            "as the owner of the schema, GRANT the missing rights "
+            "(docs/managed-services.md#least-privilege lists them); "
             f"{errors.grants(*names)}",
         )
     return fine(f"the user {says['user']} has all the rights that holdfast needs")

@@ -36,7 +36,8 @@ DISPENSABLE = ("ping", "scan", "unsubscribe", "config")
 
 ALLOW = (
     f"allow the commands in Redis: ACL SETUSER <user> ~holdfast:* resetchannels &holdfast:* {ACL_COMMANDS} (some "
-    f"setups need more rights, see docs/least-privilege.md); {ACL_ADDITIONS}; if the service itself forbids them, use "
+    f"setups need more rights, see docs/managed-services.md#least-privilege); {ACL_ADDITIONS}; "
+    "if the service itself forbids them, use "
     "another server"
 )
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -76,17 +77,18 @@ print(json.dumps([dict(os.environ), [os.readlink(f"/proc/self/fd/{fd}") for fd i
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux lists the files that a process has open")
 def test_cmd_gets_what_the_page_says_and_nothing_else(on_sqlite: Commands) -> None:
-    page = (ROOT / "docs" / "command.md").read_text("utf-8")
+    page = (ROOT / "docs" / "reference" / "command.md").read_text("utf-8")
     looks = ("--", sys.executable, "-c", LOOK, "{}")
     on_sqlite.environment |= {"WATCHDOG_PID": "1", "WATCHDOG_USEC": "1000000"}
     for verb, arguments, lines in (("run", ("x",), ""), ("lead", ("x", "--once"), ""), ("each", ("x",), "item\n")):
         done = on_sqlite.run(verb, *arguments, *looks, lines=lines)
         assert done.code == 0, done.err
         found, files = json.loads(done.out)
-        (row,) = [line for line in page.splitlines() if line.startswith(f"| `{verb}` | `HOLDFAST_TOKEN`")]
+        section = page.partition(f"\n## `holdfast {verb}`\n")[2].partition("\n## ")[0]
+        listed = set(re.findall(r"^  ([A-Z_]+)  +(?! |with --)", section, re.MULTILINE))
         given = on_sqlite.environment
         changed = {name for name in found if found[name] != given.get(name)}
-        assert changed == {name for name in row.split("`")[3::2] if name.isupper() and name != "WATCHDOG_USEC"}
+        assert changed == listed
         assert given.keys() - found.keys() == ({"WATCHDOG_PID", "WATCHDOG_USEC"} if verb == "lead" else set())
         kinds = sorted(file.partition(":")[0].rpartition(".")[2] for file in files)
         assert kinds == {"run": ["alive"], "lead": ["alive", "pipe"], "each": []}[verb]

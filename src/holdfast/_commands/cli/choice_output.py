@@ -27,7 +27,7 @@ def show_reasons(choice: RankedChoice[C], criteria: Sequence[Criterion[C]], titl
         for criterion in criteria:
             show_text(f"  {criterion.title}: {criterion.format_figure(best)}")
         if any(criterion.tolerance > 1 for criterion in criteria):
-            show_text("  (small differences between measured figures are ignored, see docs/choosing.md)")
+            show_text("  (small differences between measured figures are ignored, see holdfast choose --help)")
     if runner_up := choice.runner_up:
         show_text(f"Runner-up: {title(runner_up.candidate)} ({runner_up.behind})")
 

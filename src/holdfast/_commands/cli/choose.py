@@ -34,8 +34,11 @@ Recommend a lock or a placement of keys, by your requirements and by measured fi
   holdfast choose lock        # asks some questions
   holdfast choose ring
 
-Requirements exclude candidates, each with its reason. Measured figures rank the others. The output says what is
-recommended and why, what comes second, and why the other candidates were excluded.
+Your requirements exclude candidates, and the rest are ranked by one criterion after another, in an order that --prefer
+sets. A later criterion only breaks ties. Measured figures tie if they are within a factor of 1.5 for locks, or 1.1 for
+placement algorithms. The document stores, such as MySQL and DynamoDB, are not ranked.
+
+The output says what is recommended and why, what comes second, and why the other candidates were excluded.
 """
 
 LOCK = """\

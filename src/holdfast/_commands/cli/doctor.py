@@ -37,8 +37,12 @@ Check whether an engine is set up safely for locks. Say what is unsafe, why, and
   holdfast doctor etcd://h1,h2,h3 --store sessions   # also the servers that keep the data of this store
   holdfast doctor etcd://h1,h2,h3 --ttl 5 --json | jq '.findings[] | select(.severity == "unsafe")'
 
-The doctor also measures round trips, clocks and the pauses of this machine, and suggests a ttl_s. It changes no data,
-unless you pass --try-lock. docs/reference/rules/doctor.md explains all findings.
+The doctor also measures round trips, clocks and the pauses of this machine, and suggests a ttl_s. So run it where your
+program runs, and for longer, as with --for 10m. It changes no data, unless you pass --try-lock.
+docs/reference/doctor.md lists all findings, and the fields of --json.
+
+\b
+Exit codes: 78 an unsafe finding; 2 a wrong URL or login; 69 the engine cannot be reached.
 """
 
 

@@ -63,30 +63,51 @@ Run CMD once for each line of input. All processes that run the same JOB share t
   holdfast each encode -- flac -s {}           # on another machine: join in, no input needed
   holdfast each encode --results               # print what was recorded; --dead prints what failed for good
 
-Start this in as many processes and on as many machines as you like, at any time. Each process owns a share of the
-items. When a process joins, ends or dies, only a part of the items changes its owner.
+Start this in as many processes and on as many machines as you like, at any time. Progress is recorded on the engine. If
+a process dies, others take over its items. If all are killed, the same command line continues where they stopped. If
+you run a finished job again, only new lines are run.
 
-An item is a line of input; lines that are empty or have only spaces and tabs are ignored. With --null, an item ends at
-a NUL byte, as find -print0 writes it. Work begins while the input is still written. A line that is given twice is run
-twice. But if several processes are given the same list, its items are run only once. Input from a terminal is not read:
-such a process waits for another one that brings items, and helps it.
+CMD must be safe to repeat. It runs AT LEAST ONCE for each item: an item is run again if its process crashed or lost the
+engine while CMD was running. EXACTLY ONE completion is recorded for each item: a process that was paused until its
+lease expired cannot record a late result.
 
-An argument {} is replaced by the item. CMD is started without a shell, so it gets the item as one argument, with its
-spaces and quotes. In sh -c 'gzip {}', the item is passed as a quoted variable. Where holdfast sees that a shell would
-parse the item, as behind ssh or eval, it refuses items with special characters. What CMD does with its arguments is up
-to CMD: python -c '{}' runs the item as code. With --batch N, {} is replaced by up to N items, as xargs does; if a batch
-fails, its items are tried again one by one. CMD gets an empty input, and a fencing token in HOLDFAST_TOKEN.
+Failures: An item that fails or exceeds --timeout is tried again (see --retry). If it still fails, the job stops on all
+machines, and the next run tries the item again. With --keep-going, the item goes on the dead-letter list instead, and
+the job continues. --dead prints that list, and --retry-dead runs its items again.
 
-Completions are recorded on the engine. If a process dies, others take over its items. If all processes are killed, the
-same command line continues where they stopped. CMD runs AT LEAST ONCE for each item: an item is run again if its
-process crashed or lost the engine while CMD was running. EXACTLY ONE completion is recorded for each item: a process
-that was paused until its lease expired cannot record a late result. If you run a finished job again, only new lines are
-run; with --again, all lines are. Once an item is done, the job refuses another CMD, and input from another working
-directory on the same machine, unless you give --continue, or --again restarts the job.
+Items: An item is a line of input; blank lines are ignored. Items start in no particular order, and work begins while
+the input is still being written. A line that is given twice is run twice. But if several processes are given the same
+list, its items are run only once. A process whose input is a terminal reads nothing, and helps with the items of
+others.
 
-An item that fails is tried again (see --retry), and so is one that takes longer than --timeout. If the item still
-fails, the job stops, and the next run tries the item again. With --keep-going, the item goes on the dead-letter list
-instead, and the job goes on. --dead prints that list, and --retry-dead runs its items again.
+Quoting: {} is replaced by the item. CMD is started without a shell, so it gets the item as one argument. If an item
+could start with a dash, write ./{} or -- {}. In sh -c 'gzip {}', the item is passed as a quoted variable. Where it
+cannot be quoted safely, as behind ssh, eval or fish, items with special characters are refused. In other languages the
+item is NOT quoted: python -c '{}' runs it as code, so pass it as a separate argument. A script that hands its own
+arguments to ssh or eval must quote them itself.
+
+\b
+CMD gets an empty stdin, and inherits the environment, including HOLDFAST_URL. It also gets:
+  HOLDFAST_TOKEN  the fencing token
+  HOLDFAST_JOB    the name of the job
+  HOLDFAST_MARKS  identifies the processes of CMD; leave it unchanged
+
+Stopping: A process that loses its leases or its terminal stops its commands as `holdfast run` does, with a grace period
+of 5 s.
+
+Output: The output of CMD is printed when it exits, so lines never mix. Stdout gets only the recorded try, and other
+tries go to stderr. An item is recorded after its output is printed, so you can resume a job and append with >>; a kill
+between the two steps prints that output twice. Long output waits in a file in TMPDIR. If that file cannot be written,
+the process stops with an error, and the item runs again.
+
+Changed jobs: Once an item is done, the job refuses another CMD, and input from another working directory on the same
+host. A running job refuses another directory from the start. Choose another JOB, or pass --continue or --again.
+
+Incomplete lists: If a process ends before it has uploaded its whole list, the others run the uploaded items, report the
+job as incomplete, and exit with 1. To complete the job, run it again with the whole list, on any machine. If CMD
+removes the listed files, the new list must still have the failed items, and the last item that was read unless that is
+done. holdfast cannot see that the writer of a pipe has failed, so use set -o pipefail, or write the list to a file
+first.
 
 \b
 Exit codes: 0 all items are done; 1 an item failed, or a list was cut short; 2 wrong usage, or another CMD or folder;
@@ -134,7 +155,15 @@ def access_of(options: Options) -> Access:
     type=click.IntRange(1, 1024),
     help="Run N commands at once in this process.  [default: the number of CPUs that it may use]",
 )
-@number_option("--batch", "-n", type=click.IntRange(1), default=1, help="Pass up to N items to each run of CMD.")
+@number_option(
+    "--batch",
+    "-n",
+    type=click.IntRange(1),
+    default=1,
+    help=(
+        "Pass up to N items to each run of CMD, as xargs does. If a batch fails, its items are tried again one by one."
+    ),
+)
 @click.option(
     "--replace",
     "-I",
@@ -147,8 +176,9 @@ def access_of(options: Options) -> Access:
     "--partitions",
     type=click.IntRange(1, MAX_PARTITIONS),
     help=(
-        "Divide the items of a new job into N partitions. Choose N so that each process gets several.  [default: "
-        f"{PARTITIONS}, or one for each --batch of a shorter list]"
+        "Divide the items of a new job into N partitions. A job can use no more processes than it has partitions, so "
+        "raise N for more than ten machines, and set it if you will add many items to a short list. It cannot change "
+        f"later, except with --again.  [default: {PARTITIONS}, or one for each --batch of a shorter list]"
     ),
 )
 @ttl_option
@@ -169,9 +199,18 @@ def access_of(options: Options) -> Access:
 @flag_option(
     "--continue",
     "accepts_changes",
-    help="Go on with the job although CMD or the working directory has changed. Items that are done are not run again.",
+    help=(
+        "Go on with the job although CMD or the working directory has changed, and remember the new ones. Items that "
+        "are done are not run again. If the machines use different commands, pass this on each."
+    ),
 )
-@flag_option("--accept-incomplete", help="Let the job finish although a list of its items was cut short.")
+@flag_option(
+    "--accept-incomplete",
+    help=(
+        "Let the job finish although a list of its items was cut short, for example after an endless input such as "
+        "tail -f."
+    ),
+)
 @click.option(
     "--input", "source", type=click.File("rb"), metavar="FILE", help="Read the items from FILE instead of stdin."
 )
@@ -188,12 +227,19 @@ def access_of(options: Options) -> Access:
 )
 @flag_option("--dry-run", help="Print the commands that are left to run, and run none of them.")
 @flag_option(
-    "--keep-order", help="Start the items and print their output in the order of the input. Also works with --results."
+    "--keep-order",
+    help=(
+        "Start the items and print their output in the order of the input. That order does not hold across machines "
+        "or with --batch: use --collect there, and then --results --keep-order."
+    ),
 )
 @flag_option(
     "--ungroup",
     "-u",
-    help="Print the output of CMD at once, even if lines of several CMDs mix, and also that of failed tries.",
+    help=(
+        "Print the output of CMD at once, even if lines of several CMDs mix, and also that of failed tries. This is "
+        "the default with one worker if stdout is a terminal."
+    ),
 )
 @flag_option(
     "--collect",
@@ -205,12 +251,13 @@ def access_of(options: Options) -> Access:
 @flag_option(
     "--results",
     help=(
-        "Print the result of each finished item as a line of JSON. If you also give CMD, the job runs first, "
-        "and the output of CMD is recorded as with --collect."
+        "Print the result of each finished item as a line of JSON. Its field `cut` says that the output was "
+        "truncated, and `note` why it could not be recorded. If you also give CMD, the job runs first, as with "
+        "--collect."
     ),
 )
 @flag_option("--dead", help="Print a line of JSON for each item that has failed for good (the dead-letter list).")
-@flag_option("--delete", help="Delete the job with all its records, to free their space.")
+@flag_option("--delete", help="Delete the job with all its items and results, which otherwise stay on the engine.")
 @flag_option("--json", "as_json", help="Print the summary as JSON on stdout.")
 @partial(engine_options, access_of=access_of)
 def command(

@@ -31,9 +31,11 @@ Take the lock NAME away from the process that holds it. This helps if the proces
   holdfast evict login:ann --kind rate           # forget the calls that a rate limit has counted
   holdfast evict --pause                         # stop holding back free locks after a loss
 
-`holdfast run`, `lead` and `each` first get --timeout to stop their commands. Any other holder loses the lock at once,
-and learns of it when it renews its lease. Until then it may still act, and is refused only by cells and by other
-resources that check fencing tokens.
+`holdfast run`, `lead` and `each` first get --timeout to stop their commands, except on a Redis quorum. Any other holder
+loses the lock at once, but finds out only at its next renewal. Until then it may still act, so stop the process first,
+or use fencing tokens. To replace a leader, prefer `holdfast handover`, which waits for a standby.
+
+--kind redis-py frees a compat.RedisLock. A key that only redis-py's own lock has used is left alone.
 
 After the engine may have lost data, free locks are held back until the lost leases have run out. --pause ends that wait
 for all clients. If a forgotten holder is still at work, its lock can then have two holders.

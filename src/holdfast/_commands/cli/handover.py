@@ -41,7 +41,13 @@ request is withdrawn then, but a leader that is stopping its command still hands
     ),
 )
 @time_option(
-    "--for", "stay_out", default="0s", help="Keep the current leader from being elected again until TIME has passed."
+    "--for",
+    "stay_out",
+    default="0s",
+    help=(
+        "Keep the current leader from being elected again until TIME has passed, even if the new leader dies. Restart "
+        "its `holdfast lead` to end that early."
+    ),
 )
 @time_option("--timeout", default="1m", help="Wait at most TIME for the new leader to take over.")
 @editing_options

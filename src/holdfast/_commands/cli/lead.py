@@ -25,21 +25,37 @@ Keep CMD running on exactly one of the machines that run this command.
   holdfast lead feed --ttl 25 --grace 5 -- sh -c 'echo READY=1 >&$HOLDFAST_READY_FD; exec feed --fence $HOLDFAST_TOKEN'
 
 The machine that joins first is the leader and runs CMD. The others stand by. When the leader stops, dies or cannot
-reach the engine, the machine that has stood by longest takes over. By default, CMD keeps running through 6 s
-without the engine. With the --ttl and --grace above, it keeps running through a failover of an engine that is set up as
-in docs/high-availability.md.
+reach the engine, the machine that has stood by longest takes over. CMD must stay in the foreground. If it exits, it is
+restarted, whatever its exit code is.
 
-CMD gets its fencing token in HOLDFAST_TOKEN and NAME in HOLDFAST_NAME. It can report that it is ready as it would to
-systemd (NOTIFY_SOCKET), or by a line on the file descriptor HOLDFAST_READY_FD. When CMD ends, it is started again,
-whatever its exit code is. With --once, this command ends instead.
+Keep --ttl well above --grace, or a short outage stops CMD. By default, CMD keeps running through 6 s without the
+engine. With the --ttl and --grace above, it survives a failover of an engine that is set up as in
+docs/high-availability.md#production-settings.
 
-When CMD has to stop, it gets SIGTERM with all processes that it started. SIGKILL follows after --grace, or earlier if
-the lease ends earlier. SIGTERM to this command stops CMD and lets another machine lead. HUP, USR1 and USR2 are
-forwarded to CMD. But if the terminal closes, this command stops CMD and ends, unless it runs under nohup.
+\b
+CMD inherits the terminal, open files and the environment, including HOLDFAST_URL. It also gets:
+  HOLDFAST_TOKEN     the fencing token
+  HOLDFAST_NAME      the name of the election
+  NOTIFY_SOCKET      a socket for sd_notify messages, as under systemd
+  HOLDFAST_READY_FD  a file descriptor for the same messages; use it if CMD switches to another user
+  WATCHDOG_USEC      with --watchdog: its time in microseconds
+  HOLDFAST_MARKS     identifies the processes of CMD; leave it unchanged
+
+CMD can send READY=1, WATCHDOG=1, STATUS=text for `holdfast status`, and RELOADING=1, which lasts until the next
+READY=1. This command can itself be a systemd service of Type=notify, where a standby is reported as started too, or a
+container's entry point without an init process.
+
+SIGTERM to this command stops CMD and lets another machine lead. So does closing the terminal, except under nohup.
+SIGUSR1, SIGUSR2 and SIGHUP are forwarded to CMD, but a SIGHUP within 3 s of the terminal closing is taken as the
+hang-up.
+
+CMD is stopped as under `holdfast run`, except that it gets SIGKILL at once if the leadership was taken by force, or if
+this command is killed on Linux. If only this command is paused, as by SIGSTOP, two copies of CMD can overlap. Send the
+fencing token with each write to protect your data.
 
 \b
 Exit codes: 0 stopped by SIGTERM; 129 the terminal closed; 130 stopped by Ctrl-C;
-126 CMD cannot be executed; 127 CMD not found; with --once the one of CMD.
+126 CMD cannot be executed; 127 CMD not found; with --once, that of CMD.
 """
 
 
@@ -51,13 +67,17 @@ Exit codes: 0 stopped by SIGTERM; 129 the terminal closed; 130 stopped by Ctrl-C
     "--grace",
     type=FINITE,
     help=(
-        "Give CMD this much time to exit after SIGTERM, then send SIGKILL.  [default: 10s; if the engine is "
-        "unreachable, at most a third of --ttl]"
+        "Give CMD this much time to exit after SIGTERM, then send SIGKILL. In an outage, CMD is stopped this long "
+        "before the lease expires. If the engine hangs, only up to a third of --ttl is guaranteed.  [default: 10s; if "
+        "the engine is unreachable, at most a third of --ttl]"
     ),
 )
 @flag_option(
     "--stops-children",
-    help="CMD stops its own children, as a Celery worker does: send them SIGTERM only after CMD has ended.",
+    help=(
+        "CMD stops its own children, as a Celery worker does: send them SIGTERM only after CMD has ended. All still "
+        "get SIGKILL after --grace. A shell script must exec the program, or forward the signal."
+    ),
 )
 @click.option(
     "--on-unsure",
@@ -134,8 +154,8 @@ Exit codes: 0 stopped by SIGTERM; 129 the terminal closed; 130 stopped by Ctrl-C
 @flag_option(
     "--once",
     help=(
-        "When CMD ends, exit with its exit code and let another machine become the leader. By default, CMD is "
-        "restarted."
+        "When CMD ends, exit with its exit code and let another machine become the leader. If CMD had to be stopped, "
+        "a code of 0 becomes 1. By default, CMD is restarted."
     ),
 )
 @engine_options

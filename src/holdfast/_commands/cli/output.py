@@ -23,7 +23,7 @@ UNSAFE = 78
 
 EXIT_CODES = (
     (0, "success"),
-    (1, "`holdfast each` had a failed item or a cut list, `demo` failed a check, or `evict` found no holder"),
+    (1, "the work failed, for example an item of `each`, a check of `demo`, a store, or input or output"),
     (2, "the command line is wrong, does not fit the job of `each`, or asks for a feature that the engine lacks"),
     (UNAVAILABLE, "the engine cannot be reached"),
     (

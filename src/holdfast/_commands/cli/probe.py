@@ -19,7 +19,9 @@ Check a `holdfast lead --state FILE` that runs on this machine, for the probes o
   holdfast probe /tmp/lead --is leading     # it leads, and CMD is ready
   holdfast probe /tmp/lead --is alive       # it renews its lease, or tries to
 
-The present state is printed on stdout.
+The current state is printed on stdout. If `holdfast lead` is paused, or was killed in another container, --is leading
+can keep succeeding for up to its --ttl plus 2 s. Each probe starts Python, so allow it a generous timeout under a low
+CPU limit.
 
 \b
 Exit codes: 0 if the answer is yes; 1 if it is no.

@@ -25,15 +25,38 @@ Run CMD while holding the lock NAME. However many machines start this, CMD runs 
   holdfast run reports -n 3 -- ./report.sh                   # on up to three machines at a time
   holdfast run deploy --ttl 20 -- sh -c 'deploy --fence $HOLDFAST_TOKEN'
 
-CMD gets its fencing token in HOLDFAST_TOKEN and the name of the lock in HOLDFAST_NAME. Signals are forwarded to CMD.
-The lock is released when CMD itself has ended, although processes that it started in the background may still run.
-
-If the lease cannot be renewed, CMD and all that it started get SIGTERM while up to a third of --ttl is left, and
-SIGKILL after --grace or before the lease ends. They are also stopped after `holdfast evict`, and on Linux if this
-process is killed.
+holdfast renews the lock while CMD runs, and forwards signals to CMD. Unlike flock, it releases the lock as soon as CMD
+exits, so make CMD wait for its background processes. If CMD exits after a forwarded signal, its remaining processes are
+stopped before the lock is released.
 
 \b
-Exit codes: the one of CMD; {NOT_ACQUIRED} lock not acquired; {LEASE_LOST} lease lost; 126 CMD cannot be executed;
+CMD inherits the terminal, open files and the environment, including HOLDFAST_URL. It also gets:
+  HOLDFAST_TOKEN   the fencing token
+  HOLDFAST_NAME    the name of the lock
+  HOLDFAST_PERIOD  with --once-per: the start of the period, in ISO 8601
+  HOLDFAST_MARKS   identifies the processes of CMD; leave it unchanged
+
+If the lock is at risk, holdfast sends SIGTERM to CMD and all processes that it started, and SIGKILL after --grace. It
+keeps the lock until all have exited. `holdfast lead` and `holdfast each` stop their commands in the same way.
+
+In an outage, SIGTERM comes when the lease has --grace or a third of --ttl left, whichever is less, and SIGKILL comes
+before the lease expires. Raise --ttl to survive longer outages. After `holdfast evict`, CMD has at most 10 s to exit.
+If the lock is taken by force, CMD runs until the next renewal, and then has at most 2 s.
+
+If holdfast is killed on Linux, a guard process stops CMD before the lease expires. With PostgreSQL's
+ends_with_connection, CMD may then briefly overlap with the next holder. Ctrl-Z suspends both CMD and the renewals; if
+the lease has expired when you resume, CMD is killed.
+
+If only holdfast is paused, as by SIGSTOP, CMD keeps running without the lock, and only fencing protects your data.
+holdfast cannot signal another user's process, as under sudo, and waits for it instead. On Linux, a process escapes only
+if it leaves its parent and its process group, and clears HOLDFAST_MARKS.
+
+A run inside another run of the same NAME would wait for itself. On Linux it exits with 2 instead, unless it has
+--timeout or --once-per, or can share the lock. This check can miss a run in a new session, as under su -c, so give such
+a run a --timeout.
+
+\b
+Exit codes: that of CMD; {NOT_ACQUIRED} lock not acquired; {LEASE_LOST} lease lost; 126 CMD cannot be executed;
 127 CMD not found.
 """
 
@@ -68,7 +91,11 @@ class RunVerb(Verb):
 @time_option(
     "-w",
     "--timeout",
-    help="Give up if the lock is not free after TIME.  [default: no limit, or the period of --once-per]",
+    help=(
+        "Give up if the lock is not free after TIME. With --timeout 0, --once-per or --busy-exit 0, a recovery delay "
+        "is waited out even beyond TIME, so that CMD is not skipped while the lock is free. A lock with a waiter is "
+        "treated as busy.  [default: no limit, or the period of --once-per]"
+    ),
 )
 @time_option(
     "--once-per",
@@ -77,18 +104,32 @@ class RunVerb(Verb):
 @flag_option("--at-most-once", help="With --once-per: do not repeat a run that failed or was killed.")
 @click.option("--tz", metavar="ZONE", help="With --once-per: the time zone of the periods.  [default: the machine's]")
 @time_option(
-    "--slack", help="With --once-per: starts this close count as one.  [default: 30s, or a quarter of a short period]"
+    "--slack",
+    help=(
+        "With --once-per: treat starts that are less than TIME apart as the same run.  [default: 30s, or a quarter of "
+        "a short period]"
+    ),
 )
 @grace_option
 @number_option(
     "-n",
     "--holders",
     type=Parsed(parse_holders, "integer"),
-    help="Let up to N processes hold the lock at the same time.  [default: 1]",
+    help=(
+        "Let up to N processes hold the lock at the same time. Python's hf.lock(NAME) does not wait for runs that "
+        "share the lock. For flock's -n, use --timeout 0.  [default: 1]"
+    ),
 )
-@flag_option("-s", "--shared", help="Hold the lock together with any number of processes that use --shared.")
+@flag_option(
+    "-s",
+    "--shared",
+    help=(
+        "Hold the lock together with any number of processes that use --shared. Python's hf.lock(NAME) does not wait "
+        "for them."
+    ),
+)
 @flag_option("-x", "--exclusive", help="Hold the lock alone, also against --shared.  [default]")
-@flag_option("-q", "--quiet", help="Print only errors. A busy lock is none.")
+@flag_option("-q", "--quiet", help="Print only errors. A busy lock is not an error.")
 @number_option(
     "-E",
     "--busy-exit",

@@ -33,11 +33,67 @@ data, the first lines say why and until when.
   holdfast status --failovers           # the steps of each failover
   holdfast status --json | jq '.locks[] | select(.waiting > 0)'
 
-If there are very many locks, those with the most waiters are shown, and the others are counted. --all and --json show
-everything, which takes long if `once` has finished very many keys. --without-once leaves those out.
+Use the same --engine and --namespace as your programs. If there are very many locks, those with the most waiters are
+shown, and the others are counted. Without PREFIX, the records of `once` and the locks that holdfast takes for itself
+are left out. With PREFIX, up to 100 records are read. --all and --json read everything, which is slow if `once` has
+finished very many keys; --without-once avoids that. On Redis, a listing scans the whole database, unless you pass
+--exact.
 
-To see the last failovers of an election or of partitions without members, give the whole name (election:scheduler). The
-fields of --json are described in docs/status.md.
+Reading creates no records, but it may remove expired claims. Like any client, it sets up missing SQL tables, and
+Redis's marker for detecting data loss.
+
+\b
+Terms in the tables:
+  since     the time since the process joined, became leader, got the lock, or began to wait
+  admitted  the process gets the lock when the recovery delay ends
+  done      a record of `once`, which nobody holds; so are "begun" and "queued"
+  shared    the kind of lock that `holdfast run --shared` and `run -n` hold
+  suspect   the member's renewal is late; on ZooKeeper, a dead member looks alive until its session expires
+  leaving   the member is handing over its partitions
+  away      the member has left, and its partitions are reserved for its return
+  gone      the member has died
+  refused   how many checkpoints the member tried to save after its lease had ended
+  took      the time without a leader, or until all partitions had moved; unknown after a crash
+
+On etcd and ZooKeeper, a holder's time can read "at most", because it may include the wait. "Should own" is a member's
+number of partitions after rebalancing. "Last save" is the age of its latest checkpoint, which is unknown in its first
+seconds and for members of release 0.6.1. During a recovery delay, partitions "may be held back" until their member
+reports that it has them.
+
+To see the last failovers of an election or of partitions without members, give the whole name (election:scheduler).
+
+--json prints one object. Later releases may add fields, but will not remove any. Durations are in seconds, and times
+are Unix timestamps. All fields but the last are lists:
+
+\b
+  elections   {name, leader, candidates}; leader is null, or a member with since_s and state
+  groups      {name, members}
+  partitions  {name, count, epoch, members, handing_over, unowned, held_back, declined}
+  locks       {kind, name, capacity, holders, waiting, claims}, for everything else that is held or waited for
+  failovers   {kind, name, at, what, why, by, took_s, steps}, latest first; a step is {at, what}
+  pause       the recovery delay as {why, until, left_s}, or null if there is none or it could not be read
+
+A claim is {owner, token, weight, admitted, age_s, held_s, remaining_s, id}. age_s includes the wait, and held_s does
+not. The claims of locks also have payload and held_is_bound, which is true if held_s is only an upper bound. holders
+counts the admitted claims, including records of `once` and claims that wait for the end of a recovery delay.
+
+A member of a group or election is a claim with a text payload, and a health of alive or suspect. On etcd and ZooKeeper
+its held_s is an upper bound, so use since_s for a leader. took_s is null after a crash, for a first leader, and until
+partitions have finished moving.
+
+\b
+In each entry of partitions:
+  members       a list of {name, owner, owned, wanted, leaving, load, state, saves, claim}
+  state         alive, suspect, leaving, away or gone
+  saves         {saved_at, refused}, or null if unknown; saved_at is null before the first save
+  load          null if the member has reported none
+  wanted        null if the intended assignment is unknown
+  claim         null if the owner is not in the group
+  handing_over  the numbers of the partitions that are moving
+  unowned       the numbers of the partitions without an owner
+  held_back     those of unowned that a recovery delay may be holding back
+  declined      maps partition numbers to the members that declined them
+  places        only with --all: a list of {partition, owner, wanted, token, load}
 """
 
 
@@ -57,7 +113,13 @@ PAGE = 1000
 )
 @flag_option("--json", "as_json", help="Print the status as one JSON document.")
 @flag_option("--without-once", help="Leave out the records that `once` keeps of its keys.")
-@flag_option("--exact", help="Take PREFIX as a whole name, or kind:name, and look it up without a search.")
+@flag_option(
+    "--exact",
+    help=(
+        "Take PREFIX as a whole name, or kind:name, and look it up without a search. For a RedisLock, write "
+        "redis-py:KEY."
+    ),
+)
 @looking_options
 def command(
     client: Client, prefix: str, everything: bool, failovers: bool, as_json: bool, without_once: bool, exact: bool

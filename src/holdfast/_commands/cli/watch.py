@@ -34,8 +34,17 @@ Show the status of an engine live: leaders, members, owners of partitions, and w
   holdfast watch | tee fleet.log        # without a terminal: one line for each event
   holdfast watch --json                 # events as JSON lines: {at, address, kind, text}
 
-The status is read again after each change that the engine signals, and at least at the --interval. If the engine cannot
-be reached, the command says so and keeps trying.
+The status is read again after each change that the engine signals, and at least at the --interval, so a brief lock can
+be missed. If the engine cannot be reached, the command says so and keeps trying. The last 100 elections, groups and
+sets of partitions that have lost all members stay on the screen.
+
+With --json, the kinds of event are joined, left, suspect and alive for members, out and back for outages, leader,
+failover, and moved for partitions. Recovery delays and restarts of a leader's command are printed only without --json.
+Acquisitions and releases are not events.
+
+An event has the time that was recorded for it, or else the time of the poll. If polls were over 3 s apart and no time
+was recorded, the event gives both bounds: in JSON, not_before and at. A member has "left" if it went before its lease
+could expire. Engines that free a dead process's locks early, such as SQLite and ZooKeeper, report "left or died".
 """
 
 TEXT_ONLY_KINDS = ("held_back", "resumed", "restart")

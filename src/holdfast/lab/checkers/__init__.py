@@ -1,7 +1,7 @@
 """Checkers that decide whether locks and cells behaved correctly during a fault-injection test.
 
 Each checker is a pure function. It takes the events that the test recorded, and returns a `Verdict` that lists any
-violations. docs/project/finders.md describes them.
+violations. simulator/README.md describes them.
 
 In these cases a checker accepts what it would otherwise report. The reason is in brackets.
 
