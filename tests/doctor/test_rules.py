@@ -410,32 +410,34 @@ def test_a_server_that_is_away_is_told_and_all_that_are_away_raise() -> None:
 # -- the page
 
 
-PAGE = (ROOT / "docs" / "reference" / "rules" / "doctor.md").read_text()
-SECTIONS = {"redis": "Redis and Valkey", "quorum": "Quorum", "etcd": "etcd", "zookeeper": "ZooKeeper",
-            "postgres": "PostgreSQL", "sqlite": "The embedded engine (SQLite)"}  # fmt: skip
+PAGE = (ROOT / "docs" / "reference" / "doctor.md").read_text()
+SECTIONS = {
+    "redis": ("Redis and Valkey", "Redis failover"),
+    "quorum": ("Redis quorum", "Redis and Valkey"),
+    "etcd": ("etcd",),
+    "zookeeper": ("ZooKeeper",),
+    "postgres": ("PostgreSQL",),
+    "sqlite": ("SQLite",),
+}
 
 
-def rows(section: str) -> dict[str, str]:
-    """By check, what a section's table says of it."""
-    text = PAGE.partition(f"\n### {section}\n")[2].partition("\n### ")[0]
-    return {line.split(" | ")[0].strip("| "): line.split(" | ")[1] for line in text.splitlines() if " | " in line}
+def rows(*sections: str) -> set[tuple[str, str]]:
+    """The check and the severity in each row of the sections' tables."""
+    text = "".join(PAGE.partition(f"\n## {section}\n")[2].partition("\n## ")[0] for section in sections)
+    return set(re.findall(rf"^\| ([^|]+) \| ({'|'.join(SEVERITIES)}) \|", text, re.MULTILINE))
 
 
 def test_the_page_has_every_finding_with_its_severity() -> None:
     told = [(engine, *found) for engine, _, _, found, _ in UNSAFE_OR_RISKY]
     told += [(engine, "note", check) for engine, _, _, check in NOTES]
     for engine, severity, check in told:
-        at = {**rows("Every engine"), **rows(SECTIONS[engine])}
-        if engine == "quorum":
-            at = {**rows(SECTIONS["redis"]), **at, "persistence": "note"}
-        assert check in at, (engine, check)
-        assert severity == "unknown" or f"{severity}:" in at[check] or at[check] == severity, (engine, check, severity)
+        assert (check, severity) in rows("Every engine", "The recovery delay", *SECTIONS[engine]), engine
 
 
 def test_the_page_names_no_check_that_there_is_not() -> None:
     known = {one.check for engine in SECTIONS for one in judge(good(engine))}
     known |= {found[1] for *_, found, _ in UNSAFE_OR_RISKY} | {check for *_, check in NOTES}
-    named = {check for section in SECTIONS.values() for check in rows(section)} - {"check", "---"}
+    named = {check for sections in SECTIONS.values() for check, _ in rows(*sections)}
     assert named <= known | {"nodes", "status", "restart", "failover"}, named - known
 
 
@@ -449,20 +451,24 @@ def checks_of(module: ModuleType) -> Iterator[tuple[str, str]]:
 
 
 CHECKS = [
-    *((module, module, SECTIONS[engine]) for engine, module in RULES.items()),
-    (redis_failover, RULES["redis"], SECTIONS["redis"]),
+    *((module, module, SECTIONS[engine][0]) for engine, module in RULES.items()),
+    (redis_failover, RULES["redis"], "Redis failover"),
     (document, document, "Document stores"),
-    *((module, module, "Every engine") for module in (access, liveness, machine, recovery_delay, ttl)),
+    (access, access, "Passwords and TLS"),
+    (liveness, liveness, "The liveness folder"),
+    (machine, machine, "This machine"),
+    (recovery_delay, recovery_delay, "The recovery delay"),
+    (ttl, ttl, "The lease length"),
 ]
 
 
 @pytest.mark.parametrize(("module", "runner", "section"), CHECKS, ids=[module.__name__ for module, *_ in CHECKS])
 def test_every_check_is_run_and_is_on_the_page(module: ModuleType, runner: ModuleType, section: str) -> None:
-    on_page = rows(section).keys() | (rows(SECTIONS["redis"]).keys() if section == "Quorum" else set())
+    on_page = {check for check, _ in rows(section)}
     assert list(checks_of(module))
     for function, check in checks_of(module):
         assert re.search(rf"[( ]{function}[,)]", inspect.getsource(runner.judge)), f"list {function} in judge()"
-        assert check in on_page, f"add a row for {check} to the section {section} of docs/reference/rules/doctor.md"
+        assert check in on_page, f"add a row for {check} to the docstring of {module.__name__}, and run make reference"
 
 
 @pytest.mark.parametrize("engine", RULES)

@@ -26,7 +26,30 @@ class Topic:
     """The module for each ``##`` heading. The text for the heading "" stands directly below the title."""
 
 
-TOPICS: list[Topic] = []
+TOPICS: list[Topic] = [
+    Topic(
+        "doctor",
+        "The doctor's findings",
+        {
+            "": "holdfast.doctor",
+            "Every engine": "holdfast.doctor.shared",
+            "Passwords and TLS": "holdfast.doctor.access",
+            "The recovery delay": "holdfast.doctor.recovery_delay",
+            "The lease length": "holdfast.doctor.ttl",
+            "This machine": "holdfast.doctor.machine",
+            "The liveness folder": "holdfast.doctor.liveness",
+            "Redis and Valkey": "holdfast.doctor.redis",
+            "Redis failover": "holdfast.doctor.redis_failover",
+            "Redis quorum": "holdfast.doctor.quorum",
+            "ZooKeeper": "holdfast.doctor.zookeeper",
+            "etcd": "holdfast.doctor.etcd",
+            "PostgreSQL": "holdfast.doctor.postgres",
+            "SQLite": "holdfast.doctor.sqlite",
+            "Document stores": "holdfast.doctor.document",
+            "Optional checks": "holdfast._commands.cli.doctor",
+        },
+    ),
+]
 
 
 def module_paragraphs(catalog: Catalog, name: str) -> list[str]:

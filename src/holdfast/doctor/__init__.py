@@ -1,8 +1,23 @@
-"""Internal, except for `machine.watch_pauses`.
+"""The checks of `holdfast doctor`. Internal, except for `machine.watch_pauses`. Each engine's ``health.py`` reads its
+settings, and its module here judges them without I/O. The modules' docstrings make docs/reference/doctor.md.
 
-`holdfast doctor`: checks whether an engine and this machine are fit for locks. It changes nothing.
+``holdfast doctor`` checks whether an engine and this machine are fit for locks. Each finding has a severity, and says
+what is wrong, why it matters and how to fix it. The option ``--accept`` takes the names of the checks below.
 
-Each engine's ``health.py`` reads its settings, and its module here judges them without I/O.
+| severity | meaning |
+| --- | --- |
+| unsafe | An ordinary event, such as a restart, can give a lock two holders or lose a write; or locks do not work. |
+| risky | A rarer event can do the same damage. |
+| unknown | A setting could not be read, and may be unsafe. Grant the permission, or check the setting yourself. |
+| note | This is good to know, but safe. |
+
+Without ``--try-lock``, the doctor changes no data. On Redis it tries the commands that locks need, and on PostgreSQL
+and SQLite it reads the user's permissions. On other engines it only reads, so it cannot detect a missing write
+permission.
+
+``--json`` prints one object. ``verdict`` is the worst severity, and ``findings`` is a list of ``{severity, check, what,
+why, fix, where}``, in which a check that passed has the severity ``fine``. The measurements are in ``round_trip``,
+``lock_calls``, ``ttl`` and ``machine``, and the settings in ``settings`` and ``servers``.
 """
 
 from __future__ import annotations

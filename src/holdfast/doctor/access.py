@@ -1,4 +1,12 @@
-"""Check who can use an engine's servers: whether they ask for a password, and whether TLS protects the connections."""
+"""Check who can use an engine's servers: whether they ask for a password, and whether TLS protects the connections.
+
+These findings are only notes if all servers are on this machine.
+
+| check | severity | finding |
+| --- | --- | --- |
+| password | risky | The server needs no password. |
+| tls | risky | TLS is off, or the server's certificate or host name is not verified. |
+"""
 
 from __future__ import annotations
 

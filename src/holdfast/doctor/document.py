@@ -1,4 +1,14 @@
-"""Judges the settings of a document store, such as MySQL."""
+"""Judges the settings of a document store, such as MySQL.
+
+| check | severity | finding |
+| --- | --- | --- |
+| clock | risky | The store reports only a rough time, and that differs from this machine's. |
+| clock | note | The store does not report its time. |
+| datacenter | risky | Consul has several datacenters, and the URL names none. |
+| innodb_flush_log_at_trx_commit | risky | MySQL does not sync each transaction. |
+| primary | unsafe | MySQL is read-only. |
+| backups | note | The database has other tables, whose dump can block holdfast's writes. |
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,24 @@
-"""Check whether the settings of an etcd cluster are safe for locks."""
+"""Check whether the settings of an etcd cluster are safe for locks.
+
+| check | severity | finding |
+| --- | --- | --- |
+| fsync | unsafe | Writes are not synced to disk. |
+| fsync | risky | The 99th percentile of syncs is above 0.1 s. |
+| fsync | unknown | The member's metrics could not be read, or it has written too little to tell. |
+| fsync | note | The 99th percentile of syncs is above 10 ms. |
+| alarm | unsafe | The member reports an alarm, such as NOSPACE or CORRUPT. |
+| space | risky | 80 % of the storage quota is in use. |
+| leader | unsafe | The member knows no leader. |
+| cluster | unsafe | The URL names members of different clusters. |
+| cluster | risky | The URL does not name all members. |
+| cluster | unknown | The member list could not be read. |
+| cluster | note | There is only one member, or an even number. |
+| learner | risky | The URL names a learner. |
+| lease | note | etcd does not report its minimum lease TTL. |
+| rights | unsafe | The user may not read the keys below ``holdfast/``. |
+| status | unknown | The member's status could not be read. etcd 3.5 shows it only to the role ``root``. |
+| version | risky | etcd 3.5.0 to 3.5.2 can corrupt data. |
+"""
 
 from __future__ import annotations
 

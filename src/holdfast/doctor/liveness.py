@@ -1,4 +1,11 @@
-"""Checks the folder of ``liveness_dir``, without writing to it."""
+"""Checks the folder of ``liveness_dir``, without writing to it.
+
+This check runs only if ``HOLDFAST_LIVENESS_DIR`` is set. Run the doctor as the same user as your programs.
+
+| check | severity | finding |
+| --- | --- | --- |
+| liveness dir | note | The folder cannot be used, is a relative path, or is writable by every user. |
+"""
 
 from __future__ import annotations
 

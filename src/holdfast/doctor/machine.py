@@ -1,6 +1,17 @@
 """Checks this machine for stalls, system sleep, unreliable clocks and CPU throttling.
 
-In a thread of your own program, `watch_pauses` also measures its garbage collections and calls that hold the GIL.
+| check | severity | finding |
+| --- | --- | --- |
+| pauses | risky | This process was paused for more than 1 s. |
+| pauses | note | This process was paused for more than 0.1 s. |
+| suspend | note | The machine has been suspended since it started. |
+| clock source | note | The kernel uses a slow clock source. |
+| ntp | unknown | Whether the clock is synchronised could not be read. |
+| ntp | note | The clock is not synchronised. |
+| cpu limit | note | This container was throttled by its CPU limit. |
+
+To include your program's garbage collections and calls that hold the GIL, run ``holdfast.doctor.machine.watch_pauses``
+in a thread of that program.
 """
 
 from __future__ import annotations

@@ -1,4 +1,26 @@
-"""Check whether the settings of a PostgreSQL server are safe for locks."""
+"""Check whether the settings of a PostgreSQL server are safe for locks.
+
+| check | severity | finding |
+| --- | --- | --- |
+| fsync | unsafe | ``fsync`` is off. |
+| full_page_writes | unsafe | ``full_page_writes`` is off. |
+| synchronous_commit | risky | The URL turns it off, or it is ``local`` although there are synchronous standbys. |
+| standbys | risky | Replication is asynchronous, or commits wait for a standby and none is connected. |
+| standbys | unknown | The user may not read whether the standbys are synchronous. |
+| standbys | note | There is no standby. |
+| spare_standbys | note | More standbys may confirm a commit than must, so some may lack the latest commits. |
+| primary | unsafe | The server is a standby, or read-only. |
+| pooler | unsafe | A connection pooler is in statement mode, or is used with ``ends_with_connection``. |
+| pooler | note | A connection pooler is used without ``listen_url``. |
+| rights | unsafe | The role may not create or use the schema. |
+| connections | risky | 80 % of the allowed connections are in use. |
+| timeouts | risky | A statement, lock or transaction timeout is below one second. |
+| idle | note | Idle connections are closed within a minute. |
+| idle_in_transaction | risky | A transaction has been idle for 10 minutes. |
+| idle_in_transaction | note | The server never ends idle transactions. |
+| autovacuum | risky | ``autovacuum`` is off. |
+| version | unsafe | PostgreSQL is older than 12. |
+"""
 
 from __future__ import annotations
 

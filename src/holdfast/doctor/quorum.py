@@ -1,4 +1,17 @@
-"""Judges a quorum of Redis servers: none may be listed twice, and a majority must be reachable."""
+"""Judges a quorum of Redis servers: none may be listed twice, and a majority must be reachable.
+
+Each server also gets the Redis checks ``version``, ``role``, ``writes``, ``eviction``, ``memory``, ``rights`` and
+``forks``.
+
+| check | severity | finding |
+| --- | --- | --- |
+| nodes | unsafe | Two addresses lead to the same server. |
+| nodes | risky | So many servers share a host that its failure leaves no majority. |
+| nodes | note | The number of servers is even. |
+| mode | unsafe | The server runs in Sentinel or cluster mode. |
+| persistence | note | The server does not sync every write, so cells cannot be used; or that could not be read. |
+| counts | note | The server was restarted, and does not vote yet. |
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""Judges the recovery delay, in which free locks are held back."""
+"""Judges the recovery delay, in which free locks are held back.
+
+After a Redis failover, the delay shows only once a client has noticed the failover. A Redis quorum has the check
+``counts`` instead.
+
+| check | severity | finding |
+| --- | --- | --- |
+| held back | note | Free locks are held back because the engine may have lost data, or that could not be read. |
+"""
 
 from __future__ import annotations
 

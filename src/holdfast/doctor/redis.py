@@ -1,4 +1,33 @@
-"""Check whether the settings of a Redis or Valkey server are safe for locks."""
+"""Check whether the settings of a Redis or Valkey server are safe for locks.
+
+| check | severity | finding |
+| --- | --- | --- |
+| persistence | unsafe | The server has no append-only file, or cannot write it. |
+| persistence | risky | The append-only file is not synced at each write, or not while it is rewritten. |
+| persistence | unknown | The settings could not be read, for example because CONFIG is forbidden. |
+| eviction | unsafe | The server evicts keys when its memory is full. |
+| eviction | unknown | ``maxmemory-policy`` could not be read. |
+| eviction | note | Eviction is on, but memory is unlimited. |
+| memory | risky | 90 % of ``maxmemory`` is in use. |
+| role | unsafe | The server is a replica. |
+| writes | unsafe | The server refuses writes. |
+| rights | unsafe | The server refuses a command that locks need. |
+| rights | risky | The server refuses another command, such as SCAN. |
+| rights | unknown | The commands could not be checked. |
+| cluster | unsafe | The cluster is down, or a ``redis://`` URL names one of its nodes. |
+| version | unsafe | Redis is older than 5. |
+| version | unknown | INFO could not be read. |
+| forks | note | The last fork blocked the server for more than 0.1 s. |
+| idle | note | Idle connections are closed within a minute. |
+
+For ``rights``, the doctor runs the commands of locks and semaphores on each primary, on a key that does not exist. One
+script stays in the script cache, and refused commands appear in ``ACL LOG``. Replicas, users that may not write at all,
+and commands that only a cluster needs are checked with ACL DRYRUN alone. If the user may only use the keys of one
+namespace, pass ``--namespace``, and on a quorum also ``--try-lock``; otherwise no command is tried.
+
+Locks need scripts, and TIME within scripts. Waiting needs PUBLISH and SUBSCRIBE, and a quorum needs INFO. Locks work
+without CONFIG, ACL, PING, SCAN and UNSUBSCRIBE, and also if PUBLISH is forbidden only within scripts.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,16 @@
-"""Judges Redis's replicas and sentinels: what happens to locks if the primary fails."""
+"""Judges Redis's replicas and sentinels: what happens to locks if the primary fails.
+
+| check | severity | finding |
+| --- | --- | --- |
+| replicas | unsafe | Fewer replicas are connected than ``wait_replicas`` requires. |
+| replicas | risky | Replication is asynchronous, or no replica could take over. |
+| replicas | unknown | A replica's settings, or ``min-replicas-to-write``, could not be read. |
+| replicas | note | This is a single server, or ``min-replicas-to-write`` is 0. |
+| sentinels | risky | Some sentinels do not answer, or there are fewer than three. |
+| restart | note | Even a clean restart causes a recovery delay. |
+| failover | note | Even a planned failover causes a recovery delay. |
+| shards | note | The cluster has only one shard. |
+"""
 
 from __future__ import annotations
 

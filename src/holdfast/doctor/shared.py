@@ -1,4 +1,12 @@
-"""The checks that several engines share: whether enough servers answer, and whether their clocks are right."""
+"""The checks that several engines share: whether enough servers answer, and whether their clocks are right.
+
+| check | severity | finding |
+| --- | --- | --- |
+| reachable | unsafe | Too few servers reply to form a quorum. |
+| reachable | risky | Some servers do not reply. |
+| clock | risky | A server's clock differs from this machine's by more than a second. |
+| scope | note | The engine is ``memory://``, whose locks other processes cannot see. |
+"""
 
 from __future__ import annotations
 

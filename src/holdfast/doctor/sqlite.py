@@ -1,4 +1,17 @@
-"""Judges an SQLite file: its file system, its permissions and the free space."""
+"""Judges an SQLite file: its file system, its permissions and the free space.
+
+| check | severity | finding |
+| --- | --- | --- |
+| file system | unsafe | The file is on a network file system, or in a shared folder. |
+| file system | risky | The file is in memory, so cells are lost when the machine restarts. |
+| file system | note | The kind of file system could not be read. |
+| version | risky | SQLite before 3.51.3, except 3.50.7 and 3.44.6, has a bug that can damage the file. |
+| permissions | risky | Every user may write to the file, or replace it. |
+| rights | unsafe | This user may not write to the file. |
+| space | risky | Less than 64 MiB are free on the disk. |
+| log | note | The write-ahead log is larger than 64 MiB. |
+| layout | unsafe | The file has the storage format of another release. |
+"""
 
 from __future__ import annotations
 

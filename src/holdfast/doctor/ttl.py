@@ -1,8 +1,15 @@
 """Suggests a TTL by the measured round trips and pauses.
 
-A renewal starts after about a third of a lease, and must finish before its end, less a margin for drift. At worst it
-takes a pause of the client, a pause of the server, and its round trips. The suggestion allows twice that, because the
-first attempt may hang on a dead connection, and is given up after half of the remaining time.
+The suggested ``ttl_s`` leaves time for two attempts to renew, because the first may hang on a dead connection. A
+renewal starts after about a third of the lease, and must finish before the lease ends, less a margin for clock drift.
+Each attempt allows for a pause of the server, four round trips, and a pause of the client that is ten times the longest
+one observed, and at least 1 s.
+
+| check | severity | finding |
+| --- | --- | --- |
+| ttl | risky | ``ttl_s`` is too short for the measured delays, or the engine does not allow it. |
+| ttl | note | ``ttl_s`` is longer than a minute. |
+| failover | note | A failover takes longer than a lease lasts. |
 """
 
 from __future__ import annotations

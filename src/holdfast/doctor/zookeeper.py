@@ -1,4 +1,24 @@
-"""Check whether the settings of a ZooKeeper ensemble are safe for locks."""
+"""Check whether the settings of a ZooKeeper ensemble are safe for locks.
+
+The doctor reads ZooKeeper's settings from the admin server on port 8080, and with the commands ``srvr``, ``conf`` and
+``mntr`` if ``4lw.commands.whitelist`` allows them.
+
+| check | severity | finding |
+| --- | --- | --- |
+| session | unsafe | The servers grant shorter sessions than ``ttl_s`` needs. |
+| session | note | The servers grant longer sessions than were requested. |
+| forceSync | unsafe | Writes are not synced to disk. |
+| forceSync | unknown | The setting could not be read. |
+| tickTime | risky | ``tickTime`` is longer than 2 s. |
+| limits | unknown | The session limits could not be read. |
+| ensemble | risky | The URL does not name all servers. |
+| ensemble | unknown | The number of servers could not be read. |
+| ensemble | note | There is only one server, or an even number. |
+| chroot | unsafe | The chroot in the URL does not exist. |
+| rights | unsafe | The user may not read holdfast's nodes. |
+| version | unsafe | ZooKeeper is older than 3.5.3. |
+| version | unknown | The version could not be read. |
+"""
 
 from __future__ import annotations
 

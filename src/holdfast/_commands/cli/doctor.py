@@ -1,4 +1,24 @@
-"""The verb ``holdfast doctor``, which checks whether an engine's settings are safe for locks."""
+"""The verb ``holdfast doctor``, which checks whether an engine's settings are safe for locks.
+
+``--try-lock`` acquires, renews and releases the lock ``holdfast doctor``, and subscribes as a waiter does. It writes
+what any first client writes, such as PostgreSQL's tables.
+
+| check | severity | finding |
+| --- | --- | --- |
+| lock | unsafe | One of these steps failed. |
+| lock | note | The lock is busy, or held back by a recovery delay. |
+
+``--store NAME`` checks the data servers of a sharded store. Give the doctor the URL of the engine that lists them.
+
+| check | severity | finding |
+| --- | --- | --- |
+| store eviction | unsafe | A node of a strict store evicts keys. |
+| store eviction | risky | A node of a cache evicts by ``allkeys-random``. |
+| store nodes | unsafe | Too few nodes have all their data. |
+| store nodes | risky | Some nodes do not answer, refuse writes, or lack data. |
+| store purging | risky | Deleted keys stay in memory, because a node is down or a change of nodes is unfinished. |
+| store persistence | note | Some nodes do not sync every write to disk. |
+"""
 
 from __future__ import annotations
 
