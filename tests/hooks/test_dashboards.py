@@ -80,5 +80,5 @@ def test_a_query_finds_series_and_groups_by_labels_that_they_have(name: str, sam
 
 
 def test_the_page_tells_of_the_same_alerts() -> None:
-    page = (FILES.parents[1] / "docs" / "observing.md").read_text()
+    page = (FILES.parents[1] / "docs" / "monitoring.md").read_text()
     assert set(re.findall(r"^\| `([A-Z]\w+)` ", page, re.MULTILINE)) == set(alerts())

@@ -104,10 +104,10 @@ Changed jobs: Once an item is done, the job refuses another CMD, and input from 
 host. A running job refuses another directory from the start. Choose another JOB, or pass --continue or --again.
 
 Incomplete lists: If a process ends before it has uploaded its whole list, the others run the uploaded items, report the
-job as incomplete, and exit with 1. To complete the job, run it again with the whole list, on any machine. If CMD
-removes the listed files, the new list must still have the failed items, and the last item that was read unless that is
-done. holdfast cannot see that the writer of a pipe has failed, so use set -o pipefail, or write the list to a file
-first.
+job as incomplete, and exit with 1. To complete the job, run it again on any machine. Always give the whole list,
+because holdfast recognises a list only by the items that it had read. If CMD removes the listed files, the new list
+must still have the failed items, and the last item that was read unless that is done. holdfast cannot see that the
+writer of a pipe has failed, so use set -o pipefail, or write the list to a file first.
 
 \b
 Exit codes: 0 all items are done; 1 an item failed, or a list was cut short; 2 wrong usage, or another CMD or folder;
