@@ -119,7 +119,7 @@ reference: $(VENV)/.ready-check ## generate docs/reference from the signatures, 
 compile-tests: $(VENV)/.ready-test ## compile all tests once; in a fresh clone, each of pytest's workers would do that
 	@$(BIN)/python -m pytest --collect-only -q -m "slow and not slow" || [ $$? = 5 ] # 5 says that no test is selected
 
-pictures: $(VENV)/.ready-test ## retake the console's screenshots for docs/status.md in a real browser
+pictures: $(VENV)/.ready-test ## retake the console's screenshots for docs/monitoring.md in a real browser
 	@HOLDFAST_PICTURES=docs/pictures $(BIN)/python -m pytest -q tests/commands/console/test_browser.py
 
 ## More tests
@@ -184,7 +184,7 @@ report: $(VENV)/.ready-test ## run a short storm; write an HTML report and its s
 	 $(BIN)/python -m holdfast.lab.report build/report && \
 	 $(BIN)/python -m tools.screenshot build/report/report.html build/report/report.png && exit $$held
 
-clusters: $(VENV)/.ready-test ## measure clusters under failovers, restarts and cuts, 45 minutes; writes docs/project/clusters.md (CLUSTERS_ARGS='--cluster etcd')
+clusters: $(VENV)/.ready-test ## measure clusters under failovers, restarts and cuts, 45 minutes; writes evidence/clusters.md (CLUSTERS_ARGS='--cluster etcd')
 	@$(BIN)/python -m tools.cluster_table --run $(CLUSTERS_ARGS)
 
 soak: $(VENV)/.ready-test ## check for leaks of held locks, names, timeouts and clients on all engines, about 30 minutes (ENGINE=redis SOAK_ARGS='--held 100000 --minutes 10')
@@ -195,28 +195,28 @@ mutants: $(VENV)/.ready-test ## mutation testing: make 200 mutants by rule, and 
 
 ## Benchmarks
 
-bench: $(VENV)/.ready-bench ## compare lock libraries, 40 minutes; writes locks, servers and waiting in docs/measured (ENGINE=redis BENCH_ARGS=--quick)
+bench: $(VENV)/.ready-bench ## compare lock libraries, 40 minutes; writes locks, servers and waiting in bench/results (ENGINE=redis BENCH_ARGS=--quick)
 	@$(BIN)/python -m bench.locks $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
 
-bench-choosing: $(VENV)/.ready-bench ## measure a lock on each deployment, 5 minutes; writes the figures of `holdfast choose lock` and docs/choosing.md
+bench-choosing: $(VENV)/.ready-bench ## measure a lock on each deployment, 5 minutes; writes the figures of `holdfast choose lock` and bench/results/choosing.md
 	@$(BIN)/python -m bench.choosing $(BENCH_ARGS)
 
-bench-placement: $(VENV)/.ready-bench ## compare hashing libraries, 15 minutes; writes docs/measured/placement.md
+bench-placement: $(VENV)/.ready-bench ## compare hashing libraries, 15 minutes; writes bench/results/placement.md
 	@$(BIN)/python -m bench.placement $(BENCH_ARGS)
 
-bench-fleet: $(VENV)/.ready-bench ## benchmark leaders, partitions and a sale, 12 minutes; writes docs/measured/fleet.md (ENGINE=redis, or BENCH_ARGS='--part sale')
+bench-fleet: $(VENV)/.ready-bench ## benchmark leaders, partitions and a sale, 12 minutes; writes bench/results/fleet.md (ENGINE=redis, or BENCH_ARGS='--part sale')
 	@$(BIN)/python -m bench.fleet $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
 
-bench-rush: $(VENV)/.ready-bench ## overload a lock with up to 10,000 callers, 13 minutes; writes docs/measured/rush.md (ENGINE=redis, or BENCH_ARGS='--part trips')
+bench-rush: $(VENV)/.ready-bench ## overload a lock with up to 10,000 callers, 13 minutes; writes bench/results/rush.md (ENGINE=redis, or BENCH_ARGS='--part trips')
 	@$(BIN)/python -m bench.rush $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
 
-bench-availability: $(VENV)/.ready-bench ## count the seconds without service under 20 faults, about 24 minutes, 11 of them for hashing; writes docs/measured/availability.md (BENCH_ARGS='--part waiter')
+bench-availability: $(VENV)/.ready-bench ## count the seconds without service under 20 faults, about 24 minutes, 11 of them for hashing; writes bench/results/availability.md (BENCH_ARGS='--part waiter')
 	@$(BIN)/python -m bench.availability $(BENCH_ARGS)
 
-rehearsal: $(VENV)/.ready-test ## put the guide's settings for production through 6 faults in 6 hosts, 7 minutes; writes its table in docs/measured/availability.md (BENCH_ARGS='--fault silent')
+rehearsal: $(VENV)/.ready-test ## put the guide's settings for production through 6 faults in 6 hosts, 7 minutes; writes its table in bench/results/availability.md (BENCH_ARGS='--fault silent')
 	@$(BIN)/python -m bench.availability.rehearsal $(BENCH_ARGS)
 
-bench-store: $(VENV)/.ready-bench ## compare the store with RedisCluster and HashClient as nodes fail and join, and Django's cache backends, 8 minutes; writes docs/measured/store.md (BENCH_ARGS='--part deaths')
+bench-store: $(VENV)/.ready-bench ## compare the store with RedisCluster and HashClient as nodes fail and join, and Django's cache backends, 8 minutes; writes bench/results/store.md (BENCH_ARGS='--part deaths')
 	@$(BIN)/python -m bench.store $(BENCH_ARGS)
 
 ## Releases
@@ -225,7 +225,7 @@ dist: $(VENV)/.ready-check ## build the source package, and a wheel from it, in 
 	@rm -rf dist
 	@$(BIN)/python -m build --outdir dist .
 
-release-check: servers $(VENV)/.ready-test ## all that a release needs, on one commit, in under an hour after a green .ci/run; writes docs/project/evidence.md (RELEASE_ARGS=--help)
+release-check: servers $(VENV)/.ready-test ## all that a release needs, on one commit, in under an hour after a green .ci/run; writes evidence/README.md (RELEASE_ARGS=--help)
 	@$(BIN)/python -m tools.release_check $(RELEASE_ARGS)
 
 evidence: $(VENV)/.ready-test $(VENV)/.ready-bench ## go on with the long run of twelve hours: test-all, storms, clusters, soak, mutants; saves the results in build/evidence (EVIDENCE_ARGS=--help)

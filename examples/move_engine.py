@@ -2,7 +2,7 @@
 
     python move_engine.py redis://old etcd://new --cell offset offset-lock --partitions payments 8
 
-It overwrites nothing, so you can run it again after a failure. See docs/moving.md.
+It overwrites nothing, so you can run it again after a failure. See docs/upgrading.md.
 """
 
 import argparse

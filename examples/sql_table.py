@@ -1,4 +1,4 @@
-"""A document store of your own, on a SQLite table. docs/document-stores.md shows how to use and test it."""
+"""A document store of your own, on a SQLite table. docs/other-engines.md shows how to use and test it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Write the tables of docs/project/clusters.md from the saved results: ``python -m tools.cluster_table``.
+"""Write the tables of evidence/clusters.md from the saved results: ``python -m tools.cluster_table``.
 
 With ``--run``, scenarios are measured first. Each replaces the saved result of the same deployment, version and event,
 and all other results stay. ``--cluster``, ``--event``, ``--scenario`` and ``--again`` choose among the scenarios.
@@ -29,7 +29,7 @@ from holdfast.lab.clusters.findings import ClusterFindings
 from holdfast.lab.clusters.scenario import RESULT, read_result
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGE = ROOT / "docs" / "project" / "clusters.md"
+PAGE = ROOT / "evidence" / "clusters.md"
 SAVED = ROOT / "evidence" / "clusters.jsonl"
 
 Row = dict[str, Any]

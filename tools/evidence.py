@@ -23,7 +23,7 @@ from tools import evidence_page
 from tools.evidence_page import file_of, load
 from tools.evidence_parts import OUT, Part, Run, parts
 
-CODE = (".", ":!evidence", ":!docs/project/evidence.md", ":!docs/project/clusters.md")
+CODE = (".", ":!evidence")
 """All that a run tests. Saving its results changes none of this."""
 
 

@@ -1,4 +1,4 @@
-"""Generate the tables in docs/project/evidence.md from the test results in the folder evidence/.
+"""Generate the tables in evidence/README.md from the test results in the same folder.
 
 A test fails if a table is out of date. The tables of the long run are on no page, since its parts may be of any commit.
 """
@@ -19,16 +19,16 @@ from tools.evidence_parts import Run, parts
 FOLDER = Path(__file__).resolve().parent.parent / "evidence"
 LONG_RUN = FOLDER.parent / "build" / "evidence"
 """The folder of the results that feed no page, and so stay out of the repository."""
-PAGE = FOLDER.parent / "docs" / "project" / "evidence.md"
+PAGE = FOLDER / "README.md"
 PLACE = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
-"""A pattern that matches a generated table in evidence.md, from ``<!-- table: NAME -->`` to ``<!-- end -->``."""
+"""A pattern that matches a generated table on the page, from ``<!-- table: NAME -->`` to ``<!-- end -->``."""
 
 LEGEND = """\
 - "k in N: under p" means k failures in N tries, so the rate of failures is below p with 95 % confidence. That holds
   only for workloads and faults like these. The turns of one storm are not independent, so its bound may be too low.
 - A wild seed breaks the protocols' assumptions: clocks jump, or servers forget their holders.
 - A turn is one acquisition, and a bare file has no fencing. "Undecided" is neither a violation nor a proof.
-- Each rival runs with one seed, which is too little to compare rates. docs/project/finders.md explains the columns.
+- Each rival runs with one seed, which is too little to compare rates. simulator/README.md explains the columns.
 - The soak counts operations, and under "held" locks. bench/soak/limits.py says how much a process may grow.
 """
 

@@ -1,4 +1,4 @@
-"""A shop that charges no order twice and oversells no item, whichever process is killed or paused. See docs/shop.md.
+"""A shop that charges no order twice and oversells no item, whichever process is killed or paused. See README.md.
 
     python shop.py web PORT      # takes orders and payments
     python shop.py worker        # ships the paid orders of its partitions, and settles the books at night

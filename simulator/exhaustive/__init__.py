@@ -1,4 +1,4 @@
-"""Explores every order of events for a few real clients and the reference engine. See docs/project/finders.md.
+"""Explores every order of events for a few real clients and the reference engine. See simulator/README.md.
 
 It runs the ``Session``, the renewer, ``ClaimState``, ``Queue``, the asyncio ``Lease`` and the engine in memory as they
 ship. Only the runtime and the network are its own. In the searches named ``overloaded``, the caller waits inside its

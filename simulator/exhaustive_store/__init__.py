@@ -1,4 +1,4 @@
-"""Tries every order of the messages in small scenes of a store. See ``docs/project/finders.md``.
+"""Tries every order of the messages in small scenes of a store. See ``simulator/README.md``.
 
 It runs the operations, `StoreNode`, the purge, the fill and the mover. The Lua scripts are not run; a test compares
 them with `StoreNode`. The scenes have up to two clients and two maintainers, whose clocks are four hours apart and who

@@ -1,4 +1,4 @@
-"""Each row of docs/project/guarantees.md names tests that exist, and every engine has the most important rows."""
+"""Each row of tests/FAULTS.md names tests that exist, and every engine has the most important rows."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ import pytest
 
 from tests.support import ROOT, engines
 
-PAGE = (ROOT / "docs" / "project" / "guarantees.md").read_text()
-_TWO_HOLDERS, *SECTIONS = re.split(r"^## ", PAGE, flags=re.MULTILINE)[1:]
+PAGE = (ROOT / "tests" / "FAULTS.md").read_text()
+SECTIONS = re.split(r"^## ", PAGE, flags=re.MULTILINE)[1:]
 ENGINES = {section.split()[0].strip(":"): section for section in SECTIONS}
-LINK = re.compile(r'\[[^\]]+\]\(\.\./\.\./(tests/[\w/]+\.py) "(test_\w+)"\)')
+LINK = re.compile(r'\[[^\]]+\]\(([\w/]+\.py) "(test_\w+)"\)')
 
 
 def rows(section: str) -> list[list[str]]:
@@ -24,7 +24,8 @@ def rows(section: str) -> list[list[str]]:
 
 @functools.cache
 def names_in(path: str) -> set[str]:
-    return {node.name for node in ast.walk(ast.parse((ROOT / path).read_text())) if isinstance(node, ast.FunctionDef)}
+    tree = ast.parse((ROOT / "tests" / path).read_text())
+    return {node.name for node in ast.walk(tree) if isinstance(node, ast.FunctionDef)}
 
 
 def engines_named(cell: str) -> set[str]:

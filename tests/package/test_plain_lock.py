@@ -1,4 +1,4 @@
-"""The files of one acquire, as docs/project/architecture.md lists them, are all that it runs, and stand alone."""
+"""The files of one acquire, as ARCHITECTURE.md lists them, are all that it runs, and stand alone."""
 
 import re
 import sys
@@ -9,10 +9,11 @@ import pytest
 
 import holdfast
 
-PAGE = Path(__file__).parents[2] / "docs/project/architecture.md"
+PAGE = Path(__file__).parents[2] / "ARCHITECTURE.md"
 PACKAGE = Path(holdfast.__file__).parent
 TABLE = PAGE.read_text(encoding="utf-8").partition("| part | files |")[2].partition("\n\n")[0]
-LISTED = dict(re.findall(r"`([\w/]+\.(?:py|lua))` \((\d+)\)", TABLE))
+LISTED = re.findall(r"`([\w/]+\.(?:py|lua))`", TABLE.partition("| reentrancy")[0])
+"""The files that a reader needs for a plain lock. The table's last rows have those that the reader can skip."""
 NOT_CALLED = {
     "core/claim_rules.py": "a free lock takes the shortcuts through this table",
     "core/renewal/renewer.py": "it runs in its own thread",
@@ -55,10 +56,9 @@ def test_the_page_lists_the_files_that_a_free_lock_runs_through(redis_url):
     assert set(re.findall(r"`([\w/]+\.py)`", TABLE)) == usual | NOT_CALLED.keys()
 
 
-def test_the_page_gives_the_lines_of_each_file():
+def test_the_listed_files_exist():
     assert "core/session.py" in LISTED
-    lengths = {path: len(lines_of(path)) for path in LISTED}
-    assert lengths == pytest.approx({path: int(lines) for path, lines in LISTED.items()}, rel=0.1, abs=20)
+    assert [path for path in LISTED if not (PACKAGE / path).is_file()] == []
 
 
 @pytest.mark.parametrize("path", [path for path in LISTED if path.startswith("core/")])

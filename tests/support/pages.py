@@ -16,7 +16,8 @@ from holdfast._commands.cli.parameters import URL
 from holdfast._commands.cli.store_options import NODE_URL
 from tests.support import ROOT
 
-PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
+FOLDERS = ("docs", "bench", "evidence", "examples", "simulator", "tests")
+PAGES = [*sorted(ROOT.glob("*.md")), *(page for folder in FOLDERS for page in sorted((ROOT / folder).rglob("*.md")))]
 
 NOT_RUN = re.compile(r"<!-- not run: \S.*-->\s*")
 NAMED = re.compile(r"(?:#|//) (\w[\w.-]*\.\w+)\n")

@@ -20,7 +20,7 @@ from tools.reference import catalog, docstrings, members, pages, source, topics
 from tools.reference.__main__ import main
 from tools.reference.signatures import Signature
 
-RELEASES = "docs/project/releases.md"
+RELEASES = "RELEASING.md"
 
 
 @pytest.fixture(scope="module")

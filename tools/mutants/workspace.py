@@ -18,7 +18,19 @@ from pathlib import Path
 CHANNEL = "HOLDFAST_CHANNEL"
 """The environment variable with the descriptor on which `forking_plugin` gets its trials."""
 
-_COPIED = ("src", "tests", "simulator", "tools", "bench", "examples", "docs", "evidence", "pyproject.toml", "README.md")
+_COPIED = (
+    "src",
+    "tests",
+    "simulator",
+    "tools",
+    "bench",
+    "examples",
+    "docs",
+    "evidence",
+    "pyproject.toml",
+    "README.md",
+    "ARCHITECTURE.md",
+)
 _GRACE_S = 10.0
 _LOOK_S = 0.5
 

@@ -21,7 +21,7 @@ from holdfast._commands.choose.locking_modes import strategies
 from tests.support import ROOT
 
 MADE = {name: ROOT / "bench" / "results" / f"{name}.md" for name in ("locks", "waiting", "placement")}
-GUARANTEES = (ROOT / "docs" / "project" / "guarantees.md").read_text()
+GUARANTEES = (ROOT / "tests" / "FAULTS.md").read_text()
 
 
 @pytest.mark.parametrize("name", MADE)
