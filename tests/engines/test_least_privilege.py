@@ -1,4 +1,4 @@
-"""Users as in docs/least-privilege.md can do all that a client needs, and cannot touch other data."""
+"""Users as in docs/managed-services.md can do all that a client needs, and cannot touch other data."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from holdfast.errors import DRIVERS, install_command, needing
 from tests.support import ROOT
 
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-PLACES = ("src/holdfast", "docs", "examples", "bench", "tools", ".github", ".ci")
+PLACES = ("src/holdfast", "docs", "examples", "bench", "evidence", "simulator", "tools", ".github", ".ci")
 """pyproject.toml is left out: there, pip takes an extra's ``holdfast[…]`` for the project that it is installing."""
 
 BY_NAME = re.compile(

@@ -21,7 +21,7 @@ KNOWN_LOSSES = {
         173: 1, 200: 8, 473: 2, 590: 1, 656: 4, 743: 7, 806: 1, 836: 1, 896: 8, 926: 2,
     },
 }  # fmt: skip
-"""How many calls each red day loses, by its seed. Each has two troubles. docs/routing.md explains both kinds."""
+"""How many calls each red day loses, by its seed. Each has two troubles. simulator/README.md explains both kinds."""
 
 TIMEOUT_S = 0.5
 LATEST_ANSWER = 0.6

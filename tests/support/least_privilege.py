@@ -1,4 +1,4 @@
-"""Read the commands in docs/least-privilege.md, and use every feature of a client that has only these rights."""
+"""Read the commands in docs/managed-services.md, and use every feature of a client that has only these rights."""
 
 from __future__ import annotations
 
