@@ -1,5 +1,5 @@
-"""The checks of `holdfast doctor`. Internal, except for `machine.watch_pauses`. Each engine's ``health.py`` reads its
-settings, and its module here judges them without I/O. The modules' docstrings make docs/reference/doctor.md.
+"""Internal, except for `machine.watch_pauses`. Each engine's ``health.py`` reads its settings, and its module here
+judges them without I/O. The modules' docstrings make docs/reference/doctor.md.
 
 ``holdfast doctor`` checks whether an engine and this machine are fit for locks. Each finding has a severity, and says
 what is wrong, why it matters and how to fix it. The option ``--accept`` takes the names of the checks below.
