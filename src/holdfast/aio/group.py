@@ -26,7 +26,10 @@ if TYPE_CHECKING:
 
 
 class Group:
-    """A named group that processes join, so that others can list which of them are alive. Made by `Client.group`."""
+    """A named group that processes join, so that others can list which of them are alive. Made by `Client.group`.
+
+    The list of members is only a hint, because a dead process stays on it until its lease expires.
+    """
 
     __slots__ = ("__dict__", "_client", "_turnstile")
 
@@ -70,6 +73,12 @@ class Group:
         Quick changes may be skipped, but the latest list is always yielded. The iterator ends after ``timeout_s``
         seconds without a change; by default it never ends. It waits through outages of the engine, but raises
         `Unavailable` if it times out during one.
+
+        On Redis, PostgreSQL, ZooKeeper and etcd, a watcher of more than 70 members lists them only when the group has
+        changed. The same holds for `ring`. A single join or leave shows at once. Further changes are batched for 10 ms
+        for each member beyond 50, and for at most 2.5 seconds. A dead member is dropped at most 5 seconds after its
+        lease has expired. During a deploy, every watcher lists the group every few seconds, which limits how large a
+        group can be.
         """
         session = self._client.session
         return follow(session, groups.watch(session, self._turnstile), in_seconds(timeout_s))
@@ -83,6 +92,13 @@ class Group:
         silence. At the default of 8, a healthy member is silent for that long with a chance of 1 in ``10 ** 8``.
 
         The iterator ends after ``timeout_s`` seconds without an event, and treats outages as `watch` does.
+
+        With leases of 15 seconds, a dead member becomes SUSPECT after 6 to 9 seconds. A healthy member that stalls can
+        be suspected too, which longer leases make rarer. On etcd, SUSPECT comes later, and hardly ever with a ``ttl_s``
+        below 5. On a document store, the lease may end first. On ZooKeeper, SUSPECT never comes, because clients cannot
+        see each other's heartbeats.
+
+        This method reads every heartbeat and every change, so in a large group, use it in only a few processes.
         """
         session = self._client.session
         return follow(session, groups.MemberEvents(session, self._turnstile, threshold), in_seconds(timeout_s))
@@ -91,6 +107,8 @@ class Group:
         """Return a view of which members are alive, which is updated in the background until you close it.
 
         ``threshold`` is as for `events`. Raises `Unavailable` if the engine does not answer.
+
+        The view reads every heartbeat, as `events` does. Share one view in each process, and create it after any fork.
         """
         health = Health(self._client.session, self._turnstile, threshold)
         await health._watch.begin()  # pyright: ignore[reportPrivateUsage]

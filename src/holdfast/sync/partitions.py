@@ -26,10 +26,15 @@ from .threads import new_lock
 
 
 class Partitions:
-    """A workload split into numbered partitions, which are shared out among the live processes that have joined it (its
-    members). Made by `Client.partitions`.
+    """Work that is split into numbered partitions, and divided among live processes. Made by `Client.partitions`.
 
-    Each partition has at most one owner at a time.
+    A process that has joined is a *member*. Each partition has at most one owner at a time. When a member joins, it
+    takes an even share from the other members, and no other partitions move.
+
+    To change ``count``, you must stop all members, and holdfast does not redistribute the checkpoints. So choose at
+    least as many partitions as you will ever have processes.
+
+    Any process can read a checkpoint. That of partition 0 of ``log`` is ``hf.cell("partition:log/0").read().value``.
     """
 
     __slots__ = ("__dict__", "_client", "_ttl_s", "_turnstile")
@@ -51,31 +56,43 @@ class Partitions:
         grace_s: float | timedelta = 0.0,
         revoke_timeout_s: float | timedelta | None = None,
     ) -> Share:
-        """Join the processes that share some work, such as reading a queue with many shards. The work is split into
-        numbered partitions, each owned by one process.
+        """Become a member, and return a `Share`, which shows the partitions that this process owns.
 
-        Return a `Share`, which shows the partitions that this process owns. It changes in the background as processes
-        come and go, until you call `Share.leave`.
+        The share changes in the background as members come and go, until you call `Share.leave`. Work on the partitions
+        in only one of three ways: with `Share.run`, with callbacks, or with `Share.events`.
 
-        ``payload`` is your own data, visible to anyone who lists the processes.
+        - ``payload`` is your own data, visible to anyone who lists the members.
+        - ``weight`` sets this member's share: weight 2 gets twice as many partitions as weight 1.
+        - ``zone`` says where this member runs, such as a rack or a region. Partitions that it gives up go to members in
+          the same zone first.
+        - ``name`` and ``grace_s`` let a member keep its partitions across a restart. After it leaves or dies, they stay
+          without an owner for ``grace_s`` seconds. It gets them back if it rejoins under the same ``name`` in that
+          time.
 
-        ``on_assigned(partition, lease)`` is called after this process gains a partition. ``on_revoked(partition)`` is
-        called before it gives one up, or after it has lost the lease on one. Each
-        callback runs in its own thread, but never two at once for the same partition.
+        **Callbacks.** ``on_assigned(partition, lease)`` is called after this member gains a partition.
+        ``on_revoked(partition)`` is called before it gives a partition up, or after it has lost the partition's lease.
+        Each callback runs in its own thread, but never two at once for the same partition. Their exceptions are logged.
 
-        The next owner waits until ``on_revoked`` has returned, by default without a limit. After ``revoke_timeout_s``,
-        the partition moves even if this process still works on it, and its `PartitionLease.save` calls are refused.
+        Every ``on_assigned`` is followed by an ``on_revoked``, unless the process ends or a client of ``holdfast.aio``
+        is closed first. ``on_revoked`` waits for ``on_assigned`` to return, and so may come after `Share.leave` has
+        returned. A partition that is lost before its ``on_assigned`` has begun gets neither callback.
 
-        ``weight`` sets this process's share: weight 2 gets twice as many partitions as weight 1.
+        The next owner waits until ``on_revoked`` has returned, by default without a limit, and a warning is logged
+        every 30 seconds. ``revoke_timeout_s`` sets a limit, which counts from the revocation. The partition then moves
+        **even if this process still works on it**, an error is logged, and `PartitionLease.save` is refused.
 
-        ``zone`` says where this process runs, such as a rack or a region. Partitions that it gives up go to
-        processes in the same zone first.
+        **Outages.** A member that cannot reach the engine loses each partition when its lease ends, and is told at
+        once. The next owner may begin 1 % of ``ttl_s`` later. An ``on_assigned`` or a loop over events that is waiting
+        in `PartitionLease.load` or `PartitionLease.save` delays the notification. A callback that you register with the
+        lease's ``on_lost`` is not delayed.
 
-        ``name`` and ``grace_s`` let a process keep its partitions across a restart. After it leaves or dies, they stay
-        without an owner for ``grace_s`` seconds. It gets them back if it rejoins under the same ``name`` in that time.
+        **Crash loops.** Each restart is a new member, and each dead member keeps its share until its lease ends. To
+        avoid that, pass a stable ``name``, such as the pod's. This call then waits until the dead process's lease has
+        expired.
 
-        Raises `Misuse` if the other processes use a different number of partitions, or if a live process
-        already has this ``name``.
+        Raises `Misuse` if the other members use a different number of partitions, or if a live member already has this
+        ``name``. Until a dead member's lease has expired, a restart can raise `Misuse` too, if it has changed ``count``
+        or cut ``ttl_s`` to less than half.
         """
         session = self._client.session
         info = membership.member_info(name, weight, zone, in_seconds(grace_s), payload)
@@ -131,6 +148,9 @@ class PartitionLease(Lease):
 
     The process can save its progress on that partition as a checkpoint. The partition's next owner can load the
     checkpoint and continue from there.
+
+    If the owner dies before it has saved its checkpoint, the next owner repeats that batch. Releasing the lease
+    declines the partition for 60 seconds; see `decline`.
     """
 
     __slots__ = ("_lock", "_opened", "_share", "partition")
@@ -146,8 +166,9 @@ class PartitionLease(Lease):
     def is_held(self) -> bool:
         """Whether to go on working on the partition. It is False once the partition is revoked or lost.
 
-        The lease on a revoked partition is still renewed, and `save` and `ensure_held` work, until ``on_revoked`` has
-        returned, or the next event is asked for. So you can finish your batch.
+        You can still finish your batch on a revoked partition. Until ``on_revoked`` has returned, or you ask for the
+        next event, the lease is renewed, `save` and `ensure_held` work, `Share.owned` lists the partition, and
+        `on_lost` is not called. So a worker must check this property or `wait_lost` to learn that it should stop.
         """
         return super().is_held and not self._is_dismissed()
 
@@ -209,11 +230,14 @@ class PartitionLease(Lease):
         """Report the load of this partition. The partitions are then divided among the members by load, not by count.
 
         ``load`` may be in any unit, such as records per second, but all members must use the same one. It applies until
-        this or a later owner reports again. None clears it. A partition without a report is assumed to have the average
-        load.
+        this or a later owner reports again, so report an average over about a minute. None clears it. A partition
+        without a report is assumed to have the average load, so report idle partitions too.
 
-        The call returns at once. The member stores the loads of its partitions every few seconds, if they have changed
-        by more than a tenth in all.
+        This is a plain method in both APIs, and returns at once. The member stores the loads of its partitions every
+        few seconds, if they have changed by more than a tenth in all.
+
+        Partitions move once the load has been uneven by 25 % in three checks in a row, at least 5 seconds apart. These
+        moves ignore zones. Partitions are never split or swapped, so a small set may stay unbalanced.
 
         Raises `Misuse` if ``load`` is negative or not finite. Raises `Unsupported` if there are too many partitions for
         the engine to store their loads.
@@ -234,6 +258,22 @@ class Share(StaysInProcess):
     """The partitions that one member currently owns.
 
     `Partitions.join` returns this object. Leaving a ``with`` block on it releases the partitions.
+
+    **Shutdown.** Stop your work and leave before you close the client, so that the partitions move at once. A client
+    that closes lets a partition's lease expire if a step or callback for it is unfinished. Without ``on_revoked``, it
+    does the same if other code that is still running has seen the partition in `owned`.
+
+    SIGTERM ends the process without calling ``on_revoked``, and the partitions move when their leases expire. With
+    ``connect(handle_sigterm=True)``, SIGTERM normally leaves the block instead. That interrupts a step, so with `run`,
+    call `stop` from a signal handler.
+
+    With ``holdfast.aio``, remember that a cancellation stops no thread:
+
+    - A step or callback that is cancelled in ``to_thread`` or ``run_in_executor`` keeps its partition until that thread
+      has ended. holdfast does not see a thread behind ``gather`` or a child ``Task``, so **such a thread can keep
+      running beside the next owner**.
+    - If ``on_revoked`` ends with a cancellation, the partition's lease is left to expire. If it returns, the partition
+      moves at once. So catch ``CancelledError`` there only if the work has left no thread running.
     """
 
     __slots__ = ("__dict__", "_share")
@@ -249,6 +289,9 @@ class Share(StaysInProcess):
 
         The mapping is a read-only snapshot. Reading it again costs the same with any number of partitions, except for
         each caller's first read, after a change, and with ``renewer="process"``.
+
+        **Do not process partitions by looping over this mapping**, unless you have passed ``on_revoked``. A partition
+        could move in the middle of your batch, and two members would process the same records. Use `run` instead.
         """
         return self._share.owned
 
@@ -261,13 +304,24 @@ class Share(StaysInProcess):
         """Call ``step(lease)`` for each owned partition in turn, until `stop` or `leave` is called.
 
         A step processes one batch, saves its checkpoint, and returns true if it has found work. After a round in which
-        no step has found any, the loop pauses for 0.1 seconds. A partition is handed over only between its steps.
+        no step has found any, the loop pauses for 0.1 seconds. Keep steps short, because a step that waits for new
+        records holds up the other partitions.
 
-        If a step raises `Unavailable` or `OutcomeUnknown`, it is called again after a pause. After `LeaseLost` or
-        `StaleToken`, the partition gets no further step until it has a new lease. These four errors are logged.
+        A partition is handed over only between its steps. A running step keeps only its own partition, and for at most
+        ``revoke_timeout_s`` if you have passed that. A step is not interrupted when its lease is lost, so a long step
+        should check `PartitionLease.is_held`.
 
-        Raises any other error of a step. Raises `Misuse` if the member uses callbacks or `events`, if it is already
-        in `run`, or if the client is closed.
+        The loop survives two kinds of failures, and logs each kind at most once in 30 seconds:
+
+        - If a step raises `Unavailable` or `OutcomeUnknown`, the loop pauses for 0.1 seconds, and goes on with the next
+          partition. To have an error of your own database or queue retried, raise `Unavailable` from it.
+        - If a step raises `LeaseLost` or `StaleToken`, or catches a refusal of its lease's token, the member gives up
+          the lease. The partition's next step gets a new lease.
+
+        A partition whose step keeps failing is retried after a pause that grows to 2 seconds.
+
+        Raises any other error of a step; the member then keeps its partitions until it leaves. Raises `Misuse` if the
+        member uses callbacks or `events`, if it is already in `run`, or if the client is closed.
         """
         drive(self._share.consume(step, on_tasks=False))
 
@@ -311,8 +365,9 @@ class Share(StaysInProcess):
         then stay held until their callbacks end or the client is closed. If you passed ``revoke_timeout_s`` to
         `Partitions.join`, this waits for at most that long instead, and all partitions then move.
 
-        This also ends `run`, and waits for the current step as for a callback. Called from a step, or from a signal
-        handler that has interrupted `run`, it returns at once.
+        This also ends `run`, and waits for the current step as for a callback. It returns at once if it is called from
+        a step, from a ``Task`` that a step of ``holdfast.aio`` has started, or from a signal handler that has
+        interrupted `run`.
         """
         drive(self._share.leave())
 

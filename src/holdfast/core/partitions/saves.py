@@ -2,6 +2,9 @@
 
 The cell ``savestats:NAME`` has an entry for each member, under the member's id. It has a lock of its own, which nobody
 watches. The assignment's cell would not do: each use of its lock wakes all members.
+
+A report takes four requests, so members publish in the background, and only after a change. ``holdfast status``
+therefore lags by a few seconds, and by more in a large set (see `intervals`). Metrics have no such lag.
 """
 
 from __future__ import annotations
