@@ -35,7 +35,7 @@ for _name in ("_process_jobs", "_lookup_executor", "_real_add_job"):
 
 
 class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
-    """A mixin for the schedulers of APScheduler: of several processes, only the elected leader runs the jobs.
+    """A mixin for the schedulers of APScheduler 3: of several processes, only the elected leader runs the jobs.
 
     Put it before the scheduler's class:
 
@@ -43,15 +43,35 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
 
         scheduler = Scheduler(holdfast.connect(url), "jobs", timezone="UTC")
 
-    ``client`` is a blocking holdfast client, and ``name`` is the name of the election.
+    ``client`` is a blocking holdfast client, and ``name`` is the name of the election. Each application needs its own
+    name. ``pause()`` gives up the leadership, so a process that only adds jobs uses ``start(paused=True)``.
+    ``GeventScheduler`` needs ``gevent.monkey.patch_all()``.
 
-    If the leader dies, another scheduler takes over when its lease expires: after ``ttl_s`` seconds, or later on etcd
-    and ZooKeeper. The default is 15, or follows from ZooKeeper's session timeout.
+    **Failover.** If the leader dies, another scheduler takes over when its lease expires: after ``ttl_s`` seconds, or
+    later on etcd and ZooKeeper. The default is 15, or follows from ZooKeeper's session timeout.
 
-    With a shared job store, everything works as with a single scheduler. Any process may add or change jobs.
+    - A job that becomes due during a failover or a recovery delay runs late. A run that becomes due while all
+      schedulers are down is missed, unless ``misfire_grace_time`` covers the delay.
+    - A job can start twice if the leader fails within milliseconds of starting it. A job that a crash interrupts is not
+      restarted.
+    - A leader that was paused for longer than ``ttl_s`` starts no new jobs, but its running jobs can overlap with those
+      of the new leader. Fence their writes.
 
-    With APScheduler's default in-memory job store, all processes must add the same jobs, with the same ``id``. Their
-    last run times are saved on the engine, so that the next leader continues from there.
+    **Jobs in memory.** With APScheduler's default job store, all processes must add the same jobs, with the same
+    ``id``. Their last run times are saved on the engine, so that the next leader continues from there. On etcd and
+    ZooKeeper, the times of about 10,000 jobs fit, and further jobs restart their schedule under each leader. A job with
+    a ``date`` trigger does not run again under the same ``id``; holdfast remembers the last 500 of these.
+
+    **Jobs in a database.** All processes must share one job store, or each new leader repeats the jobs in its own copy.
+    Any process may add, pause, change or remove jobs, even while the engine is down. The leader saves only a job's next
+    run time, so it does not undo such changes. A run that is just starting still takes place, and ``modify_job`` at
+    that moment can repeat it.
+
+    The leader's write is atomic in the job stores for Redis and MongoDB, in SQLAlchemy's on PostgreSQL, MySQL, MariaDB
+    and SQLite, and in django-apscheduler's except on SQLite. In any other job store, the leader reads the job again
+    just before it writes, and **a change between these two requests is lost**. That also holds for a subclass with its
+    own ``update_job`` or ``remove_job``, a Redis that forbids scripts, a Redis Cluster with the store's two keys in
+    different slots, and MongoDB with ``w=0``.
     """
 
     def __init__(

@@ -21,7 +21,11 @@ _migrate: Any = import_module("django.core.management.commands.migrate")
 class Command(_migrate.Command):  # type: ignore[misc]
     """Django's command ``migrate``, run by only one process at a time.
 
-    If the lock is lost, no further migration begins.
+    If the lock is lost, the command fails before its next migration, and you can run it again. Meanwhile, another
+    process may start the migration that is still running. PostgreSQL and SQLite commit only one of the two attempts. On
+    MySQL, check the tables by hand.
+
+    ``--plan`` and ``--check`` take no lock. Use ``--no-lock`` only if the engine is down and nobody else is migrating.
     """
 
     _lease: Lease | None = None
