@@ -24,11 +24,22 @@ from .managers import Acquired
 class Both(Acquired[Lease, Acquisition]):
     """A pair of locks that are acquired and released together: ``old`` from another library, and ``new`` from holdfast.
 
-    Use it to migrate a running system in three steps. Version 1 of your program uses the old lock, version 2 uses
-    `Both`, and version 3 uses the new lock. Two versions that run side by side then always have a lock in common.
+    A holdfast lock does not exclude another library's lock, even of the same name. So migrate a running system in three
+    steps. Version 1 of your program uses the old lock, version 2 uses `Both`, and version 3 uses the new lock. Deploy
+    each version only when every process runs the previous one, and roll back in reverse order. Two versions that run
+    side by side then always have a lock in common. See docs/migrating.md.
 
-    The old lock is acquired first and released last. If its library does not allow lock objects to be shared, pass a
-    function that creates one as ``old``. That function is called for each `acquire`. See docs/migrating.md.
+    The old lock is acquired first and released last. If either lock is lost, the block ends with `LeaseLost`.
+
+    - **The old lock is not renewed.** Unless its own library renews it, its expiry must outlast your work.
+    - ``old`` may be a lock of redis-py, python-redis-lock, kazoo or tooz, or behave like ``threading.Lock``. Another
+      holdfast lock works too, to rename a lock or move it to another engine. ``holdfast.aio.Both`` takes the
+      asynchronous locks of redis-py and holdfast.
+    - If several tasks share the pair, pass a function that creates the old lock as ``old``. `acquire` calls that
+      function each time. Always do so with python-redis-lock, which also waits in whole seconds, and so can exceed
+      ``timeout_s`` by a second.
+    - `release` frees both locks, but the lease's own ``release()`` frees only the new lock.
+    - The pair cannot be used as a decorator.
     """
 
     __slots__ = ("__dict__", "_new", "_old")

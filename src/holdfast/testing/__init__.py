@@ -47,6 +47,17 @@ def client(*, patience_s: float | timedelta | None = None, hooks: Sequence[Hook]
 
     Call ``clock.advance`` on the client to move that clock. The keyword arguments ``patience_s`` and ``hooks`` mean the
     same as in `holdfast.connect`.
+
+    freezegun and time-machine do not affect holdfast's leases and timeouts.
+
+    You can also use ``unittest.mock``, including ``create_autospec``, on every public class of holdfast:
+
+    - A ``with`` block does not call ``acquire`` and ``release``. Patch ``__enter__`` and ``__exit__`` on the class, or
+      ``__aenter__`` and ``__aexit__``. Give the exit ``return_value=False``, or it swallows the block's exceptions.
+    - A decorated function calls none of these methods. To test it with a busy lock, hold the lock.
+    - Patch a property, such as ``token``, on its class with ``PropertyMock``.
+    - Do not mock the driver. A client on a mock raises `Misuse` at its first use, and a client on fakeredis raises
+      `Unsupported`. Use this client instead, or connect to ``memory://``.
     """
     with import_gate.importing():
         from .._util.clock import in_seconds
@@ -60,6 +71,9 @@ def aio_client(*, patience_s: float | timedelta | None = None, hooks: Sequence[H
 
     Await ``clock.advance`` on the client to move that clock. The keyword arguments ``patience_s`` and ``hooks`` mean
     the same as in `holdfast.connect`. This function does not need a running event loop.
+
+    If you use freezegun, call ``freeze_time(…, real_asyncio=True)``, because timeouts never expire in a frozen event
+    loop. This client does not support trio.
     """
     with import_gate.importing():
         from .._util.clock import in_seconds

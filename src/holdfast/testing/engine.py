@@ -72,6 +72,9 @@ class ScriptedEngine(MemoryEngine):
 
         To end the failure, call `available`. Or use the result in a ``with`` statement, and the
         failure ends with the block.
+
+        Among the values of ``op``, "enter" acquires a lock, "leave" releases it, and "look" inspects it. "open", "put",
+        "read" and "drop" are the operations on cells.
         """
         if op is not None and op not in OPS:
             raise Misuse(f"op must be one of {', '.join(sorted(OPS))} (the operation that should fail), not {op!r}")

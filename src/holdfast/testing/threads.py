@@ -68,6 +68,10 @@ class Clock:
     - Any thread of the test waits with a timeout, and one second of real time has passed.
 
     A wait for a rate limit counts as a wait with a timeout.
+
+    A wait without a timeout does not move the clock, because the test may still release the lock. To wait until a lease
+    expires, pass a timeout or call `advance`. Call `Share.run` in the test's own thread, where its pauses take no real
+    time.
     """
 
     def __init__(self) -> None:
