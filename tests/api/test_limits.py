@@ -1,4 +1,4 @@
-"""Input beyond a limit raises a typed error that names the limit, and docs/errors.md lists all limits."""
+"""Input beyond a limit raises a typed error that names the limit, and docs/reference/limits.md has the limits."""
 
 from __future__ import annotations
 
@@ -10,25 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from holdfast import contract, engines, model
-from holdfast._commands.console import app
-from holdfast._commands.jobs import items, records
-from holdfast._transport import urls
-from holdfast._util import text_input
-from holdfast.core.locks import options
-from holdfast.core.partitions import membership
-from holdfast.engines.etcd import engine as etcd
-from holdfast.engines.postgres import engine as postgres
-from holdfast.engines.quorum import engine as quorum
-from holdfast.engines.redis import engine as redis
-from holdfast.engines.zookeeper import engine as zookeeper
+from holdfast import engines
+from holdfast.engines.document.engine import DocumentEngine
+from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.errors import Misuse
-from holdfast.placement import anchor, maglev, multiprobe, nodes_file, ring
-from holdfast.store.data import map as store_map
-from holdfast.store.data import validation
+from holdfast.placement import ring
 from tests.support import ROOT
 
-PAGE = ROOT / "docs" / "errors.md"
+PAGE = ROOT / "docs" / "reference" / "limits.md"
 MEMORY = 768 << 20
 
 HUGE = "10**100_000"
@@ -127,41 +116,46 @@ def test_a_ring_stays_within_its_limit_when_nodes_change(monkeypatch: pytest.Mon
     placed.add_node("d")
 
 
-def most(capabilities: contract.Capabilities) -> int:
-    return capabilities.max_value_bytes
-
-
-LIMITS = {
-    "name of a lock": [model.MAX_NAME_BYTES],
-    "`payload`": [options.MAX_PAYLOAD],
-    "permits": [model.UNBOUNDED - 1],
-    "partitions that members": [membership.MAX_PARTITIONS],
-    "file with the": [urls.MAX_URL_BYTES],
-    "weight of such": [membership.MAX_WEIGHT],
-    "memory": [most(engines.engine_for("memory://").capabilities)],
-    "redis": [most(redis.CAPABILITIES)],
-    "sqlite": [most(postgres.CAPABILITIES)],
-    "quorum": [most(quorum.CAPABILITIES)],
-    "etcd": [etcd.MAX_VALUE_BYTES, etcd.MAX_PUT_BYTES],
-    "zookeeper": [zookeeper.MAX_VALUE_BYTES, zookeeper.MAX_PUT_BYTES],
-    "key": [validation.MOST_KEY_BYTES],
-    "value in a store": [validation.MOST_VALUE_BYTES],
-    "partitions of a store": [store_map.MOST_PARTITIONS],
-    "nodes file": [nodes_file.MAX_BYTES, nodes_file.MAX_NODES],
-    "points of one": [ring.MAX_POINTS],
-    "points of a whole": [ring.MAX_RING_POINTS],
-    "`table_size`": [maglev.MAX_SIZE],
-    "`capacity`": [anchor.MAX_CAPACITY],
-    "`probes`": [multiprobe.MAX_PROBES],
-    "partitions of a job": [records.MAX_PARTITIONS],
-    "item of a job": [items.LINE_BYTES],
-    "line of keys": [text_input.MAX_LINE_BYTES],
-    "request to": [app.MOST_BYTES],
+URLS = {
+    "memory": "memory://",
+    "Redis": "redis://127.0.0.1:1",
+    "Redis quorum": "redis+quorum://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3",
+    "PostgreSQL": "postgresql://127.0.0.1:1/x",
+    "SQLite": "sqlite://{folder}/locks.db",
+    "etcd": "etcd://127.0.0.1:1",
+    "ZooKeeper": "zookeeper://127.0.0.1:1",
 }
-"""The beginning of a row of the page, and the limits in it."""
+"""A URL for each row of the table of cells. Making an engine opens no connection."""
+
+BACKENDS = {
+    "MySQL": "mysql.MySqlStore",
+    "MongoDB": "mongodb.MongoStore",
+    "S3": "s3.S3Store",
+    "DynamoDB": "dynamodb.DynamoStore",
+    "Consul": "consul.ConsulStore",
+    "Kubernetes": "kubernetes.KubernetesStore",
+}
 
 
-@pytest.mark.parametrize("row", LIMITS)
-def test_the_page_says_the_limits_that_hold(row: str) -> None:
-    (line,) = [line for line in PAGE.read_text().splitlines() if line.startswith(f"| {row}")]
-    assert [f"{limit:,}" for limit in LIMITS[row] if f"{limit:,}" not in line] == []
+def row_of(start: str) -> str:
+    (row,) = [line for line in PAGE.read_text("utf-8").splitlines() if line.startswith(f"| {start} |")]
+    return row
+
+
+def test_the_page_shows_the_values_of_constants() -> None:
+    assert row_of("points of a whole ring").startswith(f"| points of a whole ring | {ring.MAX_RING_POINTS:,}")
+
+
+@pytest.mark.parametrize("engine", URLS)
+def test_the_page_has_the_largest_value_of_each_engine(engine: str, tmp_path: Path) -> None:
+    capabilities = engines.engine_for(URLS[engine].format(folder=tmp_path)).capabilities
+    assert row_of(engine).startswith(f"| {engine} | {capabilities.max_value_bytes:,} |")
+
+
+@pytest.mark.parametrize("backend", BACKENDS)
+def test_the_page_has_the_largest_value_and_cell_of_each_document_store(backend: str) -> None:
+    module, _, name = BACKENDS[backend].partition(".")
+    store = MemoryStore()
+    store.most_bytes = getattr(pytest.importorskip(f"holdfast.engines.document.stores.{module}"), name).most_bytes
+    value_bytes = DocumentEngine(store, "").capabilities.max_value_bytes
+    assert row_of(backend).startswith(f"| {backend} | {value_bytes:,} | {store.most_bytes:,} ")

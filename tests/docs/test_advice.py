@@ -17,8 +17,8 @@ def test_the_table_of_features_is_current():
 def test_the_table_of_environment_variables_has_exactly_those_of_the_source():
     sources = (ROOT / "src" / "holdfast").rglob("*.py")
     used = {name for file in sources for name in VARIABLE.findall(file.read_text("utf-8"))}
-    section = (ROOT / "docs" / "connecting.md").read_text("utf-8").partition("\n## Environment variables\n")[2]
-    first_cells = re.findall(r"(?m)^\|([^|]*)", section.partition("\n## ")[0])
+    page = (ROOT / "docs" / "reference" / "environment.md").read_text("utf-8")
+    first_cells = re.findall(r"(?m)^\|([^|]*)", page)
     assert set(VARIABLE.findall(" ".join(first_cells))) == used
 
 

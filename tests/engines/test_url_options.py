@@ -1,4 +1,4 @@
-"""The table in docs/connecting.md has each option that the engines' URLs accept, and no other."""
+"""The tables in docs/reference/urls.md have each option that the engines' URLs accept, and no other."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 from redis import connection as redis_py
 
+from holdfast._transport.urls import COMMON_OPTIONS
 from holdfast.engines import BACKENDS, ENGINES, KNOWN_URLS, engine_for
 from holdfast.engines.postgres import target as postgres
 from holdfast.engines.redis import deployments
 from holdfast.errors import Misuse
 from tests.support import ROOT
 
-GUIDE = (ROOT / "docs" / "connecting.md").read_text("utf-8")
+GUIDE = (ROOT / "docs" / "reference" / "urls.md").read_text("utf-8")
 NO_EFFECT = {
     "health_check_interval", "legacy_responses", "max_connections", "protocol", "retry_on_error", "retry_on_timeout",
     "socket_read_size", "timeout",
@@ -29,19 +30,22 @@ NEWER = {"ssl_ciphers", "ssl_min_version", "ssl_include_verify_flags", "ssl_excl
 """Options that the oldest supported redis-py does not have."""
 
 
-def options_on_the_page() -> dict[str, set[str]]:
-    """Return the names in the table, by the scheme of their URL."""
-    found: dict[str, set[str]] = {}
-    for line in GUIDE.partition("\n## Options\n")[2].partition("\n## ")[0].splitlines():
-        if line.startswith("| `"):
-            schemes, names = (re.findall(r"`([\w+]+)`", cell) for cell in line.split(" | ")[:2])
-            for scheme in schemes:
-                found.setdefault(scheme, set()).update(names)
-    return found
+def options_on_the_page(engine: str, heading: str = r"option[\w ]*") -> set[str]:
+    """Return the names in those tables of an engine's section whose first heading matches ``heading``."""
+    section = GUIDE.partition(f"\n## {engine}\n")[2].partition("\n## ")[0]
+    tables = re.findall(rf"(?m)^\| {heading} \|.*\n((?:\|.*\n)+)", section)
+    first_cells = re.findall(r"(?m)^\|([^|]*)", "".join(tables))
+    return set(re.findall(r"`(\w+)`", " ".join(first_cells)))
 
 
-TABLE = options_on_the_page()
-
+TABLE = {
+    "redis": options_on_the_page("Redis", "option"),
+    "rediss": options_on_the_page("Redis", "option with TLS"),
+    "redis+sentinel": options_on_the_page("Redis", "option with Sentinel"),
+    "postgresql": options_on_the_page("PostgreSQL"),
+    "mongodb": options_on_the_page("MongoDB"),
+}
+SECTIONS = {heading.lower(): heading for heading in re.findall(r"(?m)^## (.*)", GUIDE)}
 
 ETCD_SCHEMES = ENGINES["etcd"].schemes
 ZOOKEEPER_SCHEMES = ENGINES["zookeeper"].schemes
@@ -53,9 +57,12 @@ def test_the_page_has_the_options_that_an_engine_knows(scheme: str) -> None:
     with pytest.raises(Misuse, match="known") as refused:
         engine_for(f"{scheme}://host/x?nonsense=1" if scheme not in ETCD_SCHEMES else f"{scheme}://host?nonsense=1")
     known = set(re.findall(r"\w+", str(refused.value).partition("known")[2].rpartition(":")[2]))
-    plain = {"mariadb": "mysql", "etcd": "etcds", "zookeepers": "zookeeper", "consul": "consuls"}.get(scheme, scheme)
-    told = TABLE[plain] | (TABLE["zookeepers"] if plain == "zookeeper" else set())
-    assert told == known
+    section = SECTIONS.get(scheme) or SECTIONS[scheme.removesuffix("s")]
+    assert options_on_the_page(section) == known
+
+
+def test_the_page_has_the_options_that_all_engines_share() -> None:
+    assert options_on_the_page("Common rules") == set(COMMON_OPTIONS)
 
 
 def test_the_page_has_the_options_of_redis_and_all_of_them_are_accepted() -> None:
@@ -66,6 +73,7 @@ def test_the_page_has_the_options_of_redis_and_all_of_them_are_accepted() -> Non
     for name in TABLE["redis"]:
         url, _ = deployments.split_acks(f"redis://host?{name}=1")
         deployments.deployment_at(url, False)
+    assert TABLE["redis+sentinel"]
     for name in TABLE["redis+sentinel"]:
         deployments.deployment_at(f"redis+sentinel://host/service?{name}=1", False)
     with pytest.raises(Misuse, match="nonsense"):

@@ -9,5 +9,6 @@ The pages of the Python API are made from the text of the source, so no version 
 - `source`: finds definitions in the source code.
 - `command`: writes the Markdown for the command line.
 - `topics`: writes the pages whose text is the docstring of a module.
+- `environment`, `limits`: write the tables of environment variables and of size limits.
 - `extension`: gives each name its anchor and its place in the search, while the site is built.
 """

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from holdfast.core.locks.several import SET_OPTIONS
 
 from .. import public_names
-from . import command, topics
+from . import command, environment, limits, topics
 from .catalog import Catalog, Entry, definition
 from .docstrings import markdown
 from .signatures import Signature, constructor
@@ -195,6 +195,8 @@ def written() -> dict[str, str]:
     pages = {"most-used.md": list(most_used_paragraphs(catalog))}
     pages |= {f"{page.name}.md": list(page_paragraphs(catalog, page)) for page in public_names.PAGES}
     pages["command.md"] = ["# Reference: The command", GENERATED, *command.sections()]
+    pages["environment.md"] = ["# Reference: Environment variables", GENERATED, *environment.paragraphs()]
+    pages["limits.md"] = ["# Reference: Size limits", GENERATED, *limits.paragraphs()]
     for topic in topics.TOPICS:
         pages[f"{topic.name}.md"] = [f"# Reference: {topic.title}", GENERATED, *topics.paragraphs(catalog, topic)]
     return {name: "\n\n".join(parts) + "\n" for name, parts in pages.items()}

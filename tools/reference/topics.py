@@ -23,10 +23,30 @@ class Topic:
     """The name of the file, without ``.md``."""
     title: str
     sections: dict[str, str]
-    """The module for each ``##`` heading. The text for the heading "" stands directly below the title."""
+    """The modules for each ``##`` heading, separated by spaces. The heading "" puts them directly below the title."""
 
 
 TOPICS: list[Topic] = [
+    Topic(
+        "urls",
+        "URLs, options and rules of the engines",
+        {
+            "Common rules": (
+                "holdfast.engines holdfast._transport holdfast.engines.client_objects holdfast.engines.document"
+            ),
+            "Redis": "holdfast.engines.redis holdfast.engines.quorum",
+            "PostgreSQL": "holdfast.engines.postgres",
+            "etcd": "holdfast.engines.etcd",
+            "ZooKeeper": "holdfast.engines.zookeeper",
+            "SQLite": "holdfast.engines.sqlite",
+            "MySQL": "holdfast.engines.document.stores.mysql",
+            "MongoDB": "holdfast.engines.document.stores.mongodb",
+            "Kubernetes": "holdfast.engines.document.stores.kubernetes",
+            "DynamoDB": "holdfast.engines.document.stores.dynamodb",
+            "S3": "holdfast.engines.document.stores.s3",
+            "Consul": "holdfast.engines.document.stores.consul",
+        },
+    ),
     Topic(
         "doctor",
         "The doctor's findings",
@@ -69,7 +89,8 @@ def module_paragraphs(catalog: Catalog, name: str) -> list[str]:
 
 def paragraphs(catalog: Catalog, topic: Topic) -> Iterator[str]:
     """Yield the Markdown of a page, without its title."""
-    for heading, module in topic.sections.items():
+    for heading, modules in topic.sections.items():
         if heading:
             yield f"## {heading}"
-        yield from module_paragraphs(catalog, module)
+        for module in modules.split():
+            yield from module_paragraphs(catalog, module)

@@ -1,4 +1,41 @@
-"""Finds the engine for an object that `connect` is given in place of a URL, without importing any driver."""
+"""Finds the engine for an object that `connect` is given in place of a URL, without importing any driver.
+
+### Passing your own client
+
+In place of a URL, `connect` accepts these objects:
+
+- A ``Redis`` or ``RedisCluster`` from redis-py or ``redis.asyncio``. For Sentinel, pass what ``master_for()`` returns.
+- A ``KazooClient``.
+- A psycopg pool, or a function that returns a new psycopg connection. To add options, wrap it in `Postgres`.
+- The client of a document store, wrapped in [its class](engines.md), as in ``MySqlStore(pymysql_connection)``.
+
+holdfast copies the client's address, login and TLS options, and opens its own connections, with its own retries, health
+checks and pool sizes. The exception is a ``MongoClient``, whose connections holdfast shares.
+
+Proxies such as ``LocalProxy``, ``SimpleLazyObject`` and Flask extensions are unwrapped. Subclasses work too, but
+holdfast does not call methods that you override, such as ``execute_command``.
+
+- ``Redis``: holdfast also copies the socket options, ``credential_provider``, ``connection_class`` and
+  ``redis_connect_func``. It ignores ``protocol``, the client-side cache and maintenance notifications.
+- ``Sentinel``: as for ``Redis``, and holdfast also copies ``sentinel_kwargs`` and ``force_master_ip``. It ignores
+  ``min_other_sentinels``, because it asks for a majority itself. It also ignores an overridden ``discover_master`` and
+  subclasses of ``SentinelManagedConnection``.
+- ``RedisCluster``: as for ``Redis``, and holdfast also copies ``address_remap``. It ignores ``connection_pool_class``,
+  ``require_full_coverage`` and reading from replicas.
+- A psycopg pool: holdfast copies libpq's parameters, but ignores ``connection_class`` and ``configure``. If you use
+  those to log in or to set a role, pass a function that returns such a connection instead.
+- ``KazooClient``: holdfast also copies the chroot, ``timeout``, ``default_acl`` and ``randomize_hosts``. It ignores
+  ``client_id``, ``handler``, ``read_only``, and any login that you add after `connect`.
+- A PyMySQL connection: holdfast ignores ``bind_address``, ``ssl_disabled``, ``server_public_key``, ``auth_plugin_map``
+  and ``init_command``.
+- ``boto3.Session``: holdfast uses everything except the timeouts and S3's addressing style in ``~/.aws/config``.
+- A Kubernetes client: holdfast also copies ``proxy`` and ``no_proxy``. It ignores ``ca_cert_data``,
+  ``assert_hostname``, ``proxy_headers``, ``proxy_ssl_context``, ``socket_options`` and default headers.
+
+For an SQLAlchemy engine, pass its URL, and note that the URL does not include the engine's ``connect_args``. You also
+need a URL for ``renewer="process"`` and for the nodes of a key-value store. A holdfast client that was made from a
+redis-py object cannot be pickled.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The interface through which holdfast keeps its locks in a database that can compare and swap.
 
-The guide is docs/document-stores.md, and `holdfast.testing.contract` has the tests that every backend must pass.
+The guide is docs/other-engines.md, and `holdfast.testing.contract` has the tests that every backend must pass.
 """
 
 from __future__ import annotations
@@ -103,6 +103,13 @@ class DocumentStore(ABC):
     - After a connection error or timeout, raise `holdfast.OutcomeUnknown`, or let an `OSError` propagate.
 
     After an `OutcomeUnknown` or `OSError`, holdfast reads the document again to see whether it was written.
+
+    Run the tests in ``holdfast.testing.contract`` against your backend: import them all into a test module that has a
+    fixture ``store``. They check that `write` and `delete` compare the version and change the document atomically.
+    Outside these tests, holdfast checks that only on an empty backend, so never copy documents into an untested one.
+
+    Implement `time` or `rough_time` if you can. Without either, a job that tries a lock once from a new machine each
+    time, as in CI or a serverless function, never gets the lock of a dead holder.
     """
 
     name: str = "document"

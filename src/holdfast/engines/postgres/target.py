@@ -56,7 +56,7 @@ class Postgres:
     ``max_connections`` is how many connections a client may have, including the one that receives notifications. It
     opens more than one only under load. By default it may have 9, but only while the server has many to spare.
 
-    Set ``direct`` if ``source`` leads to a proxy that gives each connection a session of its own, as Neon's direct
+    Set ``direct`` if ``source`` leads to a proxy that gives each connection its own session, as Neon's direct
     address does. holdfast cannot tell such a proxy from a pooler. Never set it for a pooler in transaction mode.
     """
 

@@ -7,7 +7,7 @@
     def store():
         return MyStore(...)  # an empty one for each test
 
-The tests run with the blocking and with the asyncio API. The guide is docs/document-stores.md.
+The tests run with the blocking and with the asyncio API. The guide is docs/other-engines.md.
 """
 
 from __future__ import annotations

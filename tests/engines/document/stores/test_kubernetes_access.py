@@ -32,7 +32,7 @@ from tests.support.least_privilege import can_do_everything
 pytestmark = pytest.mark.live
 
 Store = Callable[..., KubernetesStore]
-PAGE = ROOT / "docs" / "document-stores.md"
+PAGE = ROOT / "docs" / "reference" / "urls.md"
 EXAMPLES = ROOT / "examples" / "kubernetes"
 
 
@@ -230,8 +230,9 @@ def test_the_role_of_the_example_is_enough_for_everything(kubernetes_session: Ku
     """Its service account logs in by a token as a pod has it."""
     server, space = kubernetes_session, kubernetes_session.new_namespace()
     example = (EXAMPLES / "lead-leases.yaml").read_text()
-    (role,) = re.findall(r"^apiVersion: rbac.*?^kind: Role\n.*?(?=^```)", PAGE.read_text(), re.MULTILINE | re.DOTALL)
-    assert role in example
+    (role,) = [one for one in yaml.safe_load_all(example) if one["kind"] == "Role"]
+    verbs_on_the_page = PAGE.read_text("utf-8").partition("needs the verbs ")[2].partition(" on ")[0]
+    assert [rule["verbs"] for rule in role["rules"]] == [re.findall(r"`(\w+)`", verbs_on_the_page)]
     for one in yaml.safe_load_all(example):
         group = "/api/v1" if one["apiVersion"] == "v1" else f"/apis/{one['apiVersion']}"
         if one["kind"] != "Deployment":  # there is nobody to carry that out

@@ -1,4 +1,31 @@
-"""Consul's key-value store as a backend. Blocking queries wake the waiting clients."""
+"""Consul's key-value store as a backend. Blocking queries wake the waiting clients.
+
+The URL is ``consul://:token@host:8500/folder``, or ``consuls://`` for TLS, and needs no extra. Connect to a nearby
+agent. The rules for [document stores](#document-stores) apply.
+
+| option | default | meaning |
+| --- | --- | --- |
+| ``dc`` | the agent's | the datacenter |
+| ``ns`` | the token's | the namespace in Consul Enterprise, which is untested |
+| ``clock`` | ``servers`` | which agents' clocks to trust: ``servers``, ``yes`` for all, or ``no`` for none |
+
+| option with TLS | default | meaning |
+| --- | --- | --- |
+| ``ca`` | the system's | the file with the trusted CAs |
+| ``cert``, ``key``, ``key_password`` | none | the client certificate, its key, and the key's password |
+| ``verify`` | ``yes`` | ``no`` accepts any certificate |
+
+- For the default folder, the token needs ``key_prefix "holdfast/" { policy = "write" }``.
+- Each datacenter has its own locks. If you have several, give every client the same ``dc``; holdfast warns if it is
+  missing. In Consul Enterprise, also set ``ns``, or the namespace depends on the token.
+- Each agent reports its own time, so by default holdfast trusts only a server's clock. To recognize a server, the token
+  needs ``agent_prefix "" { policy = "read" }``. Any other agent is treated as a store without a clock. If all agents
+  run NTP, give every client ``clock=yes``.
+- By default, an agent allows 200 connections from one address. A client keeps one connection, and more for concurrent
+  calls. Once it has had to wait, it uses another while it holds or awaits a lock, and for up to 45 s afterwards. If
+  about 100 processes share a machine, NAT gateway or load balancer, raise ``limits.http_max_conns_per_client``.
+  Otherwise further clients get `Unavailable`, and other programs at that address are refused too.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,31 @@
-"""DynamoDB as a backend: one table with one item for each document."""
+"""DynamoDB as a backend: one table with one item for each document.
+
+The URL is ``dynamodb://region/table``, and needs the extra ``dynamodb``. holdfast uses boto3's usual credentials. The
+rules for [document stores](#document-stores) apply.
+
+| option | default | meaning |
+| --- | --- | --- |
+| ``profile`` | as in boto3 | the profile in ``~/.aws`` |
+| ``endpoint`` | as in boto3 | the URL of another server |
+| ``create`` | ``false`` | ``true`` creates the table if it is missing |
+
+- If the table is missing, the error shows a command that creates it. After that command, enable time to live on the
+  attribute ``expires``.
+- Allow ``dynamodb:GetItem``, ``PutItem``, ``DeleteItem`` and ``Query``. ``create=true`` also needs ``CreateTable``,
+  ``DescribeTable`` and ``UpdateTimeToLive``.
+- Always name the region. Otherwise machines with different default regions use different tables, and share no locks.
+- Use a global table from only one region, unless it is strongly consistent. Two regions could grant the same lock.
+- DynamoDB allows about 1,000 writes a second for each lock, and 8,000 for each table.
+
+### Timeouts on DynamoDB and S3
+
+- Waiters poll, so they get a lock up to 2 s after its release.
+- boto3 waits at least 2 s for a reply. A call with a shorter ``timeout_s`` can take that long, and has no time to retry
+  if its connection was dead.
+- Each step of a TLS handshake must fit in one attempt, which is 2 s by default. If it does not, raise ``patience_s``.
+- The first request for credentials has no timeout. If a later refresh hangs, calls use the old credentials for as long
+  as boto3 allows.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,33 @@
 """One MongoDB collection as a backend.
 
-Writes and reads go by what a majority of the replica set has on disk, so that a failover undoes nothing.
+The URL is ``mongodb://user:password@host1,host2/database``, or ``mongodb+srv://``. holdfast needs MongoDB 4.4 or later,
+the role ``readWrite``, and the extra ``mongodb``. The rules for [document stores](#document-stores) apply.
+
+| option | default | meaning |
+| --- | --- | --- |
+| ``collection`` | ``holdfast`` | the collection for locks |
+| ``database`` | the URL's path, else ``holdfast`` | the database, if its name needs percent-encoding |
+| ``replicaSet``, ``authSource``, ``tls``, ``tlsCAFile`` | as in PyMongo | all of PyMongo's other options work too |
+
+Writes and reads go by what a majority of the replica set has on disk, whatever your ``w``, so a failover loses no lock.
+Do not use Amazon DocumentDB or Azure Cosmos DB. Neither is tested, and according to their documentation, DocumentDB
+lacks retryable writes and Cosmos DB ignores holdfast's write concern.
+
+- Use a ``ttl_s`` of 30 s, or lower ``electionTimeoutMillis``, because an election takes 10 s by default. Clients leave
+  a hung primary after 4 s.
+- If you pass a ``MongoClient``, set ``heartbeatFrequencyMS=2000``, ``connectTimeoutMS=2000`` and
+  ``maxIdleTimeMS=50000``. Lower ``maxIdleTimeMS`` if your firewall drops idle connections sooner, because each dropped
+  connection costs one attempt.
+- Your ``pymongo.timeout()`` and any session that you have bound do not apply to holdfast's requests, so a lock is never
+  part of your transaction.
+- Concurrent calls open up to ``maxPoolSize`` connections, 100 by default. After a timeout, the client sends only two
+  requests a second until one is answered.
+- During a DNS outage, only open connections work. PyMongo tries a name's addresses one after another, so a silent first
+  address can make calls fail.
+- Each waiting process opens a change stream, and MongoDB checks every write against every stream. For hundreds of
+  waiters, prefer Redis or PostgreSQL.
+- Waiters poll four times a second if there is no replica set, if they lack the privilege ``changeStream``, or if
+  ``maxPoolSize`` is below 4.
 """
 
 from __future__ import annotations

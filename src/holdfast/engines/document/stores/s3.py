@@ -1,9 +1,34 @@
-"""S3, or a compatible service, as a backend: one object for each document.
+"""S3, or a compatible service, as a backend: one object for each document. Many such services have conditional writes
+but no conditional deletions, so a deleted document is an empty object. HTTP puts an ETag in quotes, but older releases
+of Ceph compare ``If-Match`` with the ETag without them, and so refuse each update. A client sends quotes until it has
+seen the server do that: see `S3Store._replace`.
 
-Many such services have conditional writes but no conditional deletions, so a deleted document is an empty object.
+The URL is ``s3://bucket/folder``, and needs the extra ``s3``. The bucket must exist. Requests to S3 are slow, so it
+suits a few locks that are held for a long time. The rules for [document stores](#document-stores) and
+[DynamoDB's timeouts](#timeouts-on-dynamodb-and-s3) apply.
 
-HTTP puts an ETag in quotes, but older releases of Ceph compare ``If-Match`` with the ETag without them, and so refuse
-each update. A client sends quotes until it has seen the server do that: see `S3Store._replace`.
+| option | default | meaning |
+| --- | --- | --- |
+| ``profile`` | as in boto3 | the profile in ``~/.aws`` |
+| ``endpoint`` | as in boto3, such as ``AWS_ENDPOINT_URL`` | the URL of another server |
+| ``region`` | as in boto3 | the bucket's region |
+| ``folder`` | the URL's path | the folder, if its name needs percent-encoding |
+| ``sse`` | the bucket's | the server-side encryption: ``AES256``, ``aws:kms`` or ``aws:kms:dsse`` |
+| ``kms_key`` | the bucket's | the id or ARN of the KMS key; implies ``aws:kms`` |
+| ``addressing`` | ``auto`` | ``path`` suits servers that have no host name for each bucket |
+
+- Allow ``s3:GetObject`` and ``s3:PutObject`` on the folder, and ``s3:ListBucket`` on the bucket. A KMS key also needs
+  ``kms:GenerateDataKey`` and ``kms:Decrypt``.
+- Set ``sse`` or ``kms_key`` if the bucket's policy demands an encryption header.
+- Turn versioning off. Otherwise every renewal adds a version.
+- Unused locks are not deleted. Add a lifecycle rule that expires ``folder/queue.*`` after a few days. That time must be
+  more than 20 times your longest ``ttl_s``.
+- Replaced parts of cells remain as empty objects. Expire ``folder/part.*`` too, but only objects smaller than 1 byte.
+- Directory buckets (S3 Express One Zone) are rejected, because they do not list objects in order.
+
+Other servers must support ``If-Match`` and ``If-None-Match`` on writes. MinIO is tested, with
+``?endpoint=http://127.0.0.1:9000&region=us-east-1&addressing=path``. Ceph and Cloudflare R2 document that support. R2
+allows one write a second to each object, so its shortest lease is 10 s. Google Cloud Storage does not work.
 """
 
 from __future__ import annotations
