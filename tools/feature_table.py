@@ -1,4 +1,4 @@
-"""Writes the table of features by engine into docs/choosing.md: ``python -m tools.feature_table``."""
+"""Writes the table of features by engine into docs/engines.md: ``python -m tools.feature_table``."""
 
 import re
 from collections.abc import Callable
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import holdfast
 
-PAGE = Path(__file__).parents[1] / "docs" / "choosing.md"
+PAGE = Path(__file__).parents[1] / "docs" / "engines.md"
 
 ENGINES = {
     "SQLite": "sqlite:////nowhere/locks.db",
@@ -17,7 +17,7 @@ ENGINES = {
     "etcd": "etcd://127.0.0.1:1",
     "ZooKeeper": "zookeeper://127.0.0.1:1",
     # One class gives all document stores their capabilities.
-    "[document stores](document-stores.md)": "consul://127.0.0.1:1",
+    "[document stores](other-engines.md#document-stores)": "consul://127.0.0.1:1",
 }
 """No server is needed: a client knows its `Capabilities` before it connects."""
 
