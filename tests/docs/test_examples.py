@@ -82,7 +82,7 @@ def test_an_example_needs_no_setting(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_the_sql_table_passes_the_contract_as_its_page_shows(tmp_path: Path) -> None:
-    (block,) = [one for one in blocks(ROOT / "docs" / "document-stores.md") if "SqlTable" in one.text]
+    (block,) = [one for one in blocks(ROOT / "docs" / "other-engines.md") if "SqlTable" in one.text]
     (tmp_path / "test_sql_table.py").write_text(block.text)
     (tmp_path / "sql_table.py").write_bytes((EXAMPLES / "sql_table.py").read_bytes())
     done = subprocess.run(

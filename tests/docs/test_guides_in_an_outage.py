@@ -77,7 +77,7 @@ def test_a_leader_leads_again(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_service_is_not_ready_during_an_outage() -> None:
     with testing.client() as hf:
         names: dict[str, Any] = {"holdfast": holdfast, "hf": hf}
-        exec(code_with("def is_ready", "observing.md"), names)
+        exec(code_with("def is_ready", "monitoring.md"), names)
         with hf.engine.unavailable():
             assert not names["is_ready"]()
         assert names["is_ready"]()

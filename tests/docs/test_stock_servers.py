@@ -72,7 +72,7 @@ def test_the_zookeeper_has_the_stock_limit_for_sessions(stock_zookeeper):
 
 @pytest.mark.parametrize("page", GUIDES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_the_examples_of_a_page_run(page, stock_url, tmp_path):
-    if page.name == "doctor.md" and stock_url.startswith("redis:"):
+    if page.name == "monitoring.md" and stock_url.startswith("redis:"):
         # The doctor's exit code is its verdict, and a stock Redis loses locks in a crash.
         with pytest.raises(AssertionError, match=r"(?s)UNSAFE +persistence.*\b1 unsafe"):
             run_page(page, stock_url, tmp_path)
@@ -119,7 +119,7 @@ print(Client(HTTP_HOST="localhost").post("/invoices/42/pay").content.decode())
 
 def test_the_project_for_django_migrates_and_answers(python, tmp_path):
     shutil.copytree(ROOT / "examples/django_shop/shop", tmp_path / "shop")
-    (tmp_path / "settings.py").write_text(DJANGO_SETTINGS + examples("django-cache.md", "^# settings.py"))
+    (tmp_path / "settings.py").write_text(DJANGO_SETTINGS + examples("django.md", "^# settings.py"))
     python("-m", "django", "migrate", "--settings", "settings")
     answer = python("-m", "django", "shell", "--settings", "settings", "-v", "0", "-c", DJANGO_REQUESTS)
     assert answer == '{"fee_cents": 500}\n'

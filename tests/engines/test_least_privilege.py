@@ -66,7 +66,7 @@ def test_the_redis_user_can_be_made_where_new_users_may_use_all_channels(redis_u
     """As they may by default on Redis 6.2."""
     assert redis_users.command("CONFIG", "SET", "acl-pubsub-default", "allchannels").startswith(b"+OK")
     try:
-        make_redis_user([redis_users], "the nodes of a [store](key-value-store.md)")
+        make_redis_user([redis_users], "the nodes of a [store](store.md)")
     finally:
         redis_users.command("CONFIG", "SET", "acl-pubsub-default", "resetchannels")
     assert redis_users.command("ACL", "DRYRUN", "app", "PUBLISH", "other", "1") != b"+OK\r\n"

@@ -237,7 +237,7 @@ OTHERS = {
 
 
 def test_the_page_has_a_row_for_each_host_and_limit_that_is_tested_and_no_other() -> None:
-    section = (ROOT / "docs" / "processes.md").read_text("utf-8").partition("\n## Hosts\n")[2].partition("\n## ")[0]
-    rows = re.findall(r"^\| (?!host |---)(.+?) \| (.+?) \|", section, re.MULTILINE)
+    page = (ROOT / "tests" / "hosts" / "README.md").read_text("utf-8")
+    rows = re.findall(r"^\| (?!host |---)(.+?) \| (.+?) \|", page, re.MULTILINE)
     names = [re.sub(r"`-*|\[|\]\(.*?\)", "", f"{host}, {mode}") for host, mode in rows]
     assert sorted(names) == sorted([*HOSTS, *LIMITS, *OTHERS])

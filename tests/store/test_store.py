@@ -583,7 +583,7 @@ def _commands(nodes: QuorumServers) -> int:
 def test_the_user_of_the_guide_to_least_privilege_is_refused_nothing(
     new_store: Callable[..., Any], nodes: QuorumServers
 ) -> None:
-    make_redis_user(nodes.servers, "the nodes of a [store](key-value-store.md)")
+    make_redis_user(nodes.servers, "the nodes of a [store](store.md)")
     near = new_store(of=[as_user(server.url, "app:s3cret") for server in nodes.servers], local=100, local_s=600)
     near.set("k", b"old")
 

@@ -19,16 +19,16 @@ from holdfast.model import Turnstile
 from holdfast.sync import Client
 from tests.support import ROOT
 
-PAGE = (ROOT / "docs/least-privilege.md").read_text("utf-8")
+PAGE = (ROOT / "docs/managed-services.md").read_text("utf-8")
 TTL_S = 39.0
 """The longest that all engines take. A waiter whom no signal reaches would look after a third of it."""
 
 
 def blocks(heading: str) -> list[str]:
     """The code under a heading of the page, with its lines joined where they go on."""
-    _, _, rest = PAGE.partition(f"## {heading}\n")
+    _, _, rest = PAGE.partition(f"### {heading}\n")
     assert rest, heading
-    return re.findall(r"^```\w+\n(.*?)^```", rest.partition("\n## ")[0].replace("\\\n", ""), re.MULTILINE | re.DOTALL)
+    return re.findall(r"^```\w+\n(.*?)^```", rest.partition("\n##")[0].replace("\\\n", ""), re.MULTILINE | re.DOTALL)
 
 
 def run(text: str, **environment: str) -> None:

@@ -1,4 +1,4 @@
-"""Read the settings for production from the guide, so that what is rehearsed is what users copy."""
+"""Read the production settings from the guide, so that what is rehearsed is what users copy."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 GUIDE = Path(__file__).parents[3] / "docs" / "high-availability.md"
-LEAD_GUIDE = GUIDE.with_name("lead.md")
+LEAD_GUIDE = GUIDE.with_name("command.md")
 
 
 class Settings(NamedTuple):
@@ -29,7 +29,7 @@ def _lead_options() -> list[str]:
     return found[1].split()
 
 
-def read(guide: Path = GUIDE, heading: str = "Settings for production") -> Settings:
+def read(guide: Path = GUIDE, heading: str = "Production settings") -> Settings:
     """Parse the section with this heading. Raises `ValueError` if a part of it is missing."""
     section = guide.read_text("utf-8").partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
 

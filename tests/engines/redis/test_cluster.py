@@ -135,7 +135,7 @@ def test_scripts_touch_only_the_keys_that_they_declare(server: LiveRedis) -> Non
 def test_the_user_of_the_guide_to_least_privilege_can_do_everything(
     cluster_url: str, cluster_session: RedisCluster
 ) -> None:
-    make_redis_user(cluster_session.servers, "a cluster", "a cluster of Redis 7 or newer, or of Valkey, besides")
+    make_redis_user(cluster_session.servers, "a cluster", "a cluster of Redis 7 or Valkey, in addition")
     can_do_everything(as_user(cluster_url, "app:s3cret"))
 
 

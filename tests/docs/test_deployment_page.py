@@ -1,4 +1,4 @@
-"""The example of the guide to processes keeps a lock until its thread's work has ended."""
+"""The example of the guide to deployment keeps a lock until its thread's work has ended."""
 
 import os
 import signal
@@ -26,7 +26,7 @@ def send_next_batch():
 @pytest.mark.live
 @pytest.mark.skipif(os.name == "nt", reason="the program uses SIGTERM")
 def test_a_program_that_joins_the_threads_releases_after_their_work(redis_url):
-    [example] = [block.text for block in blocks(ROOT / "docs/processes.md") if "handle_sigterm" in block.text]
+    [example] = [block.text for block in blocks(ROOT / "docs/deployment.md") if "handle_sigterm" in block.text]
     command = [sys.executable, "-c", SETUP + example]
     variables = {**os.environ, "HOLDFAST_URL": redis_url}
     ended = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=50, check=False)
@@ -50,7 +50,7 @@ def send_next_batch():
 @pytest.mark.live
 @pytest.mark.skipif(os.name == "nt", reason="the program uses SIGTERM")
 def test_a_trio_program_that_receives_the_signal_releases_after_its_work(redis_url):
-    [example] = [block.text for block in blocks(ROOT / "docs/processes.md") if "open_signal_receiver" in block.text]
+    [example] = [block.text for block in blocks(ROOT / "docs/deployment.md") if "open_signal_receiver" in block.text]
     command = [sys.executable, "-c", TRIO_SETUP + example]
     variables = {**os.environ, "HOLDFAST_URL": redis_url}
     ended = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=50, check=False)
