@@ -52,6 +52,40 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
     and `release`; or as a function decorator.
 
     All tasks may share one `Lock` object. Each task that acquires it gets its own lease.
+
+    **Releasing.** A block, a decorator and an ``ExitStack`` release exactly their own acquisition, however late and
+    wherever they end. So does a wrapper, which is a class of yours whose ``__enter__`` and ``__exit__`` call those of
+    the lock. holdfast pairs a wrapper's calls by reading the call stack, which costs some processor time.
+
+    If you call ``__exit__`` outside any ``with`` statement, it undoes your last direct call of ``__enter__``. In
+    another task, it ends a lost acquisition and raises `LeaseLost`. If none is lost, it ends any acquisition.
+
+    **Acquiring twice.** Unless the lock is reentrant, asking for it inside its own block raises `Misuse`, even if you
+    have passed the lease on. After a plain `acquire`, in compiled code, or while a suspended generator holds the
+    lock, holdfast cannot be sure that the wait is endless. The call then waits, and logs a warning after 5 seconds.
+    holdfast does not detect deadlocks between processes: use `Client.locks`, or nest locks in the order of their
+    names.
+
+    **Cancellation, Ctrl-C and time limits.** An interrupted waiter leaves the queue at once. A block on the lock and
+    a decorator release it even if the exception arrives just as they end. The lock can stay held if the exception
+    arrives between `acquire` and the block of its lease, or just as a ``finally`` clause or an ``ExitStack`` begins
+    to clean up. A reentrant lock can also stay held if a nested acquisition is interrupted three times within
+    microseconds. Set ``max_hold_s`` to limit the harm.
+
+    **Signal handlers, finalizers and atexit functions** may use locks. Create other objects, such as cells,
+    beforehand, because the first of each kind imports its code. While a finalizer waits for a lock, the client's
+    other waiters may not learn of their turn until their next renewal.
+
+    **Compiled code.** holdfast recognises a ``with`` statement by its bytecode, which Nuitka and Cython remove, and
+    which it may be unable to read on an unknown interpreter. A block directly on a lock or lease still releases
+    exactly its own acquisition there. But keep reentrant locks out of generators, and have a wrapper call
+    `Lease.release`. holdfast warns if it finds a reentrant lock or a wrapper in such code, but it cannot see wrappers
+    that Cython enters. These things can go wrong:
+
+    - A generator that moves to another task waits for its own reentrant lock.
+    - A wrapper's ``__exit__`` first ends any lost lease that the same function has entered.
+    - With Cython, **a wrapper's late exit can free the next holder**, and the reentrant lock of a suspended generator
+      lets in other generators of the same job.
     """
 
     __slots__ = ("__dict__", "_client", "_spec")
@@ -75,14 +109,15 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
     async def acquire(self, timeout_s: float | timedelta | None = None, **foreign: Never) -> Lease:
         """Wait until the lock is free, acquire it, and return its lease.
 
-        Wait for at most ``timeout_s`` seconds. The default is the ``timeout_s`` option that the lock was created with.
+        Wait for at most ``timeout_s`` seconds. The default is the ``timeout_s`` option that the lock was created
+        with.
 
-        The lock stays held until `release` or `Lease.release` is called, even if this task ends or the
-        returned lease is discarded.
+        The lock stays held until `release` or `Lease.release` is called, even if this task ends or the returned lease
+        is discarded.
 
-        Raises `AcquireTimeout` if the lock was not free in time, and `Unavailable` if the engine could not be reached.
-        In both cases, the lock was not acquired. Raises `Misuse` if the caller would certainly wait for itself.
-        With the option ``max_waiters``, raises `TooManyWaiters` if so many callers wait already.
+        Raises `AcquireTimeout` if the lock was not free in time, and `Unavailable` if the engine could not be
+        reached. In both cases, the lock was not acquired. Raises `Misuse` if the caller would certainly wait for
+        itself. Raises `TooManyWaiters` if ``max_waiters`` callers are already waiting.
         """
         lock_options.refuse_acquire_options(foreign)
         return await self._acquire(in_seconds(timeout_s))  # type: ignore[return-value]
@@ -297,7 +332,9 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
     async def try_acquire(self) -> Lease | None:
         """Acquire the lock if it is free now, and return its lease. Return None if the lock is taken.
 
-        Raises `Unavailable` if the engine could not be reached.
+        The result is also None during a recovery delay, beyond ``max_waiters``, and if the caller itself holds a lock
+        that is not reentrant. Raises `Unavailable` if the engine could not be reached, so an outage never looks like a
+        busy lock.
         """
         return await self._acquire(None, waits=False)
 
@@ -310,11 +347,20 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
     async def release(self) -> None:
         """Release this lock. If the current task has acquired it several times, undo only the latest acquisition.
 
-        This is for the code that has acquired the lock, or that cleans up after a task that has ended. To release a
-        lock anywhere else, pass on its `Lease`.
+        Call this in the task that acquired the lock. Anywhere else, pass on the `Lease` and call `Lease.release`,
+        because this method does not say which acquisition it means. It never frees another process's lock.
 
-        Raises `LeaseLost` if the lease had already been lost. Raises `Misuse` if there is nothing to release, or if the
-        call may be a late or second release that would free another holder.
+        Raises `LeaseLost` if the lease had already been lost. Raises `Misuse`, and frees nothing, if there is nothing
+        to release or if holdfast cannot safely tell which acquisition you mean. These are the rules:
+
+        - While the acquiring task runs, other callers get `Misuse`.
+        - Once the acquiring task has ended, another caller may release its acquisition. A caller that has released
+          this lock before gets `Misuse`, because the call may be its second release.
+        - If ended tasks have left several acquisitions and one is lost, the call is counted as the release of the
+          lost one, and raises `Misuse`. The current holder may then need one more release.
+        - If a task loses its lease and acquires the lock again without releasing it, holdfast warns, because a late
+          call of this method would free the new lease.
+        - A client remembers only the last 1,024 leases that were lost and never released.
         """
         spec = self._spec
         lease: Lease | None = releasing.settle(self._client._held_leases, spec.key, spec.turnstile.address)  # type: ignore[assignment]
@@ -322,15 +368,20 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
             await lease.release()
 
     async def holders(self) -> list[Claimant]:
-        """Return who holds this lock; for a read-write lock, on either side.
+        """Return who holds this lock. For a read-write lock, that includes both readers and writers.
 
-        This is a snapshot, and may be out of date by the time you read it. Show it or log it, but decide by
-        `try_acquire`. Raises `Unavailable` if the engine does not answer.
+        This is a snapshot, and may be out of date by the time you read it. Show it or log it, but use `try_acquire` to
+        make decisions. A sticky lock is listed as held between its uses.
+
+        Raises `Unavailable` if the engine does not answer.
         """
         return await claimants.look(self._client.session, self._spec.turnstile, admitted=True)
 
     async def waiters(self) -> list[Claimant]:
-        """Return who is in this lock's queue, the next first. Like `holders`, this is a snapshot."""
+        """Return who is in this lock's queue on the engine, in order. Like `holders`, this is a snapshot.
+
+        Waiters that poll are not listed. Nor are callers that wait inside their process under overload: see `Queue`.
+        """
         return await claimants.look(self._client.session, self._spec.turnstile, admitted=False)
 
     def _enter(self, block: Block) -> Awaitable[Lease]:
@@ -384,6 +435,14 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
         ``{argument}`` in the lock's name is replaced by the value of that argument in the call, so that calls with
         different values do not wait for each other. In a method, ``{self.id}`` is an attribute of its object. The
         option ``on_busy`` says what a call does if the lock is taken.
+
+        Only a decorator fills in the braces: a ``with`` statement takes the name literally. Put this decorator below
+        that of a web route or a Celery job.
+
+        A function with ``on_busy="skip"`` is not skipped because of an outage or a recovery delay. It waits out a
+        recovery delay, even beyond its ``timeout_s``. If the engine cannot be reached, it retries for ``timeout_s``,
+        and then raises `Unavailable`. With no timeout or a timeout of 0, it retries for the client's ``patience_s``, so
+        raise that to survive a longer restart. ``fail_fast_s`` ends these retries early.
         """
         if is_method_object(function):
             return decorate_inside(self, function)  # type: ignore[no-any-return]
@@ -454,6 +513,11 @@ class RWLock:
 
     Use ``async with rwlock.read():`` and ``async with rwlock.write():``. Readers and writers are admitted in the order
     in which they came, so no stream of readers keeps a writer waiting for ever.
+
+    A read lock cannot be upgraded: release it, acquire the write lock, and read the data again. Asking for the read
+    lock inside the write lock's block raises `Misuse`.
+
+    A plain lock and a read-write lock do not exclude each other, even if they have the same name.
     """
 
     __slots__ = ("__dict__", "_client", "_name", "_options")

@@ -53,7 +53,11 @@ class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
 
 
 class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
-    """Locks that are acquired together, all or none. `Client.locks` returns one, and all tasks may share it."""
+    """Locks that are acquired together, all or none. `Client.locks` returns one, and all tasks may share it.
+
+    The locks are acquired in the order of ``sorted(names)``. While the set waits for one lock, it keeps the earlier
+    ones. With ``max_hold_s`` or ``renew=False``, the time counts from when the set has all its locks.
+    """
 
     __slots__ = ("__dict__", "_client", "_options", "_specs")
 

@@ -16,8 +16,32 @@ from .threads import LeaseBase
 
 
 class Lease(LeaseBase, Released):
-    """A lock, semaphore permit or group membership that this client holds. Leaving its
-    ``with`` block releases it.
+    """A lock, semaphore permit or group membership that this client holds. Leaving its ``with`` block releases
+    it.
+
+    A lease is renewed in the background until you release it, close the client or exit, even if you discard this
+    object. If the holder dies, others get the lock after the following times, which ``liveness_dir`` of `connect`
+    shortens:
+
+    - Redis and PostgreSQL: after ``ttl_s``. With PostgreSQL's ``ends_with_connection``, at once.
+    - SQLite: at once, or after ``ttl_s`` if the process is only paused.
+    - etcd: after 1.25 times ``ttl_s``, rounded up to whole seconds, and at least 2 seconds.
+    - ZooKeeper: after 1.5 times ``ttl_s``, plus 1.5 seconds.
+    - Document stores: after ``ttl_s``, or up to 30 seconds later.
+
+    **What stops renewals.** Renewals stop while a C extension or a regular expression holds the GIL. If that can last
+    for more than two thirds of ``ttl_s``, raise ``ttl_s``, or connect with ``renewer="process"``. A client that cannot
+    keep up with its renewals protects its leases by acquiring no more: ``acquire()`` waits, and eventually raises
+    `Unavailable`.
+
+    **How the holder learns of a loss.** A lease ends by the client's own clock, before the engine can pass the lock on.
+    A request that hangs does not delay the callbacks or the cancellation. But the process must be running and able to
+    start a thread, so code that holds the GIL delays them. So does a hook or log handler that blocks, although
+    ``is_held`` stays correct.
+
+    A server that resumes after a pause may still execute a renewal that has timed out, and so keep a lost lease for
+    another ``ttl_s``. An open client removes such a lease of an election's leader once the leader has had its
+    ``stop_s``, except with ``on_unsure="keep_until_deadline"``. Other leases are left to expire.
     """
 
     __slots__ = ()
@@ -27,6 +51,11 @@ class Lease(LeaseBase, Released):
 
         A second call does nothing. Raises `LeaseLost` if the lease was lost before. A reentrant lock becomes free
         when the leases of all its acquisitions are released.
+
+        A release does not wait for a replica, so a failover can lose it. A client that notices a failover or data
+        loss repeats its last 1,024 releases of leases with a ``ttl_s`` of up to 15 seconds, and as many of longer
+        leases. An idle client checks for a failover once, 5 seconds after it has released a longer lease. If the
+        client has ended or notices nothing, the lock stays taken until it expires or you evict it.
         """
         if self._let_go():
             drive(self._session.release(self._claim_state))
@@ -34,11 +63,12 @@ class Lease(LeaseBase, Released):
     def extend(self, seconds: float | timedelta) -> None:
         """Let a lease with ``renew=False`` or ``max_hold_s`` last for at least ``seconds`` from now.
 
-        The lease is renewed until then, for ``ttl_s`` at a time, so a dead holder blocks nobody for longer. The call
-        never shortens a lease, and returns when the engine has confirmed it.
+        Call this after each step of your work, so that a holder that is stuck loses the lock, and one that makes
+        progress keeps it. The lease is renewed until the new end, for ``ttl_s`` at a time, so a dead holder blocks
+        nobody for longer. The call never shortens a lease, and returns when the engine has confirmed it.
 
-        Raises `LeaseLost` if the lease has ended, and `Unavailable` if the engine does not answer. The renewal is
-        then repeated in the background.
+        Raises `LeaseLost` if the lease has ended, and `Unavailable` if the engine does not answer. The renewal is then
+        repeated in the background.
         """
         drive(extending.extend(self._session, (self,), in_seconds(seconds)))
 
@@ -47,10 +77,13 @@ class Lease(LeaseBase, Released):
 
         That process must pass the string to `Client.attach` before the lease expires. With ``ttl_s``, the lease waits
         that many seconds for it, for example in a queue of jobs, and has its own length again once it is attached.
+        Acquire the lock with the longest ``ttl_s`` that any of its holders needs, because a receiver can only shorten
+        the lease.
 
         Raises `LeaseLost` if the lease was already lost. Raises `Misuse` if the lock was created with ``sticky=True``,
         because the client keeps such a lease for reuse, or if ``ttl_s`` is shorter than the lease's own. Raises
-        `Unsupported` if the engine ties leases to their client's connection or session.
+        `Unsupported` if the engine ties leases to their client's connection or session, as ZooKeeper and PostgreSQL's
+        ``ends_with_connection`` do.
         """
         return drive(detaching.detach(self._session, self, in_seconds(ttl_s)))
 
@@ -70,6 +103,14 @@ class StickyLease(StickyBase, Lease):  # pyright: ignore[reportIncompatibleVaria
 
     Releasing the lease only puts the lock back into that cache. The process can then acquire it again without
     contacting the engine. The lock is released on the engine when another client wants it.
+
+    - All uses share one lease on the engine, so ``token`` and ``detach()`` raise `Misuse`. To reject late writes,
+      keep the data in a `Cell`.
+    - The lease is reused while ``ttl_s``, ``renew``, ``max_hold_s`` and ``payload`` stay the same. With
+      ``renew=False``, reusing the lease renews it in the background.
+    - The threads of one client never overtake each other. While the first one waits, with any strategy, the lock is
+      busy for the others.
+    - A client keeps at most 1,024 unused sticky locks, and releases the oldest beyond that.
     """
 
     __slots__ = ()

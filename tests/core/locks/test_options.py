@@ -15,7 +15,6 @@ from holdfast.core.locks import lease, options
 from holdfast.core.locks.options import CommonLockOptions, LockOptions, LockSpec
 from holdfast.engines.memory import MemoryEngine
 from holdfast.model import Turnstile
-from tests.support import ROOT
 from tests.support.apis import Api, go, held
 
 OPTIONS = list(LockOptions.__annotations__)
@@ -79,9 +78,6 @@ def test_each_option_is_declared_kept_and_described() -> None:
     assert {one.name for one in fields(LockSpec)} - {"turnstile", "weight", "key"} == set(OPTIONS)
     assert set(OPTIONS) - set(CommonLockOptions.__annotations__) == {"on_busy"}
     assert set(re.findall(r"^ *- ``(\w+)``:", LockOptions.__doc__ or "", re.MULTILINE)) == set(OPTIONS)
-    table = (ROOT / "docs/reference/rules/locks.md").read_text("utf-8").partition("## Options")[2].partition("\n#")[0]
-    first_column = "".join(re.findall(r"^\|(.*?)\|", table, re.MULTILINE))
-    assert set(re.findall(r"`(\w+)`", first_column)) == set(OPTIONS), "the table in docs/reference/rules/locks.md"
 
 
 @pytest.mark.parametrize("option", [name for name, kind in get_type_hints(LockOptions).items() if kind is not bool])

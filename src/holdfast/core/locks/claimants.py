@@ -23,6 +23,10 @@ MOST_CLAIMS = 256
 class Claimant:
     """A holder or waiter of a lock, as `Lock.holders`, `Lock.waiters` or `Client.evict` saw it.
 
+    The times are approximate. ``held_s`` may include a wait of under a second, or any wait if the holder's client holds
+    or waits for more than 256 locks. On etcd, ZooKeeper and document stores without an exact clock, the times are off
+    by as much as the machines' clocks differ.
+
     - ``owner``: the name of its client, ``host:pid`` by default.
     - ``token``: its fencing token. A waiter's is 0 on a quorum.
     - ``payload``: the option ``payload`` of its lock.

@@ -2,7 +2,7 @@
 
 `Lock.release` and a call of ``__exit__`` by hand are anonymous. In some situations, two programs make the very same
 calls and mean different acquisitions, so no rule is right for both. The rules here never free a holder for a release
-that may be late or repeated, unless that holder is the caller. docs/reference/rules/locks.md lists them.
+that may be late or repeated, unless that holder is the caller. The docstrings of `Lock` and `Lock.release` list them.
 """
 
 from __future__ import annotations

@@ -28,10 +28,25 @@ class Work:
 
 
 def work() -> AbstractContextManager[None]:
-    """Mark one job or request: ``with holdfast.work(): run(job)``.
+    """Mark one job or request, so that reentrant locks can tell it from the next: ``with holdfast.work(): run(job)``.
 
-    A reentrant lock that stays held after the block lets in no later code, although that runs in the same thread or
-    task. Use it in a thread pool or a server loop of your own.
+    Use this in a thread pool or server loop of your own. Otherwise all jobs of a thread count as one holder, and a
+    reentrant lock that one job has left held lets in the later jobs. holdfast already tells apart WSGI requests, and
+    the jobs of Celery, Dramatiq, RQ and ``ThreadPoolExecutor``.
+
+    **The holder of a reentrant lock** is one task, or one thread in one job and one ``contextvars`` context. Threads
+    and tasks that the holder starts have to wait, even eager tasks, so pass them the lease. There are some special
+    cases:
+
+    - A lock that was acquired outside any job belongs to the whole thread. That happens at import time, and in a
+      response that uWSGI streams.
+    - While a generator is suspended in the ``with`` block of a blocking lock, its consumer and other functions of the
+      same job can acquire the lock. Other generators wait. With asyncio, all generators of one task are one holder.
+    - A generator keeps its lock wherever it is resumed, if it holds the lock through an ``ExitStack`` or a ``with``
+      statement, also in a helper function. Otherwise the lock belongs to the code that uses the generator, as it does
+      for every ``@contextmanager`` function and pytest fixture.
+    - If a thread holds a blocking lock and runs an event loop, one task at a time can acquire the lock again. A second
+      task that asks meanwhile gets `Misuse`.
     """
     return Work()
 
