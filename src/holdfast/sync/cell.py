@@ -24,6 +24,10 @@ class Cell:
 
     A cell has one value in bytes, a version that rises with each write, and any number of small entries, each with a
     key and a value in bytes.
+
+    Always open a cell under the same lock. A cell exists until you call `drop`. The largest value depends on the
+    engine: see ``Capabilities.max_value_bytes``. On SQLite, a value of many megabytes slows down the entries, so give
+    such a value a cell of its own.
     """
 
     __slots__ = ("__dict__", "_client", "_name")
@@ -64,8 +68,10 @@ class Cell:
     def watch(self, timeout_s: float | timedelta | None = None) -> Iterator[CellSnapshot]:
         """Yield this cell as `read` returns it, and again each time its value or entries change.
 
-        It polls four times a second, so quick changes may be skipped, but the latest is always yielded. It reads the
-        whole cell only after a write, except in a document store, where each poll reads the cell's document.
+        It polls four times a second, so quick changes may be skipped, but the latest is always yielded. Run only one
+        watch of a cell in each process. It reads the whole cell only after a write, except in a document store, where
+        each poll does, so keep a watched cell small there. A dropped cell appears as empty.
+
         The iterator ends after ``timeout_s`` seconds without a change; by default it never ends. It waits through
         outages of the engine, but raises `Unavailable` if it times out during one.
         """
@@ -86,9 +92,11 @@ class OpenCell(cells.OpenCellBase):
 
     As soon as a later holder of the lock calls `Cell.open`, all methods of this handle raise `StaleToken`.
 
-    A restart or failover of the engine can lose a write, or the opening, and spare the lease. The next call then ends
-    the lease as lost, and raises an error that is both a `LeaseLost` and a `StaleToken`. The lock stays taken until the
-    lease's block has ended. Without a block, it stays taken until `Lease.release`, for at most ``ttl_s``.
+    A restart or failover of the engine can lose a write or the call of `Cell.open`, and yet keep the lease. The next
+    call then ends the lease as lost, and raises an error that is both a `LeaseLost` and a `StaleToken`. A cell that is
+    missing after a restart or failover is treated in the same way, even if another client has dropped it. The lock
+    stays taken until the holder's block or job has ended. Without a block, it stays taken until `Lease.release`, for at
+    most ``ttl_s``.
     """
 
     __slots__ = ("__dict__", "_lock", "_session")

@@ -15,7 +15,19 @@ from .lifetime import ClientBase
 
 
 class Barrier:
-    """A meeting point that lets its parties go on when all are there, round after round. Made by `Client.barrier`."""
+    """A meeting point at which a fixed number of parties wait for each other. Made by `Client.barrier`.
+
+    Each caller of `wait` is a party. When enough have arrived, they all go on, and later parties wait for the next
+    round. The barrier stays on the engine until you call `drop`, so do that if its name contains an id or a date.
+
+    - If a party dies before it arrives, the others wait for a replacement.
+    - If a party dies while it waits, it is counted until its lease ends.
+    - If a party is paused or cut off while its round opens, it follows later. If its lease ends first, it arrives
+      again. If it has lost its lease and missed many rounds, it gets `LeaseLost`.
+
+    A barrier works well with hundreds of parties on Redis, and with dozens on other engines, where each process lists
+    the queue at every arrival. Parties that use the same client share much of that work.
+    """
 
     __slots__ = ("__dict__", "_client", "_rules")
 
@@ -26,10 +38,16 @@ class Barrier:
     def wait(self, timeout_s: float | timedelta | None = None, *, party: str | None = None) -> int:
         """Wait until enough parties are waiting, and return the number of the round, counted from 1.
 
-        Calls with the same ``party`` count once, so that a restarted process is not counted beside its dead self.
+        Calls with the same ``party`` count once. Pass it, or a process that restarts before its old lease has ended is
+        counted twice.
 
-        Raises `AcquireTimeout` after ``timeout_s`` seconds; then no round counts this call. After any other exception,
-        as after a death, a round that was just opening may count it.
+        Raises `AcquireTimeout` after ``timeout_s`` seconds, with a message that says who was there. No round counts
+        this call then, unless the engine has two primaries: parties on the old primary may count it until its lease
+        ends there.
+
+        If the round was just opening at the timeout, the call returns normally. If another party hangs while it opens
+        the round, the call raises `OutcomeUnknown`. After any exception but `AcquireTimeout`, as after a crash, a round
+        that was just opening may count this call.
         """
         with timed_wait(self._client.session.runtime.now):
             return drive(Arrival(self._client.session, self._rules, party).wait(in_seconds(timeout_s)))
@@ -37,13 +55,22 @@ class Barrier:
     def drop(self) -> bool:
         """Delete the record of the rounds, and return whether there were any.
 
-        Waits until the parties of past rounds have noticed that they passed; for a dead one, until its lease ends.
+        This first waits until the parties of past rounds have noticed that they may go on. For a dead party, it waits
+        until that party's lease ends. A party that arrives afterwards finds a new, closed barrier.
         """
         return drive(barrier.drop(self._client.session, self._rules))
 
 
 class Latch:
-    """A gate that opens when enough parties have counted down, and stays open. Made by `Client.latch`."""
+    """A gate that opens when enough parties have counted down, and stays open. Made by `Client.latch`.
+
+    A party stays counted after its process ends. So if a restart must neither skip nor repeat a step, use a latch for
+    each step instead of a `Barrier`. The latch stays on the engine until you call `drop`, so do that if its name
+    contains an id or a date.
+
+    A latch works well up to about 1,000 parties, because each count rewrites the record of all parties so far. Except
+    on Redis, each waiting process reads that record after every count, so keep those processes few.
+    """
 
     __slots__ = ("__dict__", "_client", "_rules")
 
@@ -59,7 +86,11 @@ class Latch:
         return drive(latch.count_down(self._client.session, self._rules, party))
 
     def wait(self, timeout_s: float | timedelta | None = None) -> None:
-        """Wait until the latch opens. Raises `AcquireTimeout` after ``timeout_s`` seconds, `Misuse` after `drop`."""
+        """Wait until the latch opens.
+
+        Raises `AcquireTimeout` after ``timeout_s`` seconds. Raises `Misuse` within about five seconds if the latch is
+        dropped, or if the engine loses it.
+        """
         with timed_wait(self._client.session.runtime.now):
             drive(latch.wait(self._client.session, self._rules, in_seconds(timeout_s)))
 
@@ -68,7 +99,12 @@ class Latch:
         return drive(latch.remaining(self._client.session, self._rules))
 
     def reset(self) -> None:
-        """Forget all counts, for the next round. A `wait` during which the latch was open still returns."""
+        """Forget all counts, and close the latch for the next round. A `wait` during which the latch was open still
+        returns.
+
+        A late duplicate of an earlier count is counted for the new round. If that can happen, give each round its own
+        latch.
+        """
         drive(latch.reset(self._client.session, self._rules))
 
     def drop(self) -> bool:
@@ -80,7 +116,11 @@ class Latch:
 
 
 class WorkerId(Lease):
-    """A lease on a number that no other live process has. `Client.worker_id` returns one."""
+    """A lease on a number that no other live process has. `Client.worker_id` returns one.
+
+    Its token is higher than that of the number's previous holder. Call `ensure_held` before each use of the number,
+    because another process may have it once the lease is lost.
+    """
 
     __slots__ = ()
 

@@ -15,8 +15,21 @@ from .lifetime import ClientBase
 class RateLimit:
     """A limit on the calls that all processes together make in a period of time. Made by `Client.rate_limit`.
 
+    The limit holds in any period of ``per_s`` seconds, even if processes crash. Refused calls do not count. The limit
+    can be exceeded if the server loses its data, or if its clock steps forward. Network delays and slow hooks can make
+    calls arrive closer together than they were allowed, so lengthen ``per_s`` by the longest delay that you expect.
+
     A call with a ``weight`` counts as that many calls. The weight is a whole number from 1 to the limit's ``calls``.
-    Any other raises `Misuse`.
+    Any other raises `Misuse`. Light calls do not overtake a heavy call that waits. If a heavy waiter crashes, it keeps
+    its place for about a minute at most. A crashed waiter of weight 1 may count as a call.
+
+    **Cost.** `take` is one request on Redis, PostgreSQL and SQLite, and two on other engines. `wait` is at least two.
+    That suits thousands of calls a minute, but not the traffic of a public web server.
+
+    On etcd, ZooKeeper and document stores, each call reads all calls of the period. Keep ``calls`` at 500 or less
+    there, and under 200 if callers come in spikes. A higher limit than 500 logs a warning, which you can ignore if
+    weights keep the number of calls that low. On Kubernetes, Consul and DynamoDB, a limit fails at roughly 1,000 to
+    1,500 calls in a period, because they must fit into one document.
     """
 
     __slots__ = ("__dict__", "_client", "_rules")
@@ -34,13 +47,20 @@ class RateLimit:
         drive(rate_limit.wait(self._client.session, self._rules, in_seconds(timeout_s), weight))
 
     def take(self, *, weight: int = 1) -> bool:
-        """Return whether the rate limit allows another call now, without waiting. If so, that
-        call counts towards the limit.
+        """Return whether the rate limit allows another call now, without waiting. If so, that call counts towards the
+        limit.
+
+        To apply two limits, ask the one with the shorter period first, because a call that the second refuses has
+        already counted for the first. To limit failed logins, call this before you check the password, so that parallel
+        guesses cannot all pass, and call `reset` after a successful login.
         """
         return drive(rate_limit.take(self._client.session, self._rules, weight))
 
     def retry_after_s(self, *, weight: int = 1) -> float:
-        """Return in how many seconds the limit allows a call, unless others come first. This counts no call."""
+        """Return in how many seconds the limit allows a call, unless others come first. This counts no call.
+
+        The estimate assumes that no waiter gives up, so it can be several periods long.
+        """
         return drive(rate_limit.retry_after_s(self._client.session, self._rules, weight))
 
     def remaining(self) -> int:
@@ -51,6 +71,8 @@ class RateLimit:
         """Forget the calls that all processes have made so far. Callers that wait are then served in order.
 
         Raises `Unavailable` if the engine does not answer. Some of the calls may have been forgotten then.
+
+        This sends a request for each call that it forgets, in batches.
         """
         drive(rate_limit.reset(self._client.session, self._rules))
 
