@@ -1,4 +1,29 @@
-"""The API for asyncio and trio. `holdfast.sync`, the blocking API, is generated from it and has the same names."""
+"""The API for asyncio and trio. `holdfast.sync`, the blocking API, is generated from it and has the same names.
+
+**Close a client before its event loop ends.** A client renews each lease on the loop that acquired it. If that loop
+ends first, its leases expire; on trio, and with PostgreSQL's ``ends_with_connection``, they end with the loop. Use
+the blocking client if a lease must outlive its loop, such as that of an ``async_to_sync`` call.
+
+**Do not block the loop.** That stops the renewals, and delays the callbacks and the cancellation after a loss.
+Connecting takes many iterations of the loop, so a first call can raise `Unavailable` if each iteration is slow.
+Cancelling all tasks of a loop also stops the renewals, until the next acquisition. A holder whose lease runs out
+meanwhile is still told.
+
+**Closing.** `Client.aclose` cancels the ``async with lock`` blocks of other tasks. If such a block awaits
+``asyncio.to_thread`` or ``run_in_executor``, the lease is not released while that thread works. If the connection has
+to stay open for such a holder, ``asyncio.run`` waits for it before it returns.
+
+**One client on several loops.** Threads can share a client, and each close it on its own loop. If the closing loop
+has used the client, or leaves ``async with client``, other loops that are still working keep their leases. Each of
+them closes its part of the client when it calls ``aclose()``, or when its tasks have ended. To end the leases of all
+loops, close the client on a new loop: ``asyncio.run(client.aclose())``.
+
+**Releasing.** With `Lock.release`, a task may also release what its thread has acquired outside any task.
+
+**SIGTERM with trio.** Do not use ``handle_sigterm``. If its handler interrupts the event loop, trio abandons its
+tasks without any clean-up, and their leases last for ``ttl_s``. Instead, receive the signal with
+``trio.open_signal_receiver``, and cancel your nursery.
+"""
 
 from __future__ import annotations
 
