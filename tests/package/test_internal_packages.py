@@ -1,4 +1,4 @@
-"""A package whose path looks public is either promised by RELEASING.md, or says that it is internal."""
+"""A package whose path looks public is either promised by the manual, or says that it is internal."""
 
 import ast
 import re
@@ -7,7 +7,7 @@ from tests.support import ROOT
 
 
 def test_exactly_the_packages_that_no_version_promises_say_that_they_are_internal() -> None:
-    page = (ROOT / "RELEASING.md").read_text()
+    page = (ROOT / "docs" / "upgrading.md").read_text()
     promises = page.partition("## What a version promises")[2].partition("\n## ")[0]
     public = re.findall(r"`(holdfast[\w.]*)`", promises)
     public_with_modules = tuple(re.findall(r"the modules of `([\w.]+)`", promises))

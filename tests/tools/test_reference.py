@@ -20,7 +20,7 @@ from tools.reference import catalog, docstrings, members, pages, source, topics
 from tools.reference.__main__ import main
 from tools.reference.signatures import Signature
 
-RELEASES = "RELEASING.md"
+RELEASES = "docs/upgrading.md"
 
 
 @pytest.fixture(scope="module")
