@@ -28,10 +28,12 @@ from holdfast.lab.servers.kubernetes import ADMIN, WORKER, KubernetesServer
 from tests.support import ROOT
 from tests.support.client_control import renew_now
 from tests.support.least_privilege import can_do_everything
+from tests.support.pages import blocks
 
 pytestmark = pytest.mark.live
 
 Store = Callable[..., KubernetesStore]
+GUIDE = ROOT / "docs" / "other-engines.md"
 PAGE = ROOT / "docs" / "reference" / "urls.md"
 EXAMPLES = ROOT / "examples" / "kubernetes"
 
@@ -231,6 +233,7 @@ def test_the_role_of_the_example_is_enough_for_everything(kubernetes_session: Ku
     server, space = kubernetes_session, kubernetes_session.new_namespace()
     example = (EXAMPLES / "lead-leases.yaml").read_text()
     (role,) = [one for one in yaml.safe_load_all(example) if one["kind"] == "Role"]
+    assert [yaml.safe_load(block.text) for block in blocks(GUIDE) if block.kind == "yaml"] == [role]
     verbs_on_the_page = PAGE.read_text("utf-8").partition("needs the verbs ")[2].partition(" on ")[0]
     assert [rule["verbs"] for rule in role["rules"]] == [re.findall(r"`(\w+)`", verbs_on_the_page)]
     for one in yaml.safe_load_all(example):
