@@ -20,6 +20,10 @@ loops, close the client on a new loop: ``asyncio.run(client.aclose())``.
 
 **Releasing.** With `Lock.release`, a task may also release what its thread has acquired outside any task.
 
+**Blocks that end out of order.** A block may end out of order or in another task, as with ``AsyncExitStack``. A lost
+lease cancels the task that entered the block. On trio, wrap a generator that holds a lock in ``contextlib.aclosing``.
+trio raises ``RuntimeError`` if the cancellation leaves an enclosing cancel scope or nursery while the block is open.
+
 **SIGTERM with trio.** Do not use ``handle_sigterm``. If its handler interrupts the event loop, trio abandons its
 tasks without any clean-up, and their leases last for ``ttl_s``. Instead, receive the signal with
 ``trio.open_signal_receiver``, and cancel your nursery.

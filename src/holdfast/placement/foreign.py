@@ -60,6 +60,10 @@ class UhashRing(WholeWeights, HashRing):
     """A hash ring that places keys as the ``HashRing`` of uhashring 2.5 does by default. ``points`` is its ``vnodes``.
 
     uhashring hashes a ``bytes`` key as its ``repr``, so look up ``repr(key)`` for such a key.
+
+    This ring does not match uhashring with ``hash_fn="ketama"``. For that, use `ketama_libmemcached`, or
+    ``Ketama(nodes, named=True)`` if the names end in ``:11211``. Compare the two rings before you switch: with weights,
+    or more than 24 nodes, they can disagree on 1 to 2 % of the keys.
     """
 
     algorithm: ClassVar[str] = "uhashring"

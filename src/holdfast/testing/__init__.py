@@ -57,7 +57,8 @@ def client(*, patience_s: float | timedelta | None = None, hooks: Sequence[Hook]
     - A decorated function calls none of these methods. To test it with a busy lock, hold the lock.
     - Patch a property, such as ``token``, on its class with ``PropertyMock``.
     - Do not mock the driver. A client on a mock raises `Misuse` at its first use, and a client on fakeredis raises
-      `Unsupported`. Use this client instead, or connect to ``memory://``.
+      `Unsupported`. Use this client instead, or connect to ``memory://``. Give a key-value store ``sqlite://`` nodes.
+      ``fence.redis()`` does work with ``fakeredis[lua]``.
     """
     with import_gate.importing():
         from .._util.clock import in_seconds

@@ -56,9 +56,9 @@ class FakeTaskMailbox(TaskMailbox):
 class AsyncClock:
     """The simulated clock of an asyncio test. Leases, renewals and timeouts follow it, and `advance` moves it.
 
-    The clock also moves by itself in three cases:
+    So that a test does not hang, the clock also moves by itself in three cases:
 
-    - Holdfast sleeps before retrying a request.
+    - holdfast sleeps before retrying a request.
     - A task is in a wait that has a timeout, and one second of real time has passed. The clock then skips ahead until
       that wait ends, firing any earlier timers in order.
     - `Share.run` pauses, and 10 ms of real time have passed.

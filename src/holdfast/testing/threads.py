@@ -63,7 +63,7 @@ class Clock:
 
     The clock also moves by itself in three cases:
 
-    - Holdfast sleeps before retrying a request, for example to an unavailable server.
+    - holdfast sleeps before retrying a request, for example to an unavailable server.
     - The test's own thread waits with a timeout, and no other thread is running that could call `advance`.
     - Any thread of the test waits with a timeout, and one second of real time has passed.
 

@@ -194,7 +194,10 @@ def access_of(options: Options) -> Access:
 @flag_option("--retry-dead", help="Retry the items that have failed for good (the dead-letter list).")
 @flag_option(
     "--again",
-    help="Run a finished job again from the start: delete its recorded results, and run all lines of the input.",
+    help=(
+        "Run a finished job again from the start: delete its recorded results, and run all lines of the input. An "
+        "unfinished job is continued instead; to restart it, --delete it first."
+    ),
 )
 @flag_option(
     "--continue",

@@ -36,6 +36,9 @@ CMD inherits the terminal, open files and the environment, including HOLDFAST_UR
   HOLDFAST_PERIOD  with --once-per: the start of the period, in ISO 8601
   HOLDFAST_MARKS   identifies the processes of CMD; leave it unchanged
 
+To hide the engine's password from CMD, use --engine file:PATH, and run CMD as a user who cannot read that file. Under
+systemd, CMD can send notifications if the unit has NotifyAccess=all.
+
 If the lock is at risk, holdfast sends SIGTERM to CMD and all processes that it started, and SIGKILL after --grace. It
 keeps the lock until all have exited. `holdfast lead` and `holdfast each` stop their commands in the same way.
 
@@ -48,8 +51,9 @@ ends_with_connection, CMD may then briefly overlap with the next holder. Ctrl-Z 
 the lease has expired when you resume, CMD is killed.
 
 If only holdfast is paused, as by SIGSTOP, CMD keeps running without the lock, and only fencing protects your data.
-holdfast cannot signal another user's process, as under sudo, and waits for it instead. On Linux, a process escapes only
-if it leaves its parent and its process group, and clears HOLDFAST_MARKS.
+holdfast cannot signal another user's process, as under sudo. It waits for that process, which keeps running even if the
+lease is lost. On Linux, any other process escapes only if it leaves its parent and its process group, and clears
+HOLDFAST_MARKS.
 
 A run inside another run of the same NAME would wait for itself. On Linux it exits with 2 instead, unless it has
 --timeout or --once-per, or can share the lock. This check can miss a run in a new session, as under su -c, so give such
@@ -106,8 +110,8 @@ class RunVerb(Verb):
 @time_option(
     "--slack",
     help=(
-        "With --once-per: treat starts that are less than TIME apart as the same run.  [default: 30s, or a quarter of "
-        "a short period]"
+        "With --once-per: treat starts that are less than TIME apart as the same run. Make any --timeout at least "
+        "this long, or a start just before its period is skipped.  [default: 30s, or a quarter of a short period]"
     ),
 )
 @grace_option

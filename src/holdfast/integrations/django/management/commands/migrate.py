@@ -33,7 +33,9 @@ class Command(_migrate.Command):  # type: ignore[misc]
     def add_arguments(self, parser: Any) -> None:
         super().add_arguments(parser)
         parser.add_argument(
-            "--no-lock", action="store_true", help="Do not wait for other processes that migrate this database."
+            "--no-lock",
+            action="store_true",
+            help="Migrate without the lock. Use this only if the engine is down and no other process is migrating.",
         )
 
     def handle(self, *args: Any, **options: Any) -> None:
