@@ -1,9 +1,6 @@
 """Consistent hashing: algorithms that assign keys to nodes.
 
-To implement an algorithm in another language, follow the exact rules at the top of its file (for `Rendezvous`,
-`scores`). Every algorithm starts from the hash of the key. A node's hash is the XXH64 of its name, and ``mix`` is the
-finalizer of SplitMix64. `Rendezvous`, `Anchor` and `Maglev` order the replicas after the primary by rendezvous hashing.
-Test vectors are in tests/placement/ring_golden.json and tests/placement/placement_golden.json.
+The docstrings of `Placement` and `HashRing` say how to implement the algorithms in another language.
 """
 
 from . import _kernel

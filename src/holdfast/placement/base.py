@@ -47,6 +47,12 @@ class Placement(PlacementView):
 
     Lookups take no lock: each sees the nodes before or after a change, never a mixture. Wrong arguments raise `Misuse`,
     and features that an algorithm lacks raise `Unsupported`.
+
+    **Other languages.** `HashRing` states its own specification. For the other algorithms, the rules are at the top of
+    their files in ``src/holdfast/placement/`` (for `Rendezvous`, ``scores.py``), and test vectors are in
+    ``tests/placement/placement_golden.json``. Every algorithm starts from the hash of the key. A node's hash is the
+    XXH64 of its name, and ``mix`` is the finalizer of SplitMix64. `Rendezvous`, `Anchor` and `Maglev` order the
+    replicas after the primary by rendezvous hashing.
     """
 
     _own_hash: ClassVar[str] = ""

@@ -1,12 +1,7 @@
 """Consistent hashing on a ring, with virtual nodes (Karger et al., "Consistent hashing and random trees", 1997).
 
-Every node has many points on a circle of 2**64 hashes. With the default hash function, the exact rules are:
-
-1. A node has ``round(points * weight)`` points, rounded half to even, at least 1 and at most 2**20.
-2. Point i, counted from 0, is the XXH64 with seed 0 of the node's name in UTF-8, followed by i as four little-endian
-   bytes. Because i always takes four bytes, no two points are hashed from the same input.
-3. A key belongs to the first point at or after its own XXH64. After the last point comes the first one.
-4. If two points are equal, the node whose name sorts first wins.
+Every node has many points on a circle of 2**64 hashes, and a key belongs to the first point at or after its own hash.
+The docstring of `HashRing` has the exact rules.
 
 A node's points do not depend on other nodes. So when a node changes, keys move only to it or away from it.
 """
@@ -59,6 +54,17 @@ class HashRing(Placement):
     Keep the default ``hash``. With ``"fnv1a_64"``, the shares are uneven, and a warning is logged.
 
     Lookups take no lock: each sees the nodes before or after a change, never a mixture. Wrong arguments raise `Misuse`.
+
+    **Specification for other languages.** With the default hash function, these rules give the same placement:
+
+    1. A node has ``round(points * weight)`` points, rounded half to even. It has from 1 to ``2**20`` points.
+    2. Point i, counted from 0, is the XXH64 with seed 0 of the node's name in UTF-8, followed by i as four
+       little-endian bytes. Hashes are unsigned.
+    3. A key's hash is its XXH64 with seed 0. Text is hashed as UTF-8, and an integer as its decimal text.
+    4. A key belongs to the first point at or after its hash. After the last point comes the first one.
+    5. If two points are equal, the node whose name sorts first wins.
+
+    Check your implementation against the test vectors in ``tests/placement/ring_golden.json``.
     """
 
     algorithm: ClassVar[str] = "ring"

@@ -37,7 +37,7 @@ margin of each other, or such calls can stop counting too early or too late.
 ### Stray etcd servers
 
 A server that comes back without its data and its list of peers starts a cluster of its own, in which every lock is
-free. To avoid it, clients reject a cluster that has fewer than half as many members as the URL has addresses. Most
+free. Clients therefore reject a cluster that has fewer than half as many members as the URL has addresses. Most
 addresses must also report the same cluster id. If too few of them answer, those that do must all agree.
 
 - List at least three addresses. Otherwise a new client cannot recognize a stray server.

@@ -52,6 +52,8 @@ Behind a pooler such as PgBouncer, notifications are unreliable, so waiters poll
 ``listen_url``, as in ``postgresql://app@pooler:6432/shop?listen_url=postgresql%3A%2F%2Fapp%40db%2Fshop``.
 
 - Use session mode or transaction mode. Statement mode raises `Unsupported`.
+- A proxy such as Pgpool-II or HAProxy must send all of holdfast's queries to the primary.
+- Remove Prisma's ``pgbouncer=true`` from the URL, because it is not a libpq parameter.
 - The client tests ``listen_url`` with a notification, and raises `Misuse` if that connection does not deliver it. If
   the connection is only slow, the client tries again.
 - A proxy that announces its own process ids looks like a pooler. If it gives each connection its own session, add
@@ -117,7 +119,8 @@ test suite, only the clients from before wait. A client skips the checks that ne
 
 A role with ``pg_read_all_stats`` or ``pg_monitor`` can see when a promotion happened, and counts the delay from then.
 Other roles count from the start of the last finished checkpoint after the promotion. They wait needlessly if that
-checkpoint started less than 16 s ago, or if there is none yet, which can be the case for minutes.
+checkpoint started less than 16 s ago, or if there is none yet, which can be the case for minutes. Note that
+``pg_read_all_stats`` also reveals the queries of other roles.
 
 Either starting point is safe only if the former primary was stopped first. Otherwise an idle or new client may stop
 waiting too early. If the holder of a long lease does not reach the new primary within 15 s, only ``recovery_s``

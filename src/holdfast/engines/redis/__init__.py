@@ -80,7 +80,8 @@ On a single server and with Sentinel, holdfast skips dead waiters for locks, sem
 delay the lock by one second. A waiter is considered dead if its notification connection is closed. A live waiter that
 lacks this connection polls, and loses its place only if it cannot reach the server during that second.
 
-- A dead waiter blocks the queue until its lease expires in a cluster, or if it may have been told that it has the lock.
+- In a cluster, a dead waiter blocks the queue until its lease expires. On any server, it does so if it may have been
+  told that it has the lock.
 - It also does so while it still seems to be subscribed: after its machine has died, or if any client has a
   ``PSUBSCRIBE`` that matches ``holdfast:*``.
 - The next live waiter can be up to ``ttl_s`` / 3 late if another waiter dies during that second, if it arrived just
@@ -145,7 +146,7 @@ that connect later, or that have been idle for 15 minutes. The *first request* i
 | a restart from a snapshot, or without ``appendfsync always`` | yes | the server's start |
 | a restart without data | only with ``recovery_s`` | the server's start; behind a proxy, the first request |
 | another server at the address, or restored files | if it is younger than ``recovery_s`` | the first request |
-| ``FLUSHALL`` | no | the first request |
+| ``FLUSHALL`` | no, even with ``recovery_s`` | the first request |
 | the clock jumps forward | no | the first request, for as long as the jump |
 
 Once an active client has noticed a loss, new clients wait too. There are two exceptions: after a flush, new clients
@@ -181,6 +182,17 @@ locks.
   changes or the marker lacks their last check.
 - If it is forbidden or lacks ``run_id``, clients notice only what the marker or the clock shows, and do not warn about
   evictions.
+
+### Redis permissions
+
+The manual has [the ACL rules](../managed-services.md#least-privilege) for a user with least privilege.
+
+- Create the user on every server. To keep it across restarts, run ``ACL SAVE`` with an ``aclfile``, or add a ``user``
+  line with the same rules to redis.conf.
+- Keep ``-@dangerous`` after the other categories, because they grant ``FLUSHALL``, ``KEYS`` and ``CLIENT KILL``.
+- ``holdfast status`` needs ``+scan``, which also reveals the names of other keys, but not their values.
+- Without ``+config|get``, a quorum cannot store cells, and a key-value store treats every restart as data loss.
+- Before Redis 7.2, the nodes of a cache that evicts need ``+restore``, or repairs lower the hit rate.
 
 ### Redis connections
 
