@@ -164,3 +164,12 @@ def test_a_topic_shows_the_docstrings_of_its_modules_without_their_summaries(mon
     assert list(written) == ["## Rules", "Pass `x` to [`connect`](clients.md#holdfastconnect)."]
     with pytest.raises(LookupError, match="absent has no docstring"):
         topics.module_paragraphs(listed, "absent")
+
+
+def test_a_topic_can_leave_out_the_introduction_of_a_package(monkeypatch, tmp_path: Path) -> None:
+    file = tmp_path / "package.py"
+    file.write_text('"""A summary.\n\nAn introduction.\n\n## Rules\n\nA rule.\n"""')
+    listed = catalog.Catalog()
+    monkeypatch.setattr(source, "module", {"package": source.Module("package", file)}.get)
+    topic = topics.Topic("page", "Title", {"": "package"}, starts_at_heading=True)
+    assert list(topics.paragraphs(listed, topic)) == ["## Rules", "A rule."]

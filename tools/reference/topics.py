@@ -9,6 +9,7 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import dropwhile
 
 from . import source
 from .catalog import Catalog
@@ -24,6 +25,8 @@ class Topic:
     title: str
     sections: dict[str, str]
     """The modules for each ``##`` heading, separated by spaces. The heading "" puts them directly below the title."""
+    starts_at_heading: bool = False
+    """Whether to leave out all that precedes a docstring's first heading, such as a package's introduction."""
 
 
 TOPICS: list[Topic] = [
@@ -69,6 +72,12 @@ TOPICS: list[Topic] = [
             "Optional checks": "holdfast._commands.cli.doctor",
         },
     ),
+    Topic(
+        "platforms",
+        "Application servers, platforms and event loops",
+        {"": "holdfast", "asyncio and trio": "holdfast.aio"},
+        starts_at_heading=True,
+    ),
 ]
 
 
@@ -93,4 +102,7 @@ def paragraphs(catalog: Catalog, topic: Topic) -> Iterator[str]:
         if heading:
             yield f"## {heading}"
         for module in modules.split():
-            yield from module_paragraphs(catalog, module)
+            written = module_paragraphs(catalog, module)
+            if topic.starts_at_heading:
+                written = list(dropwhile(lambda paragraph: not paragraph.startswith("#"), written))
+            yield from written

@@ -1,32 +1,41 @@
 """The API for asyncio and trio. `holdfast.sync`, the blocking API, is generated from it and has the same names.
 
+### Event loops
+
 **Close a client before its event loop ends.** A client renews each lease on the loop that acquired it. If that loop
-ends first, its leases expire; on trio, and with PostgreSQL's ``ends_with_connection``, they end with the loop. Use
-the blocking client if a lease must outlive its loop, such as that of an ``async_to_sync`` call.
+ends first, its leases are left to expire. On trio, and with PostgreSQL's ``ends_with_connection``, they end together
+with the loop. Use the blocking client if a lease must outlive its loop, such as the loop of an ``async_to_sync`` call.
 
-**Do not block the loop.** That stops the renewals, and delays the callbacks and the cancellation after a loss.
+**Do not block the loop.** That stops the renewals, and delays the callbacks and the cancellation after a lease is lost.
 Connecting takes many iterations of the loop, so a first call can raise `Unavailable` if each iteration is slow.
-Cancelling all tasks of a loop also stops the renewals, until the next acquisition. A holder whose lease runs out
-meanwhile is still told.
 
-**Closing.** `Client.aclose` cancels the ``async with lock`` blocks of other tasks. If such a block awaits
-``asyncio.to_thread`` or ``run_in_executor``, the lease is not released while that thread works. If the connection has
-to stay open for such a holder, ``asyncio.run`` waits for it before it returns.
+Cancelling all tasks of a loop also stops the renewals, until the next acquisition. A holder whose lease expires
+meanwhile is still notified.
 
-**One client on several loops.** Threads can share a client, and each close it on its own loop. If the closing loop
-has used the client, or leaves ``async with client``, other loops that are still working keep their leases. Each of
-them closes its part of the client when it calls ``aclose()``, or when its tasks have ended. To end the leases of all
-loops, close the client on a new loop: ``asyncio.run(client.aclose())``.
+A task may call `Lock.release` for a lock that its thread has acquired outside any task.
 
-**Releasing.** With `Lock.release`, a task may also release what its thread has acquired outside any task.
+### Closing a client
 
-**Blocks that end out of order.** A block may end out of order or in another task, as with ``AsyncExitStack``. A lost
-lease cancels the task that entered the block. On trio, wrap a generator that holds a lock in ``contextlib.aclosing``.
-trio raises ``RuntimeError`` if the cancellation leaves an enclosing cancel scope or nursery while the block is open.
+``aclose()`` cancels the ``async with lock`` blocks of other tasks. If such a block awaits ``asyncio.to_thread`` or
+``run_in_executor``, the lease is not released while that thread works. If the connection has to stay open for such a
+holder, ``asyncio.run`` waits until the connection is closed before it returns.
 
-**SIGTERM with trio.** Do not use ``handle_sigterm``. If its handler interrupts the event loop, trio abandons its
-tasks without any clean-up, and their leases last for ``ttl_s``. Instead, receive the signal with
-``trio.open_signal_receiver``, and cancel your nursery.
+Threads with their own event loops can share a client, and each can close it on its own loop. Other loops that are still
+working keep their leases, provided that the closing loop has used the client or is leaving ``async with client``. Each
+of those loops closes its part of the client when it calls ``aclose()``, or when its tasks have ended. To end the leases
+of all loops, close the client on a new loop: ``asyncio.run(client.aclose())``.
+
+### Blocks that end out of order
+
+A block may end out of order or in another task, as with ``AsyncExitStack``. A lost lease cancels the task that entered
+the block. On trio, wrap a generator that holds a lock in ``contextlib.aclosing``. trio raises ``RuntimeError`` if the
+cancellation leaves an enclosing cancel scope or nursery while the block is open.
+
+### SIGTERM with trio
+
+Do not use ``handle_sigterm`` with trio. If the handler interrupts the event loop, trio abandons its tasks without any
+clean-up, and their leases are left to expire. Instead, receive the signal with ``trio.open_signal_receiver``, and
+cancel your nursery.
 """
 
 from __future__ import annotations

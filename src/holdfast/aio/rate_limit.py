@@ -25,7 +25,7 @@ class RateLimit:
     That suits thousands of calls a minute, but not the traffic of a public web server.
 
     On etcd, ZooKeeper and document stores, each call reads all calls of the period. Keep ``calls`` at 500 or less
-    there, and under 200 if callers come in spikes. A higher limit than 500 logs a warning, which you can ignore if
+    there, and under 200 if callers come in spikes. A limit above 500 logs a warning, which you can ignore if
     weights keep the number of calls that low. On Kubernetes, Consul and DynamoDB, a limit fails at roughly 1,000 to
     1,500 calls in a period, because they must fit into one document.
     """

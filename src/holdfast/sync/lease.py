@@ -40,8 +40,9 @@ class Lease(LeaseBase, Released):
     ``is_held`` stays correct.
 
     A server that resumes after a pause may still execute a renewal that has timed out, and so keep a lost lease for
-    another ``ttl_s``. An open client removes such a lease of an election's leader once the leader has had its
-    ``stop_s``, except with ``on_unsure="keep_until_deadline"``. Other leases are left to expire.
+    another ``ttl_s``. Such a lease is normally left to expire. If it belongs to an election's leader, the client
+    removes it once the leader has had ``stop_s`` seconds to stop, unless the client is closed by then or the election
+    has ``on_unsure="keep_until_deadline"``.
     """
 
     __slots__ = ()
