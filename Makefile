@@ -81,7 +81,7 @@ generate: blocking reference ## write all generated files: the blocking API, the
 	@$(BIN)/python -m bench.choosing.page
 	@$(BIN)/python -m tools.feature_table
 	@$(BIN)/python -m tools.cluster_table
-	@$(BIN)/python -m tools.availability_tables
+	@$(BIN)/python -m tools.summary_tables
 
 docs: $(VENV)/.ready-docs ## build the site from README and docs into build/docs/index.html; fails on broken links
 	@$(BIN)/sphinx-build -q -W --keep-going -j auto -c docs . build/docs && echo build/docs/index.html
@@ -210,7 +210,7 @@ bench-fleet: $(VENV)/.ready-bench ## benchmark leaders, partitions and a sale, 1
 bench-rush: $(VENV)/.ready-bench ## overload a lock with up to 10,000 callers, 13 minutes; writes bench/results/rush.md (ENGINE=redis, or BENCH_ARGS='--part trips')
 	@$(BIN)/python -m bench.rush $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
 
-bench-availability: $(VENV)/.ready-bench ## count the seconds without service under 20 faults, about 24 minutes, 11 of them for hashing; writes bench/results/availability.md (BENCH_ARGS='--part waiter')
+bench-availability: $(VENV)/.ready-bench ## count the seconds without service under 20 faults, about 45 minutes; writes bench/results/availability.md (BENCH_ARGS='--part waiter')
 	@$(BIN)/python -m bench.availability $(BENCH_ARGS)
 
 rehearsal: $(VENV)/.ready-test ## put the guide's settings for production through 6 faults in 6 hosts, 7 minutes; writes its table in bench/results/availability.md (BENCH_ARGS='--fault silent')

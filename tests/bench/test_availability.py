@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.availability import page, trial
+from bench.availability import page, pairs, trial
 from bench.availability.contenders import CONTENDERS, Contender
 from bench.availability.faults import FAULTS
 from bench.availability.hashing import trial as hashing
@@ -59,6 +59,14 @@ def test_the_page_has_the_range_of_the_trials_but_no_verdict(measured: Path) -> 
     text = (measured / "availability.md").read_text()
     assert "| a spike of 3 s | 1.0 to 20.0 | 1.0 to 1.0 | – |" in text
     assert "falls short" not in text
+
+
+def test_a_pair_has_the_median_and_the_range_of_each_library(measured: Path) -> None:
+    ours = [Downtime(0, 1, after_s, is_back=True) for after_s in (9, 2, 4)]
+    theirs = [Downtime(0, 3, after_s, is_back=True) for after_s in (0, 5, 1)]
+    page.publish({"pairs-sentinel": {"holdfast": ours, "redis-py": theirs}}, Origin("command", "machine"))
+    row = "| redis-py | 1.0 + 4.0 | 3.0 + 1.0 | 3.0 to 10.0 | 3.0 to 8.0 | 3 |"
+    assert row in (measured / "availability.md").read_text()
 
 
 def test_a_server_that_joins_gets_reads(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,3 +136,18 @@ def test_a_killed_holder_stops_the_locking_requests_while_its_key_lives() -> Non
         outcome = trial.measure(service, FAULTS["holder"], recovery_s=1)
     assert outcome.locking.after_s > 0
     assert not outcome.locking.is_back
+
+
+@pytest.mark.live
+@pytest.mark.slow
+def test_redis_py_follows_the_sentinels_to_the_new_primary() -> None:
+    pair = pairs.PAIRS["sentinel"]
+    with running(pair.peer) as service:
+        pair.fault.inject(service)
+        numbers = set[int]()
+
+        def is_served() -> bool:
+            numbers.add(service.request(Kind.LOCKING))
+            return not numbers.isdisjoint(service.answered_at.copy())
+
+        eventually(is_served, 30)

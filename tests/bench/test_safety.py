@@ -18,6 +18,7 @@ from bench.availability.worker import Kind, Notice
 from bench.common.pages import PLACE
 from bench.common.parts import Origin
 from holdfast.lab.servers import eventually
+from tools import summary_tables
 
 BY_TITLE = {contender.title: contender for contender in SAFETY_CONTENDERS}
 
@@ -92,6 +93,21 @@ def test_safety_is_published_without_touching_the_other_figures(measured: Path) 
     after = places()
     assert {name for name in after if after[name] != before[name]} == {"safety", "safety-seconds", "locks-safety-run"}
     assert "| ZooKeeper: kazoo | 3/7 |" in after["safety"]
+
+
+def test_the_readme_compares_unfenced_writes_with_unfenced_ones_and_fenced_with_fenced(measured: Path) -> None:
+    counts = {
+        "Redis: holdfast, token unchecked": 1,
+        "Redis: redis-py": 2,
+        "Redis: holdfast": 3,
+        "Redis: redis-py, own token": 4,
+    }
+    harms = {title: safety.Harm(0, counts.get(title, 9), Downtime(0, 0, 0, is_back=True)) for title in BY_TITLE}
+    page.publish({"locks-safety-forgets": harms}, Origin("command", "machine"))
+    readme = summary_tables.page("README.md")
+    assert "without fencing | redis-py | 1 | 2 |" in readme
+    assert "with fencing | redis-py + hand-written tokens | 3 | 4 |" in readme
+    assert summary_tables.SECOND_HOLDER["en"] not in readme
 
 
 @pytest.mark.parametrize(("stale_writes", "cell"), [(0, "no service"), (1, "0/1")])

@@ -14,7 +14,7 @@ from bench.rush.sale import customers, page, plan, shop
 from bench.rush.sale.customers import Order
 from bench.rush.sale.plan import Record, Trial
 from bench.rush.subjects import MAX_WAITERS
-from tools import availability_tables
+from tools import summary_tables
 
 USUAL = Trial(sales_per_s=100, waits_s=[0.5], errors=0, oversold=0)
 
@@ -81,7 +81,7 @@ def test_the_page_and_the_readme_show_the_record(measured: Path) -> None:
     written = (measured / "rush.md").read_text()
     assert "| holdfast, bounded | 100 | 80 | 100 | 0.50 | unanswered | 0.50 | 0/0 |" in written
     assert "1.00, 0.80, 1.00 times" in written
-    assert "calm rate | 80 | 100 | 100 |" in availability_tables.page("README.md")
+    assert "`asyncio.Lock` | 80/s | 100/s |" in summary_tables.page("README.md")
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support import ROOT
 from tests.support.pages import blocks
-from tools import availability_tables
+from tools import summary_tables
 
 READMES = [ROOT / "README.md", ROOT / "README.zh.md"]
 CHECKS = """
@@ -30,25 +30,30 @@ def test_the_write_is_stored_and_the_key_of_the_dead_node_is_served(readme: Path
 
 
 @pytest.mark.parametrize("readme", READMES, ids=lambda readme: readme.name)
-def test_there_is_one_table_of_at_most_25_figures(readme: Path) -> None:
+def test_there_is_one_table_of_at_most_14_rows(readme: Path) -> None:
     (table,) = re.findall(r"(?m)(?:^\|.*\n)+", readme.read_text("utf-8"))
-    figures = re.findall(r"\| (?:> )?[\d.,]+ (?=\|)", table)
-    assert 0 < len(figures) <= 25
+    _headings, _rule, *rows = table.splitlines()
+    assert 0 < len(rows) <= 14
 
 
-@pytest.mark.parametrize("readme", READMES, ids=lambda readme: readme.name)
-def test_the_figures_are_the_measured_ones(readme: Path) -> None:
-    text = readme.read_text("utf-8")
-    assert "<!-- table: " in text
-    assert text == availability_tables.page(readme.name), "run `python -m tools.availability_tables`"
-
-
-def test_holdfast_s_stale_writes_are_counted_without_fencing_as_those_of_its_peers_are() -> None:
-    unfenced = availability_tables.stale_writes("Redis: holdfast, token unchecked")
-    assert unfenced != availability_tables.stale_writes("Redis: holdfast")
-    assert f"without fencing | {unfenced} |" in availability_tables.page("README.md")
+@pytest.mark.parametrize("name", summary_tables.PAGES)
+def test_the_figures_are_the_measured_ones(name: str) -> None:
+    assert (ROOT / name).read_text("utf-8") == summary_tables.page(name), "run `python -m tools.summary_tables`"
 
 
 def test_a_service_that_stayed_down_is_not_quoted_as_safe() -> None:
     with pytest.raises(ValueError, match="no service"):
-        availability_tables.stale_writes("ZooKeeper: kazoo")
+        summary_tables.stale_writes("ZooKeeper: kazoo")
+
+
+@pytest.mark.parametrize(
+    ("cell", "quoted"),
+    [("0", "0.0 s"), ("0.4 + 15.2", "15.6 s"), ("0.5 + 0.5, not back", "1.0 s, and did not always recover")],
+)
+def test_downtime_includes_the_time_after_the_fault_and_hides_no_collapse(cell: str, quoted: str) -> None:
+    assert summary_tables.downtime(cell, "en") == quoted
+
+
+def test_a_trial_on_a_busy_machine_is_not_quoted() -> None:
+    with pytest.raises(ValueError, match="idle machine"):
+        summary_tables.downtime("3.0 + 1.0 (0.5 before the fault)", "en")
