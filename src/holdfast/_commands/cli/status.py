@@ -55,10 +55,10 @@ Terms in the tables:
   refused   how many checkpoints the member tried to save after its lease had ended
   took      the time without a leader, or until all partitions had moved; unknown after a crash
 
-On etcd and ZooKeeper, a holder's time can read "at most", because it may include the wait. "Should own" is a member's
-number of partitions after rebalancing. "Last save" is the age of its latest checkpoint, which is unknown in its first
-seconds and for members of release 0.6.1. During a recovery delay, partitions "may be held back" until their member
-reports that it has them.
+On etcd and ZooKeeper, a holder's time can read "at most", because it may include the wait. ZooKeeper does not tell when
+a lease ends, so that time is "unknown". "Should own" is a member's number of partitions after rebalancing. "Last save"
+is the age of its latest checkpoint, which is unknown in its first seconds and for members of release 0.6.1. During a
+recovery delay, partitions "may be held back" until their member reports that it has them.
 
 To see the last failovers of an election or of partitions without members, give the whole name (election:scheduler).
 
@@ -74,8 +74,9 @@ are Unix timestamps. All fields but the last are lists:
   pause       the recovery delay as {why, until, left_s}, or null if there is none or it could not be read
 
 A claim is {owner, token, weight, admitted, age_s, held_s, remaining_s, id}. age_s includes the wait, and held_s does
-not. The claims of locks also have payload and held_is_bound, which is true if held_s is only an upper bound. holders
-counts the admitted claims, including records of `once` and claims that wait for the end of a recovery delay.
+not. The claims of locks also have payload and held_is_bound, which is true if held_s is only an upper bound. They also
+have end_is_known, which is false on ZooKeeper, where remaining_s is always a whole lease. holders counts the admitted
+claims, including records of `once` and claims that wait for the end of a recovery delay.
 
 A member of a group or election is a claim with a text payload, and a health of alive or suspect. On etcd and ZooKeeper
 its held_s is an upper bound, so use since_s for a leader. took_s is null after a crash, for a first leader, and until
@@ -209,7 +210,7 @@ def print_overview(
         click.echo("nobody holds anything" + named(prefix, exact))
         return
     console = console_for_results()
-    tables = StatusTables(console.width, rows, is_held_back=view.delay is not None, times_waits=view.times_waits)
+    tables = StatusTables.for_view(view, console.width, rows)
 
     def show(part: Any, is_first: bool = False) -> None:
         if not is_first:

@@ -17,7 +17,7 @@ from rich.text import Text
 from ..._printable import printable_address, printable_name
 from ..._util.numbers import count
 from ...model import MARK, NEVER_EXPIRES_S, PLAIN_LOCK, ClaimView, Snapshot
-from ..status.listing import NONE, LockTotals, is_rate_limit, may_include_wait, shown_owner
+from ..status.listing import NONE, LockTotals, is_end_known, is_rate_limit, may_include_wait, shown_owner
 from ..status.members import ALIVE, MemberStatus
 from ..status.overview import RESTARTING, ElectionStatus, Failover, GroupStatus, Overview
 from ..status.pages import MOST_MARKS
@@ -54,14 +54,32 @@ class StatusTables:
     """
 
     def __init__(
-        self, width: int, rows: int | None = ROWS, *, is_held_back: bool = False, times_waits: bool = True
+        self,
+        width: int,
+        rows: int | None = ROWS,
+        *,
+        is_held_back: bool = False,
+        times_waits: bool = True,
+        shows_renewals: bool = True,
     ) -> None:
         self._is_held_back = is_held_back
         self._times_waits = times_waits
+        self._shows_renewals = shows_renewals
         self.width = width - 2  # less the indentation
         self.wide = width >= NARROW
         self.rows = rows
         self._claim_columns = ("kind", "name", "who", "state", "since", *["lease ends in"] * self.wide, "token")
+
+    @classmethod
+    def for_view(cls, view: Overview, width: int, rows: int | None) -> StatusTables:
+        """Create tables that show only what the engine of ``view`` can know."""
+        return cls(
+            width,
+            rows,
+            is_held_back=view.delay is not None,
+            times_waits=view.times_waits,
+            shows_renewals=view.shows_renewals,
+        )
 
     def sections(self, view: Overview) -> Iterator[RenderableType]:
         """Yield each section that is not empty, with its title."""
@@ -86,7 +104,8 @@ class StatusTables:
             since_s = election.since_s if leads else member.claim.age_s
             state = self._state_of_leader(election) if leads else "stands by"
             payload = election.payload if leads else b""
-            cells = state, "unknown" if since_s is None else span(since_s), lease(member), str(member.claim.token)
+            left = lease(member) if self._shows_renewals else "unknown"
+            cells = state, "unknown" if since_s is None else span(since_s), left, str(member.claim.token)
             self._row(table, election.name, member, *cells, wide=(short(payload),))
             if state == RESTARTING:
                 table.rows[-1].style = "yellow"
@@ -185,10 +204,15 @@ class StatusTables:
             since = span(claim.age_s)
         else:
             since = self._held(lock, claim)
-        never_ends = lock.kind == PLAIN_LOCK and claim.remaining_s >= NEVER_EXPIRES_S
-        ends_in = "never" if never_ends else span(claim.remaining_s)
+        ends_in = self._ends_in(lock, claim)
         cells = lock.kind, printable_name(lock.name), printable(shown_owner(lock.kind, claim.owner)), state, since
         return (*cells, *[ends_in] * self.wide, str(claim.token))
+
+    def _ends_in(self, lock: Snapshot, claim: ClaimView) -> str:
+        if not is_end_known(lock, shows_renewals=self._shows_renewals):
+            return "unknown"
+        never_ends = lock.kind == PLAIN_LOCK and claim.remaining_s >= NEVER_EXPIRES_S
+        return "never" if never_ends else span(claim.remaining_s)
 
     def _held(self, lock: Snapshot, claim: ClaimView) -> str:
         """Return how long ``claim`` has held ``lock``."""

@@ -128,7 +128,7 @@ def screen(follower: StatusFollower, events: list[StatusEvent], width: int, heig
         if view.delay is not None:
             parts += [Text(delay_notice(view.delay, view.at), style="yellow"), Text("")]
         rows = max(3, height // 2)
-        tables = StatusTables(width, rows, is_held_back=view.delay is not None, times_waits=view.times_waits)
+        tables = StatusTables.for_view(view, width, rows)
         for part in tables.sections(view):
             parts += [part, Text("")]
         if view.is_empty:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from ...model import ClaimView, Snapshot
-from .listing import may_include_wait
+from .listing import is_end_known, may_include_wait
 from .members import MemberStatus
 from .overview import Overview
 from .partitions import PartitionsStatus
@@ -38,7 +38,7 @@ def document(view: Overview, everything: bool = False) -> dict[str, Any]:
             for group in view.groups
         ],
         "partitions": [partitions_as_dict(partitions, everything) for partitions in view.partitions],
-        "locks": [lock_as_dict(snapshot, times_waits=view.times_waits) for snapshot in view.locks],
+        "locks": [_listed_lock(snapshot, view) for snapshot in view.locks],
         "failovers": [
             {
                 "kind": failover.kind,
@@ -77,7 +77,11 @@ def member_as_dict(member: MemberStatus) -> dict[str, Any]:
     return {**claim_as_dict(member.claim), "health": member.health, "payload": text(member.claim.payload)}
 
 
-def lock_as_dict(snapshot: Snapshot, *, times_waits: bool = True) -> dict[str, Any]:
+def _listed_lock(snapshot: Snapshot, view: Overview) -> dict[str, Any]:
+    return lock_as_dict(snapshot, times_waits=view.times_waits, shows_renewals=view.shows_renewals)
+
+
+def lock_as_dict(snapshot: Snapshot, *, times_waits: bool = True, shows_renewals: bool = True) -> dict[str, Any]:
     return {
         "kind": snapshot.kind,
         "name": snapshot.name,
@@ -88,6 +92,7 @@ def lock_as_dict(snapshot: Snapshot, *, times_waits: bool = True) -> dict[str, A
             {
                 **claim_as_dict(claim),
                 "held_is_bound": may_include_wait(claim, times_waits=times_waits),
+                "end_is_known": is_end_known(snapshot, shows_renewals=shows_renewals),
                 "payload": text(claim.payload),
             }
             for claim in snapshot.claims
@@ -147,7 +152,7 @@ def document_pieces(view: Overview, everything: bool, pages: Iterable[Sequence[S
             yield json.dumps(part, indent=2).replace("\n", "\n  ")
             continue
         separator = "["
-        others = (lock_as_dict(snapshot, times_waits=view.times_waits) for page in pages for snapshot in page)
+        others = (_listed_lock(snapshot, view) for page in pages for snapshot in page)
         for lock in itertools.chain(part, others):
             yield separator + "\n    " + json.dumps(lock, indent=2).replace("\n", "\n    ")
             separator = ","

@@ -147,6 +147,9 @@ class Overview:
     times_waits: bool = True
     """The engine's `Capabilities.times_waits`."""
 
+    shows_renewals: bool = True
+    """Whether the engine tells when a lease ends. ZooKeeper does not."""
+
     def with_members(self) -> list[str]:
         """Return the addresses of the elections, groups and sets of partitions that have members."""
         return [
@@ -217,6 +220,7 @@ async def look_at(
         unseen=found.unlisted,
         has_more_marks=found.has_more_marks,
         times_waits=session.engine.capabilities.times_waits,
+        shows_renewals=session.engine.capabilities.ttl_s is None,
         read_at=session.runtime.now(),
     )
 

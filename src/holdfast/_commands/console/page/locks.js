@@ -261,9 +261,15 @@ function summarize(one) {
   return record(one) ? "A record of once. Nobody holds it." : `${describe_holders(one)}; ${number(one.waiting)} waiting`;
 }
 
+function end_text(one, claim) {
+  if (!claim.end_is_known) return "unknown";
+  if (one.kind === "redis-py" && claim.remaining_s >= NEVER_EXPIRES_S) return "never";
+  return span(claim.remaining_s - (now() - one.at));
+}
+
 function detail() {
   const one = open = current(open);
-  const plain = one.kind === "redis-py"; // It may have no timeout, or a holder that has stored no time and no token.
+  const plain = one.kind === "redis-py"; // Its holder may have stored no time and no token.
   set_text(element("detail-title"), `${kind_of(one)}:${name_of(one)}`);
   // The dialog may cover the status at the top of the page.
   set_text(element("detail-text"), outage ? `Out of date: ${outage}.` : summarize(one));
@@ -272,7 +278,7 @@ function detail() {
     claim.owner,
     describe_claim(one, claim),
     { text: plain && !claim.token ? "unknown" : since_text(one, claim), kind: "number" },
-    { text: plain && claim.remaining_s >= NEVER_EXPIRES_S ? "never" : span(claim.remaining_s - (now() - one.at)), kind: "number" },
+    { text: end_text(one, claim), kind: "number" },
     { text: String(claim.token), kind: "number" },
     changes.allowed ? { text: "Evict…", button: `Evict ${claim.owner}` } : "",
   ]);
