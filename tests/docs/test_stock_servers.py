@@ -96,7 +96,7 @@ def test_the_handlers_for_fastapi_answer(python):
 
 
 def test_the_handler_for_flask_answers(python):
-    program = examples("fastapi.md", "import Flask") + "print(app.test_client().post('/invoices/7/charge').text)"
+    program = examples("flask.md", "def charge") + "print(app.test_client().post('/invoices/7/charge').text)"
     assert python("-c", program) == "charged\n"
 
 
