@@ -16,7 +16,7 @@ Language = Literal["en", "zh"]
 Text = dict[Language, str]
 
 HEADINGS: dict[Language, list[str]] = {
-    "en": ["scenario", "compared with", "holdfast", "its result"],
+    "en": ["scenario", "compared with", "holdfast", "the other tool"],
     "zh": ["场景", "对比对象", "holdfast", "对方"],
 }
 SECOND_HOLDER: Text = {"en": ", but admits a second holder", "zh": "，但出现第二个持有者"}

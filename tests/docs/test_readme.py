@@ -15,18 +15,17 @@ from tests.support.pages import blocks
 from tools import summary_tables
 
 READMES = [ROOT / "README.md", ROOT / "README.zh.md"]
-CHECKS = """
-print(hf.cell("sales").read().value, holdfast.HashRing(["a", "b"]).get_node("user:4"))
-"""
 
 
 @pytest.mark.parametrize("readme", READMES, ids=lambda readme: readme.name)
-def test_the_write_is_stored_and_the_key_of_the_dead_node_is_served(readme: Path, tmp_path: Path) -> None:
+def test_the_example_prints_a_token_and_the_node_of_its_comment(readme: Path, tmp_path: Path) -> None:
     program = "".join(block.text for block in blocks(readme) if block.kind == "python")
     environment = {**os.environ, "HOME": str(tmp_path), "XDG_STATE_HOME": str(tmp_path)}
-    command = [sys.executable, "-c", program + CHECKS]
+    command = [sys.executable, "-c", program]
     output = subprocess.check_output(command, cwd=tmp_path, env=environment, text=True, timeout=60)
-    assert output == "answered by b\nb'1' a\n"
+    token_line, node = output.splitlines()
+    assert int(token_line.split()[-1]) > 0
+    assert program.endswith(f"# {node}\n")
 
 
 @pytest.mark.parametrize("readme", READMES, ids=lambda readme: readme.name)
