@@ -57,7 +57,7 @@ class StatusFollower:
         self._prefix = prefix
         self._see = see or self._gather
         self._every_s = every_s
-        self._lengths = LeaseLengths(session.engine.capabilities.ttl_s is None)
+        self._lengths = LeaseLengths(session.engine.capabilities.shows_renewals)
         self._watched: dict[str, Turnstile] = {}
         self._looked_at = 0.0
         self._took_s = 0.0

@@ -148,7 +148,7 @@ class Overview:
     """The engine's `Capabilities.times_waits`."""
 
     shows_renewals: bool = True
-    """Whether the engine tells when a lease ends. ZooKeeper does not."""
+    """The engine's `Capabilities.shows_renewals`."""
 
     def with_members(self) -> list[str]:
         """Return the addresses of the elections, groups and sets of partitions that have members."""
@@ -211,7 +211,7 @@ async def look_at(
     cells = await read_records(session, recorded_addresses(found.fleet, [prefix, *remembered]), patience_s)
     reports = await read_save_reports(session, cells, patience_s)
     if lengths is None:
-        lengths = LeaseLengths(session.engine.capabilities.ttl_s is None)
+        lengths = LeaseLengths(session.engine.capabilities.shows_renewals)
     announcing = tuple(turnstile for turnstile in turnstiles if turnstile.announces)
     view = summarize(session.runtime.wall(), snapshots, cells, lengths, reports)
     return replace(
@@ -220,7 +220,7 @@ async def look_at(
         unseen=found.unlisted,
         has_more_marks=found.has_more_marks,
         times_waits=session.engine.capabilities.times_waits,
-        shows_renewals=session.engine.capabilities.ttl_s is None,
+        shows_renewals=session.engine.capabilities.shows_renewals,
         read_at=session.runtime.now(),
     )
 

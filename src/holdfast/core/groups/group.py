@@ -87,7 +87,7 @@ class HealthWatch(BackgroundWatch):
 
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float, events: deque[MemberEvent]) -> None:
         # Renewals are the heartbeats. They cannot be seen where one session covers all leases, as on ZooKeeper.
-        shows_renewals = session.engine.capabilities.ttl_s is None
+        shows_renewals = session.engine.capabilities.shows_renewals
         self.roster = Roster(check_threshold(threshold), shows_renewals, session.engine.capabilities.expiry_lag_s)
         self._events = events
         super().__init__(session, turnstile, self._list)
