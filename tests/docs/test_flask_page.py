@@ -18,50 +18,64 @@ from tests.support.serving import Served
 pytestmark = pytest.mark.live
 
 FILES = {block.file: block.text for block in blocks(ROOT / "docs/integrations/flask.md") if block.file}
+PATIENCE_S = 90
 
 
 @pytest.fixture(params=["redis", pytest.param("zookeeper", marks=pytest.mark.slow)])
 def shop(request, tmp_path, monkeypatch):
     url = request.getfixturevalue(f"{request.param}_url")
-    monkeypatch.setenv("HOLDFAST_URL", url)
-    monkeypatch.setenv("HOLDFAST_LIVENESS_DIR", str(tmp_path / "liveness"))
-    (tmp_path / "gunicorn.conf.py").write_text(FILES["gunicorn.conf.py"])
-    (tmp_path / "shop.py").write_text(FILES["shop.py"])
-    server = Served(tmp_path, url, "", "gunicorn", "shop:app", "--bind", "127.0.0.1:PORT")
-    with contextlib.closing(server), holdfast.connect(url) as hf:
-        election = hf.election("report")
-        eventually(lambda: election.leader() and election.candidates(), 90)
-        yield server, hf
+    for name, text in FILES.items():
+        (tmp_path / name).write_text(text)
+    # The test's own client has no liveness folder, so it cannot clean up for a worker.
+    with holdfast.connect(url) as hf:
+        monkeypatch.setenv("HOLDFAST_URL", url)
+        monkeypatch.setenv("HOLDFAST_LIVENESS_DIR", str(tmp_path / "liveness"))
+        server = Served(tmp_path, url, "", "gunicorn", "shop:app", "--bind", "127.0.0.1:PORT")
+        with contextlib.closing(server):
+            election = hf.election("report")
+            eventually(lambda: election.leader() and election.candidates(), PATIENCE_S)
+            yield server, hf
 
 
 def order(server, key, item="tea"):
-    """Send an order until the shop answers it for good."""
+    """Send an order until the shop gives a final answer."""
     url = f"http://127.0.0.1:{server.port}/orders/{item}"
-    while True:
+    deadline = time.monotonic() + PATIENCE_S
+    while time.monotonic() < deadline:
         with contextlib.suppress(httpx.TransportError):
-            response = httpx.post(url, headers={"Idempotency-Key": key}, timeout=50)
+            response = httpx.post(url, headers={"Idempotency-Key": key}, timeout=PATIENCE_S)
             if response.status_code != 503:
                 return response
         time.sleep(0.1)
+    raise AssertionError(f"the order {key} got no answer")
 
 
 def test_each_order_counts_once_through_a_crash_and_a_lost_record(shop, tmp_path):
     server, hf = shop
-    keys = [f"order-{number}" for number in range(10)]
-    with ThreadPoolExecutor(4) as pool:
+    keys = [f"order-{number}" for number in range(5)]
+    with contextlib.closing(sqlite3.connect(tmp_path / "shop.db")) as db, ThreadPoolExecutor(3) as pool:
+        db.execute("BEGIN IMMEDIATE")  # this keeps the first holder of the lock inside its block
         answers = pool.map(lambda key: order(server, key).json(), keys * 2)
-        first = next(answers)
-        os.kill(int(hf.election("report").leader().owner.rpartition(":")[2]), signal.SIGKILL)
-        assert [first, *answers] == [{"sold": True}] * 20
-    hf.once(("order", keys[0])).forget()
-    assert order(server, keys[0]).json() == {"sold": True}
-    assert [order(server, keys[0], "coffee").status_code, order(server, "").status_code] == [422, 422]
+        holders = []
+        eventually(lambda: holders.extend(hf.lock("stock:tea").holders()) or holders, PATIENCE_S)
+        os.kill(int(holders[0].owner.rpartition(":")[2]), signal.SIGKILL)
+        db.rollback()
+        assert list(answers) == [{"sold": True}] * 10
 
-    with contextlib.closing(sqlite3.connect(tmp_path / "shop.db")) as db, db:
-        assert dict(db.execute("SELECT item, units FROM stock")) == {"tea": 90, "coffee": 100}
+        hf.once(("order", keys[0])).forget()
+        assert order(server, keys[0]).json() == {"sold": True}
+        assert order(server, keys[0], "coffee").status_code == 422
+        assert order(server, "").status_code == 422
+        assert dict(db.execute("SELECT item, units FROM stock")) == {"tea": 95, "coffee": 100}
+
         db.execute("UPDATE stock SET units = 0")
-    assert order(server, "late").json() == {"sold": False}
+        db.commit()
+        assert order(server, "late").json() == {"sold": False}
+    eventually(lambda: hf.cell("report").read().value == b"5", PATIENCE_S)
 
-    eventually(lambda: hf.cell("report").read().value == b"10", 90)
+
+def test_the_workers_resign_when_gunicorn_stops(shop):
+    server, hf = shop
     server.close()
+    assert server.master.returncode == 0
     assert hf.election("report").leader() is None

@@ -63,7 +63,7 @@ hf.close()
 PROGRAMS = {name: start + WORK for name, start in STARTS.items()} | {"gevent_without_threads": WITHOUT_THREADS}
 IN_CI = {("postgres", "gevent_late"), ("mysql", "gevent_late"), ("mysql", "gevent_without_threads")}
 LIMITS = {("minio", "gevent_late"), ("minio", "gevent_without_threads"), ("mongodb", "gevent_without_threads")}
-"""What does not work, as docs/deployment.md says."""
+"""What does not work, as docs/reference/platforms.md says."""
 CASES = [
     pytest.param(engine, patch, marks=() if (engine, patch) in IN_CI else pytest.mark.slow)
     for engine in TRANSPORTS.split()

@@ -1,4 +1,4 @@
-"""The same application keeps its promises in every host of docs/deployment.md."""
+"""The same application keeps its promises in every host of tests/hosts/README.md."""
 
 from __future__ import annotations
 

@@ -23,6 +23,7 @@ Input that exceeds a limit raises [`Misuse`](errors.md#holdfastmisuse). Text is 
 | stored result of `once` | {core.once.results.MOST_BYTES} bytes, or the limit for [a cell's value](#cells) if lower |
 | longest `ttl_s` | 366 days, but 25 s on [a ZooKeeper with default settings](urls.md#sessions-and-logins) |
 | shortest `ttl_s` | 0.01 s on SQLite, 0.05 s on Redis and PostgreSQL, 0.1 s on ZooKeeper, 2 s on etcd |
+| shortest `ttl_s` on other engines | see `hf.capabilities.min_ttl_s` |
 | permits of a semaphore | fewer than {model.UNBOUNDED} |
 | partitions in a partition set | {core.partitions.membership.MAX_PARTITIONS} |
 | weight of a member of a partition set | {core.partitions.membership.MAX_WEIGHT} |

@@ -85,6 +85,7 @@ def test_cmd_gets_what_the_page_says_and_nothing_else(on_sqlite: Commands) -> No
         assert done.code == 0, done.err
         found, files = json.loads(done.out)
         section = page.partition(f"\n## `holdfast {verb}`\n")[2].partition("\n## ")[0]
+        # A variable whose description begins "with --OPTION" is not set here.
         listed = set(re.findall(r"^  ([A-Z_]+)  +(?! |with --)", section, re.MULTILINE))
         given = on_sqlite.environment
         changed = {name for name in found if found[name] != given.get(name)}
