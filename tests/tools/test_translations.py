@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.pages import blocks
 from tools import translations
 
 
@@ -35,9 +36,28 @@ def test_each_translation_has_an_original_and_a_mark() -> None:
         assert translations.MARK.search(page.read_text(encoding="utf-8"))
 
 
-def test_the_chinese_tables_of_engines_have_the_measured_figures():
-    def figures(page):
-        text = (translations.ROOT / page).read_text("utf-8")
-        return re.findall(r"\| (\d[\d,.]*(?: [µm]s)?) (?=\|)", text)
+def code_without_comments(page: Path) -> list[tuple[str, str]]:
+    """Return the kind and text of each code block. A ``text`` block is output or configuration, and stays whole."""
+    comment = re.compile(r"(?m)(^| +)# .*")
+    return [(block.kind, block.text if block.kind == "text" else comment.sub("", block.text)) for block in blocks(page)]
 
-    assert figures("docs/zh/choosing.md") == figures("docs/choosing.md") != []
+
+@pytest.mark.parametrize("page", translations.pages(), ids=lambda page: page.name)
+def test_a_translation_has_the_code_of_its_original(page: Path) -> None:
+    assert code_without_comments(page) == code_without_comments(translations.original_of(page))
+
+
+def yes_no_rows(page: Path, *, yes: str, no: str) -> list[list[bool]]:
+    """Return the yes/no cells of each table row that has any."""
+    lines = page.read_text(encoding="utf-8").splitlines()
+    rows = [[cell.strip(" *") for cell in line.split("|")] for line in lines if line.startswith("|")]
+    answers = [[cell == yes for cell in row if cell in (yes, no)] for row in rows]
+    return [row for row in answers if row]
+
+
+@pytest.mark.parametrize("name", ["engines.md", "hashing.md"])
+def test_a_translated_feature_table_has_the_answers_of_its_original(name: str) -> None:
+    page = translations.TRANSLATED / name
+    original = yes_no_rows(translations.original_of(page), yes="yes", no="no")
+    assert original
+    assert yes_no_rows(page, yes="支持", no="不支持") == original
