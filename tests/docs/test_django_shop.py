@@ -34,7 +34,8 @@ CELERY_BEAT_SCHEDULE["nightly"]["schedule"] = 0.5
 
 
 def test_the_page_shows_the_files_of_the_project():
-    shown = "".join(block.text for block in blocks(ROOT / "docs/integrations/django.md"))
+    page = blocks(ROOT / "docs/integrations/django.md")
+    shown = "".join(block.text for block in page if block.text.startswith("# shop/"))
     _, *parts = re.split(r"(?m)^# (shop/\w+\.py)\n", shown)
     listings = dict(zip(parts[::2], parts[1::2], strict=True))
     assert listings.keys() == {f"shop/{name}.py" for name in ("settings", "models", "views", "tasks", "middleware")}
