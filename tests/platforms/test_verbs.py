@@ -133,7 +133,7 @@ def test_a_store_is_created_grown_exported_and_imported(offline: Commands, sqlit
         store = stack.enter_context(holdfast.ShardedStore(hf, name="s"))
         store.set(NAME, value)
         output_of(offline, "store", "apply", "s", "--add", nodes[3])
-        assert output_of(offline, "store", "keys", "s").splitlines() == [SHOWN]
+        assert output_of(offline, "store", "keys", "s").splitlines() == [NAME]  # a pipe gets the key's own bytes
         exported = output_of(offline, "store", "export", "s")
         store.delete(NAME)
         output_of(offline, "store", "import", "s", "-", lines=exported)
