@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import urllib.request
 from collections.abc import Iterator
@@ -242,3 +243,17 @@ def test_a_missing_bucket_or_key_is_no_outage(minio_session: S3Server, monkeypat
         pytest.raises(Misuse, match="check that boto3 has a valid region and credentials"),
     ):
         hf.lock("x").acquire()
+
+
+def test_the_headers_and_body_of_a_write_leave_together(minio_session, monkeypatch):
+    """MinIO blocks an object for 30 s if a client is cut off between them."""
+    sent = []
+    connections = pytest.importorskip("botocore.awsrequest").AWSConnection
+    send = connections.send
+    monkeypatch.setattr(connections, "send", lambda connection, data: (sent.append(data), send(connection, data)))
+    with contextlib.closing(s3.S3Store(minio_session.new_url())) as store:
+        store.write("key", "the body", None, 30)
+        (request,) = sent
+        assert request.startswith(b"PUT ")
+        assert request.endswith(b"\r\n\r\nthe body")
+        assert store.read("key", 30).text == "the body"
