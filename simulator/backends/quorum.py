@@ -13,7 +13,7 @@ from holdfast.contract import Request
 from holdfast.engines.quorum import protocol
 from holdfast.engines.quorum.engine import QuorumEngine, QuorumOperation
 from holdfast.engines.quorum.nodes import NOT_ASKED, QuorumNodes
-from holdfast.engines.quorum.rounds import SITTING_OUT, QuorumRound
+from holdfast.engines.quorum.rounds import SITTING_OUT, QuorumRound, majority
 from holdfast.errors import Unavailable
 from holdfast.lab.checkers import Verdict
 from holdfast.model import Snapshot
@@ -110,10 +110,19 @@ class Quorum(Backend):
             case "bounce" | "wipe" if server.process is not None:
                 server.stop()
                 if fault.kind == "wipe":
+                    self._note_lost_tombstones(server)
                     server.database.forget()
                 return server.start
             case _:
                 return broken(self._environment, server, fault)
+
+    def _note_lost_tombstones(self, wiped: QuorumServer) -> None:
+        """Record the claims whose tombstone ``wiped`` is about to lose, if a majority of the nodes then has none."""
+        others = [_tombstoned(server) for server in self._servers if server is not wiped]
+        size = len(self._servers)
+        lost = [claim for claim in _tombstoned(wiped) if size - sum(claim in kept for kept in others) >= majority(size)]
+        if lost:
+            self._environment.note("tombstones_lost", claims=sorted(lost))
 
     def _can_spare(self, server: QuorumServer) -> bool:
         """Return whether a majority vouches for the cells without ``server``. One that missed the founding cannot."""
@@ -161,6 +170,11 @@ class Quorum(Backend):
             return request.parse(run(operation.start(QuorumNodes(self._reader.targets, float)), exchange))
         except Unavailable:
             return None
+
+
+def _tombstoned(server: QuorumServer) -> set[str]:
+    """Return the ids of the claims that have a tombstone on this node."""
+    return {key.rpartition(":x:")[2] for key in server.database.keys_matching(f"{CHANNELS}quorum:*:*:x:*")}
 
 
 def _execute(database: Database, body: ScriptCall, run_id: bytes) -> Any:

@@ -192,6 +192,10 @@ class Database:
         """Empty the script cache."""
         self._scripts.clear()
 
+    def keys_matching(self, pattern: str) -> list[str]:
+        found: list[bytes] = self._real.command_on(self._number, "KEYS", pattern, unix_s=self._wall())
+        return [key.decode() for key in found]
+
     def forget(self) -> None:
         """Delete all keys."""
         self._real.command_on(self._number, "FLUSHDB")

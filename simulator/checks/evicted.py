@@ -15,8 +15,8 @@ def check(events: Sequence[Event]) -> Verdict:
     for event in events:
         for claim in event.get("waited", ()):
             verdict.checked += 1
-            if claim in owns and not _is_undone(owns[claim], event, events):
-                own = owns[claim]
+            own = owns.get(claim)
+            if own and not _is_undone(own, event, events) and not _is_forgotten(own, event, events):
                 verdict.add(
                     "told", f"{own['who']} acquired {own['key']!r} with a claim that had been evicted", event, own
                 )
@@ -28,6 +28,13 @@ def _is_undone(own: Event, eviction: Event, events: Sequence[Event]) -> bool:
     # The grant may have been under way during the crash, so the acquisition can be the later of the two.
     crashes = [event for event in events if event["what"] == "undone" and own["claim"] in event["claims"]]
     return any(max(own["at"], crash["at"]) <= eviction["at"] for crash in crashes)
+
+
+def _is_forgotten(own: Event, eviction: Event, events: Sequence[Event]) -> bool:
+    """Return whether a wipe left most of a quorum without the claim's tombstone, between eviction and acquisition."""
+    # To these nodes, the waiter's next poll is a new claim. It needs a majority's grants and a new token, as any other.
+    wipes = [event for event in events if event["what"] == "tombstones_lost" and own["claim"] in event["claims"]]
+    return any(eviction["at"] <= wipe["at"] < own["at"] for wipe in wipes)
 
 
 def with_slow_clocks(events: Sequence[Event], ttl_s: float) -> Iterator[Event]:

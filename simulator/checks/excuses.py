@@ -33,7 +33,8 @@ The following belong to the promises themselves, so the checks accept them witho
 - a released claim is gone: a release that a crash of PostgreSQL undid (the server has lost that write).
 - an evicted waiter never acquires: a waiter whose rival ahead has another token after the eviction (that rival expired
   and entered again, so the waiter may have been admitted in between); a waiter that had held the lock before a crash of
-  PostgreSQL undid its admission (it acquired before the eviction, and not after).
+  PostgreSQL undid its admission (it acquired before the eviction, and not after); on a quorum, a waiter that acquires
+  after a wipe has left a majority without its tombstone (to those nodes it is a new claim, and it may queue again).
 - ``order within``: that an evicted waiter is served after those who called before it queued again (it lost its place).
 - a leader does not become a candidate again: a candidate that entered during the look (a claim that expired before its
   client learned of the admission enters anew, with the same id); a look during which its host reached another primary
