@@ -100,7 +100,7 @@ eviction while the client is reconnecting looks the same. A lagging server cause
 
 1. Keep the servers down for the longest ``ttl_s``, because a new or idle client waits only if another client has
    recorded the loss before it connects. Alternatively, set ``recovery_s``. ZooKeeper does not show when it was
-   restored, so every new client then waits that long for its first lock.
+   restored, so every new client then waits that long for its first lock. A forked child counts as a new client.
 2. Reset the fences in your database, or use [``tokens_above``](#common-options).
 
 Leases in the backup stay valid. Locks that were released after the backup become free at once, or on ZooKeeper 3.5 when
