@@ -1,5 +1,6 @@
 """A member's declines, weight and loads reach the assignment, on time and whatever happens during the write."""
 
+from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -67,6 +68,23 @@ def test_a_decline_that_is_repeated_while_the_last_one_ends_keeps_its_time(stage
     stage.answers["leave"] = [then(lambda: drive(writer.decline(0, 5, "")))]
     stage.run(writer.accept_due())
     assert since_start(writer.due_at) == 6
+
+
+@pytest.mark.parametrize(("for_s", "due_at"), [(5, 6), (None, NEVER_S)])
+def test_the_end_of_a_decline_does_not_undo_a_new_one_that_got_the_lock_first(stage, writer, for_s, due_at):
+    def decline_first(enter):
+        drive(writer.decline(0, for_s, ""))
+        return enter()
+
+    for partition in (0, 1):
+        stage.run(writer.decline(partition, 1, ""))
+    stage.until(1)
+    stage.answers["enter"] = [decline_first]
+    for _ in range(2):
+        with suppress(AssignmentBusy):
+            stage.run(writer.accept_due())
+    assert stored(stage).declined() == {0: ["a"]}
+    assert since_start(writer.due_at) == due_at
 
 
 def test_a_decline_ends_even_if_its_time_was_up_before_it_was_stored(stage, writer):

@@ -108,9 +108,18 @@ class PreferenceWriter:
     async def accept_due(self) -> None:
         """Accept the declined partitions whose time is up."""
         now = self._session.runtime.now()
-        if due := [partition for partition, at in list(self._accept_at.items()) if at <= now]:
+        due = [partition for partition, at in list(self._accept_at.items()) if at <= now]
+
+        def accepting(preference: Preference) -> Preference:
+            # The application may have declined a partition again, and stored that, before this write got the lock.
+            # A decline sets its time before it asks for the lock, so it is either seen here or stored after this write.
+            if any(self._accept_at[partition] > now for partition in due):
+                raise AssignmentBusy
+            return preference.accepting(due)
+
+        if due:
             why = f"accepts partition {', '.join(map(str, due))} again"
-            await self._write(lambda preference: preference.accepting(due), why, waits=False)
+            await self._write(accepting, why, waits=False)
             for partition in due:
                 if self._accept_at[partition] <= now:
                     # The `if` checks again, because the application may have extended the time during the write.
