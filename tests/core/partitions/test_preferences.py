@@ -90,12 +90,39 @@ def test_the_end_of_a_decline_does_not_undo_a_new_one_that_got_the_lock_first(st
 def test_a_decline_ends_even_if_its_time_was_up_before_it_was_stored(stage, writer):
     def accept_first(enter):
         stage.time += 1
-        drive(writer.accept_due())
+        with suppress(AssignmentBusy):
+            drive(writer.accept_due())
         return enter()
 
     stage.answers["enter"] = [accept_first]
     stage.run(writer.decline(0, 1, ""))
     assert since_start(writer.due_at) == 1
+
+
+def test_a_decline_ends_even_if_it_was_stored_during_an_attempt_to_end_it(stage, writer, monkeypatch):
+    release = type(stage.session).release_quietly
+
+    async def release_with_late_reply(session, claim_state):
+        await release(session, claim_state)
+        await session.runtime.sleep(1)
+
+    async def accept():
+        with suppress(AssignmentBusy):
+            await writer.accept_due()
+
+    def begin_to_accept(enter):
+        stage.time += 1
+        with monkeypatch.context() as patch:
+            patch.setattr(type(stage.session), "release_quietly", release_with_late_reply)
+            stage.start(accept())
+        return enter()
+
+    stage.answers["enter"] = [begin_to_accept]
+    stage.run(writer.decline(0, 1, ""))
+    stage.until(3)
+    assert stored(stage).declined() == {0: ["a"]}
+    stage.run(writer.accept_due())
+    assert not stored(stage).declined()
 
 
 def test_a_release_declines_for_a_minute_but_never_replaces_the_applications_own_decline(stage, writer, view):

@@ -72,7 +72,7 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.declining(partition), reason, waits=waits)
         finally:
             self._declining.remove(partition)
-            # `accept_due` may have deleted the time during the write, and the decline would then never end.
+            # On another thread, `accept_due` may have deleted the time just set, and the decline would then never end.
             self._accept_at.setdefault(partition, accept_at)
 
     def note_released(self, partitions: Iterable[int]) -> None:
@@ -114,6 +114,9 @@ class PreferenceWriter:
             # The application may have declined a partition again, and stored that, before this write got the lock.
             # A decline sets its time before it asks for the lock, so it is either seen here or stored after this write.
             if any(self._accept_at[partition] > now for partition in due):
+                raise AssignmentBusy
+            # A decline that is still being written may be stored after this write, and needs its time in order to end.
+            if any(partition in self._declining for partition in due):
                 raise AssignmentBusy
             return preference.accepting(due)
 
