@@ -41,6 +41,15 @@ def test_an_answer_shows_that_the_server_was_there_when_the_latest_request_began
     assert (stage.continuity.is_reached, since_start(stage.continuity.heard_at)) == (True, 1)
 
 
+def test_a_subscription_does_not_show_that_the_server_still_had_its_data(stage):
+    stage.until(0)
+    stage.start(stage.session.call(stage.engine.ping()))
+    stage.until(5)
+    stage.start(stage.session.listen())
+    stage.until(6)
+    assert (stage.session.listening, since_start(stage.continuity.heard_at)) == (True, 0)
+
+
 def test_a_last_attempt_that_runs_out_of_time_does_not_hide_the_reason(stage):
     async def attempt(timeout_s):
         await stage.session.runtime.sleep(min(timeout_s, 0.3))
