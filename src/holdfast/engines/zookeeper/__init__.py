@@ -96,11 +96,15 @@ client can be misled by a URL that mixes two ensembles that are both large enoug
 
 If all servers lose their data, or you restore a backup, locks are lost and fencing tokens fall. A client starts a
 recovery delay if the ensemble is new, if its zxid has fallen, or if the server contradicts the client's own leases. An
-eviction while the client is reconnecting looks the same. A lagging server causes no delay. Take these steps:
+eviction while the client is reconnecting looks the same. A lagging server causes no delay.
 
-1. Keep the servers down for the longest ``ttl_s``, because a new or idle client waits only if another client has
-   recorded the loss before it connects. Alternatively, set ``recovery_s``. ZooKeeper does not show when it was
-   restored, so every new client then waits that long for its first lock. A forked child counts as a new client.
+The zxids of several servers rise even at a restore. Their clients therefore write to one of the eight znodes
+``epoch-N`` when they connect, and once a minute while they are active. They start the delay if that write is missing
+later. A forked child knows what its parent has seen. Take these steps:
+
+1. Keep the servers down for the longest ``ttl_s``. A client that is new, or has been idle since the backup, waits only
+   if another client has recorded the loss before it connects. Alternatively, set ``recovery_s``. ZooKeeper does not
+   show when it was restored, so every new client then waits that long for its first lock.
 2. Reset the fences in your database, or use [``tokens_above``](#common-options).
 
 Leases in the backup stay valid. Locks that were released after the backup become free at once, or on ZooKeeper 3.5 when

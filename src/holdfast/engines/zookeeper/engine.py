@@ -36,6 +36,7 @@ from ...model import (
 from ..common.batches import by_turnstile
 from ..common.cell_change import PutArguments
 from .cells import check_size
+from .history import History
 from .links import ClaimOperation
 from .listing import list_page, look, summary
 from .losses import ZooKeeperLossBoard
@@ -63,6 +64,7 @@ class ZooKeeperEngine:
         self.identity = f"{self.target.identity}#{namespace}"
         self.continuity = Continuity()
         self.continuity.board = ZooKeeperLossBoard(self.continuity)
+        self._history = History()
         self.capabilities = with_all_features(
             engine="zookeeper",
             scope="fleet",
@@ -79,10 +81,10 @@ class ZooKeeperEngine:
         )
 
     def blocking_link(self) -> BlockingLink:
-        return LinkWithRecords(self.target, self.namespace, self.continuity)
+        return LinkWithRecords(self.target, self.namespace, self.continuity, self._history)
 
     def async_link(self) -> AsyncLink:
-        return AsyncLinkWithRecords(self.target, self.namespace, self.continuity)
+        return AsyncLinkWithRecords(self.target, self.namespace, self.continuity, self._history)
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda link: _ping(link.state))

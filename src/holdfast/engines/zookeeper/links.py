@@ -28,6 +28,7 @@ from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from ..common.own_thread import in_own_thread
 from .cells import CellOperations
+from .history import History
 from .pieces import Piece
 from .requests import writes
 from .session import ZooKeeperSession
@@ -80,8 +81,8 @@ class ZooKeeperLinkBase:
     lifeline = None
     session_type = ZooKeeperSession
 
-    def __init__(self, target: ZooKeeperTarget, namespace: str, continuity: Continuity) -> None:
-        self.session = self.session_type(target, namespace, continuity)
+    def __init__(self, target: ZooKeeperTarget, namespace: str, continuity: Continuity, history: History) -> None:
+        self.session = self.session_type(target, namespace, continuity, history)
         self.state = self.session.state
         self.watcher = ClaimWatcher(self.session)
         self.turnstiles = TurnstileOperations(self.session, self.watcher)
@@ -121,7 +122,8 @@ class ZooKeeperLinkBase:
                 if self._closed:
                     # This closed link will refuse the request.
                     return self
-                new = type(self)(self.session.target.with_ttl(length_s), self._namespace, self.session.continuity)
+                main = self.session
+                new = type(self)(main.target.with_ttl(length_s), self._namespace, main.continuity, main.history)
                 # A signal handler may have created a link for the same TTL in the meantime.
                 link = self._others.setdefault(length_s, new)
                 if self.state.deliver is not None:
