@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import signal
 import subprocess
 import sys
@@ -69,6 +70,12 @@ def use(url: str, times: int = 1) -> None:
             client.lock("other").acquire(timeout_s=60).release()
 
 
+def restart_all(ensemble: Any) -> None:
+    for server in each_of(ensemble):
+        server.kill()
+    ensemble.start()
+
+
 @pytest.mark.parametrize("ttl_s", [15, 20], ids=["the default TTL", "a TTL with its own session"])
 def test_a_forked_child_notices_a_restore(servers: Any, ttl_s: float) -> None:  # noqa: F811
     use(servers.url)
@@ -78,10 +85,15 @@ def test_a_forked_child_notices_a_restore(servers: Any, ttl_s: float) -> None:  
         assert not is_child_admitted(ttl_s)
 
 
-def test_the_writes_of_new_clients_do_not_hide_a_restore(zookeeper_ensemble: ZooKeeperEnsemble) -> None:
+@pytest.mark.parametrize("has_election", [False, True], ids=["in a new epoch", "in a repeated epoch"])
+def test_the_writes_of_new_clients_do_not_hide_a_restore(
+    zookeeper_ensemble: ZooKeeperEnsemble, has_election: bool
+) -> None:
     url = zookeeper_ensemble.url
     use(url)
     back_up(zookeeper_ensemble)
+    if has_election:
+        restart_all(zookeeper_ensemble)
     with paused_parent(url) as is_child_admitted:
         restore(zookeeper_ensemble)
         use(url, times=100)
@@ -101,9 +113,7 @@ def test_later_children_do_not_begin_the_recovery_delay_again(zookeeper_ensemble
 
 def test_a_forked_child_is_not_held_back_by_restarts_with_data(servers: Any) -> None:  # noqa: F811
     with paused_parent(servers.url) as is_child_admitted:
-        for server in each_of(servers):
-            server.kill()
-        servers.start()
+        restart_all(servers)
         use(servers.url)
         assert is_child_admitted(15)
 
@@ -113,6 +123,7 @@ def test_an_idle_client_notices_a_restore_to_a_time_when_it_was_connected(
     zookeeper_ensemble: ZooKeeperEnsemble, connect: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The backup has its session, and it has no claims that the server could contradict."""
+    monkeypatch.setattr(history, "REWRITE_S", math.inf)
     client = connect(f"{zookeeper_ensemble.url}?{LONG}", patience_s=60.0)
     client.ping()
     seen = session_of(client).history.seen
@@ -125,7 +136,7 @@ def test_an_idle_client_notices_a_restore_to_a_time_when_it_was_connected(
     eventually(lambda: seen().witness != first)
     restore(zookeeper_ensemble)
     client.ping()
-    assert is_in_doubt(client)
+    assert client.session.engine.continuity.noticed_at > -math.inf
 
 
 @pytest.mark.parametrize("api_name", ["sync"])

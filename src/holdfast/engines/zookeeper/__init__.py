@@ -98,13 +98,15 @@ If all servers lose their data, or you restore a backup, locks are lost and fenc
 recovery delay if the ensemble is new, if its zxid has fallen, or if the server contradicts the client's own leases. An
 eviction while the client is reconnecting looks the same. A lagging server causes no delay.
 
-The zxids of several servers rise even at a restore. Their clients therefore write to one of the eight znodes
-``epoch-N`` when they connect, and once a minute while they are active. They start the delay if that write is missing
-later. A forked child knows what its parent has seen. Take these steps:
+With several servers, zxids rise even after a restore. So each client writes one of the eight znodes ``epoch-N`` when it
+connects, and once a minute while it is active. It starts the delay if that write is missing later. A forked child
+checks its parent's writes. The delay begins when the first client notices the loss, even if that is much later.
 
-1. Keep the servers down for the longest ``ttl_s``. A client that is new, or has been idle since the backup, waits only
-   if another client has recorded the loss before it connects. Alternatively, set ``recovery_s``. ZooKeeper does not
-   show when it was restored, so every new client then waits that long for its first lock.
+When you restore a backup:
+
+1. Keep the servers down for the longest ``ttl_s``. A new client waits only if another client has recorded the loss
+   before it connects, and an idle or forked client can miss the loss too. Alternatively, set ``recovery_s``. ZooKeeper
+   does not show when it was restored, so every new client then waits that long for its first lock.
 2. Reset the fences in your database, or use [``tokens_above``](#common-options).
 
 Leases in the backup stay valid. Locks that were released after the backup become free at once, or on ZooKeeper 3.5 when

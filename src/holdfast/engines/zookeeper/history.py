@@ -3,7 +3,10 @@
 A single server's zxids fall at a restore. Those of an ensemble do not: each election begins a new *epoch*, the upper
 half of a zxid, and ZooKeeper does not tell how far an earlier epoch got. So a client of an ensemble writes a *witness*,
 the empty persistent znode ``epoch-N``, and remembers the zxid of that write. A znode's last zxid never falls, unless
-writes were lost. Each epoch has its own witness, so the writes of other clients after a restore cannot hide the loss.
+writes were lost. Each epoch has its own witness, so that later writes by other clients do not hide the loss.
+
+A restored ensemble can repeat the number of a lost epoch. The witness then has another creation time, unless the backup
+has that znode from a much earlier epoch. In that case the loss shows only until the zxids have caught up.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from typing import Any, NamedTuple
 
 from ..._util.clock import monotonic
 from .errors import exceptions
-from .requests import Create2, Exists, NoAuthError, NoNodeError, QuotaExceededError, SetData, send
+from .requests import Create2, Exists, NoAuthError, NodeExistsError, NoNodeError, QuotaExceededError, SetData, send
 from .state import Operation, SessionState
 
 WITNESSES = 8
@@ -31,6 +34,7 @@ class Witness(NamedTuple):
 
     path: str
     zxid: int
+    created_ms: int
     life: str
 
 
@@ -83,11 +87,14 @@ class History:
     def write_witness(self, state: SessionState, zxid: int, life: str) -> Operation[None]:
         """Replace the witness by one in the epoch of ``zxid``."""
         path = _witness_path(state, zxid)
-        _, stat = yield [Create2(path, b"", state.target.acl, 0), SetData(path, b"", -1)]
+        created, stat = yield [Create2(path, b"", state.target.acl, 0), SetData(path, b"", -1)]
+        if not isinstance(created, (NodeExistsError, *_NOT_ALLOWED)):
+            state.checked(created, wrote=False)
         if isinstance(stat, _NOT_ALLOWED):
             self._witness = None
             return
-        self._witness = Witness(path, state.checked(stat, wrote=False).mzxid, life)
+        state.checked(stat, wrote=False)
+        self._witness = Witness(path, stat.mzxid, stat.ctime, life)
         self._written_at = monotonic()
 
     def note_write(self, state: SessionState, client: Any) -> None:
@@ -105,7 +112,7 @@ class History:
         def on_replies(replies: list[Any]) -> None:
             (stat,) = replies
             if not isinstance(stat, Exception):
-                self._witness = Witness(path, stat.mzxid, witness.life)
+                self._witness = Witness(path, stat.mzxid, stat.ctime, witness.life)
 
         send(client, [SetData(path, b"", -1)], on_replies)
 
@@ -117,7 +124,9 @@ def _is_lost(state: SessionState, witness: Witness | None, life: str) -> Operati
     (stat,) = yield [Exists(witness.path, None)]
     if isinstance(stat, NoAuthError):
         return False
-    return state.checked(stat, wrote=False) is None or stat.mzxid < witness.zxid
+    if state.checked(stat, wrote=False) is None:
+        return True
+    return bool(stat.mzxid < witness.zxid or stat.ctime != witness.created_ms)
 
 
 def _witness_path(state: SessionState, zxid: int) -> str:

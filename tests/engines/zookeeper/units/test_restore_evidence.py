@@ -9,7 +9,7 @@ import pytest
 
 from holdfast import Unavailable
 from holdfast._transport.operations import run
-from holdfast.engines.zookeeper.errors import exceptions
+from holdfast.engines.zookeeper.errors import Overloaded, exceptions
 from holdfast.engines.zookeeper.history import History
 from holdfast.engines.zookeeper.state import SessionState
 from holdfast.engines.zookeeper.target import target_at
@@ -19,8 +19,8 @@ WRITTEN = (1 << 32) + 50
 NEXT_EPOCH = (2 << 32) + 1
 
 
-def stat(zxid: int) -> SimpleNamespace:
-    return SimpleNamespace(mzxid=zxid)
+def stat(zxid: int, created_ms: int = 1000) -> SimpleNamespace:
+    return SimpleNamespace(mzxid=zxid, ctime=created_ms)
 
 
 @pytest.fixture
@@ -39,6 +39,7 @@ def history() -> History:
         (NEXT_EPOCH, "life", stat(WRITTEN + 1), False),
         (NEXT_EPOCH, "life", stat(WRITTEN - 1), True),
         (NEXT_EPOCH, "life", None, True),
+        (WRITTEN + 9, "life", stat(WRITTEN + 1, created_ms=2000), True),
         (NEXT_EPOCH, "life", exceptions.NoAuthError(), False),
         (NEXT_EPOCH, "another life", None, False),
     ],
@@ -54,6 +55,12 @@ def test_a_restore_that_one_session_has_reported_is_not_reported_by_another(hist
     history.forget()
     for seen in (before, history.seen()):
         assert not run(history.shows_restore(STATE, seen, 1, "life"), lambda _: [None])
+
+
+def test_a_throttled_creation_is_retried_instead_of_going_on_without_a_witness(history: History) -> None:
+    replies = [exceptions.ThrottledOpError(), exceptions.NoNodeError()]
+    with pytest.raises(Overloaded):
+        run(history.write_witness(STATE, NEXT_EPOCH, "life"), lambda _: replies)
 
 
 def test_a_broken_connection_proves_nothing_and_keeps_the_witness(history: History) -> None:
