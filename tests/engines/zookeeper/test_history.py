@@ -151,3 +151,19 @@ def test_a_client_that_may_not_write_the_witness_still_gets_locks(
     client.lock("x").acquire(timeout_s=60).release()
     assert session_of(client).history.seen().witness is None
     assert not is_in_doubt(client)
+
+
+@pytest.mark.parametrize("api_name", ["sync"])
+@pytest.mark.parametrize("owner", ["", "bob:secret@"], ids=["open", "with a login"])
+def test_the_witness_is_as_open_as_its_namespace(
+    zookeeper_ensemble: ZooKeeperEnsemble, connect: Callable[..., Any], owner: str
+) -> None:
+    """The first client after an election creates it, and may be an operator's command with a login."""
+    url = zookeeper_ensemble.url
+    use(url.replace("://", f"://{owner}"))
+    restart_all(zookeeper_ensemble)
+    operator = connect(url.replace("://", "://bob:secret@"), patience_s=60.0)
+    operator.ping()
+    session = session_of(operator)
+    acl, _ = session.client.get_acls(session.history.seen().witness.path)
+    assert [entry.id.scheme for entry in acl] == ["digest" if owner else "world"]

@@ -16,8 +16,19 @@ from typing import Any, NamedTuple
 
 from ..._util.clock import monotonic
 from .errors import exceptions
-from .requests import Create2, Exists, NoAuthError, NodeExistsError, NoNodeError, QuotaExceededError, SetData, send
+from .requests import (
+    Create2,
+    Exists,
+    GetACL,
+    NoAuthError,
+    NodeExistsError,
+    NoNodeError,
+    QuotaExceededError,
+    SetData,
+    send,
+)
 from .state import Operation, SessionState
+from .target import security
 
 WITNESSES = 8
 """After this many epochs, a witness is used again. That can hide a loss, but never feigns one."""
@@ -87,9 +98,9 @@ class History:
     def write_witness(self, state: SessionState, zxid: int, life: str) -> Operation[None]:
         """Replace the witness by one in the epoch of ``zxid``."""
         path = _witness_path(state, zxid)
-        created, stat = yield [Create2(path, b"", state.target.acl, 0), SetData(path, b"", -1)]
-        if not isinstance(created, (NodeExistsError, *_NOT_ALLOWED)):
-            state.checked(created, wrote=False)
+        (stat,) = yield [SetData(path, b"", -1)]
+        if isinstance(stat, NoNodeError):
+            stat = yield from _create(state, path)
         if isinstance(stat, _NOT_ALLOWED):
             self._witness = None
             return
@@ -115,6 +126,20 @@ class History:
                 self._witness = Witness(path, stat.mzxid, stat.ctime, witness.life)
 
         send(client, [SetData(path, b"", -1)], on_replies)
+
+
+def _create(state: SessionState, path: str) -> Operation[Any]:
+    """Create a witness unless another client is first, and return the reply to a write of it."""
+    (reply,) = yield [GetACL(state.space)]
+    if isinstance(reply, _NOT_ALLOWED):
+        return reply
+    namespace_acl, _ = state.checked(reply, wrote=False)
+    # All clients share the witness. An operator who logs in to an open namespace must not lock the others out of it.
+    acl = namespace_acl if namespace_acl == security.OPEN_ACL_UNSAFE else state.target.acl
+    created, stat = yield [Create2(path, b"", acl, 0), SetData(path, b"", -1)]
+    if not isinstance(created, (NodeExistsError, *_NOT_ALLOWED)):
+        state.checked(created, wrote=False)
+    return stat
 
 
 def _is_lost(state: SessionState, witness: Witness | None, life: str) -> Operation[bool]:

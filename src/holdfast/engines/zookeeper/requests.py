@@ -28,6 +28,7 @@ Create2 = serialization.Create2
 Delete = serialization.Delete
 CheckVersion = serialization.CheckVersion
 Exists = serialization.Exists
+GetACL = serialization.GetACL
 GetData = serialization.GetData
 SetData = serialization.SetData
 Sync = serialization.Sync
@@ -79,7 +80,7 @@ class Confirm(Transaction):  # type: ignore[misc, valid-type]
     """A transaction that changes nothing. It is answered only once a majority of the servers has logged it."""
 
 
-_ANSWERED_ALONE = (Exists, GetChildren, GetData, Sync)
+_ANSWERED_ALONE = (Exists, GetACL, GetChildren, GetData, Sync)
 _READS = (Confirm, *_ANSWERED_ALONE)
 
 

@@ -27,7 +27,7 @@ def stat(zxid: int, created_ms: int = 1000) -> SimpleNamespace:
 def history() -> History:
     history = History()
     history.start_from(WRITTEN)
-    run(history.write_witness(STATE, WRITTEN, "life"), lambda _: [exceptions.NodeExistsError(), stat(WRITTEN)])
+    run(history.write_witness(STATE, WRITTEN, "life"), lambda _: [stat(WRITTEN)])
     return history
 
 
@@ -58,9 +58,10 @@ def test_a_restore_that_one_session_has_reported_is_not_reported_by_another(hist
 
 
 def test_a_throttled_creation_is_retried_instead_of_going_on_without_a_witness(history: History) -> None:
-    replies = [exceptions.ThrottledOpError(), exceptions.NoNodeError()]
+    missing = exceptions.NoNodeError()
+    replies = iter([[missing], [([], stat(1))], [exceptions.ThrottledOpError(), missing]])
     with pytest.raises(Overloaded):
-        run(history.write_witness(STATE, NEXT_EPOCH, "life"), lambda _: replies)
+        run(history.write_witness(STATE, NEXT_EPOCH, "life"), lambda _: next(replies))
 
 
 def test_a_broken_connection_proves_nothing_and_keeps_the_witness(history: History) -> None:
@@ -68,5 +69,5 @@ def test_a_broken_connection_proves_nothing_and_keeps_the_witness(history: Histo
     with pytest.raises(Unavailable):
         run(history.shows_restore(STATE, seen, NEXT_EPOCH, "life"), lambda _: [exceptions.ConnectionLoss()])
     with pytest.raises(Unavailable):
-        run(history.write_witness(STATE, NEXT_EPOCH, "life"), lambda _: [exceptions.ConnectionLoss()] * 2)
+        run(history.write_witness(STATE, NEXT_EPOCH, "life"), lambda _: [exceptions.ConnectionLoss()])
     assert history.seen() == seen
