@@ -26,7 +26,7 @@ from holdfast.engines.zookeeper.async_links import AsyncZooKeeperLink
 from holdfast.engines.zookeeper.client import new_client
 from holdfast.engines.zookeeper.connection import BufferedSocket, ReplySlot
 from holdfast.engines.zookeeper.errors import exceptions
-from holdfast.engines.zookeeper.history import History
+from holdfast.engines.zookeeper.history import SeenWrites
 from holdfast.engines.zookeeper.links import ZooKeeperLink
 from holdfast.engines.zookeeper.requests import Sync, states
 from holdfast.engines.zookeeper.session import ZooKeeperSession
@@ -155,7 +155,7 @@ def test_a_server_with_too_many_requests_is_left_for_another(
 ) -> None:
     left: list[Any] = []
     monkeypatch.setattr(sessions, "break_connection", left.append)
-    session = ZooKeeperSession(target_at(f"zookeeper://{hosts}"), "", Continuity(), History())
+    session = ZooKeeperSession(target_at(f"zookeeper://{hosts}"), "", Continuity(), SeenWrites())
     session.client = SimpleNamespace(connected=True, hosts=hosts.split(","))
     with pytest.raises(Unavailable):
         session.state.checked(exceptions.ThrottledOpError())
@@ -164,7 +164,7 @@ def test_a_server_with_too_many_requests_is_left_for_another(
 
 def test_a_session_that_a_server_silently_replaced_has_lost_its_claims(monkeypatch: pytest.MonkeyPatch) -> None:
     """ClickHouse Keeper answers a client that comes back with a new session, as if nothing had happened."""
-    session = ZooKeeperSession(target_at("zookeeper://a"), "", Continuity(), History())
+    session = ZooKeeperSession(target_at("zookeeper://a"), "", Continuity(), SeenWrites())
     monkeypatch.setattr(session, "_prepare", lambda: None)
     signals: list[Signal] = []
     session.state.deliver = signals.append
@@ -208,7 +208,7 @@ def test_a_call_waits_for_a_connection_only_if_there_is_none_and_sends_nothing_m
     """So its caller gets `Unavailable`, and knows that the request had no effect."""
 
     async def main() -> None:
-        link = kind(target_at("zookeeper://127.0.0.1:1"), "", Continuity(), History())
+        link = kind(target_at("zookeeper://127.0.0.1:1"), "", Continuity(), SeenWrites())
         session, body = link.session, Mock(side_effect=lambda _: (yield from ()))
         session.client, session.connect = Mock(), Mock()
         session.ready.set()

@@ -15,7 +15,7 @@ from ..._util.contexts import BackgroundThread
 from ...continuity import Continuity
 from ...contract import LISTEN_S, Deliver, Request
 from ...model import Turnstile
-from .history import History
+from .history import SeenWrites
 from .links import ZooKeeperLinkBase
 from .target import ZooKeeperTarget
 
@@ -25,7 +25,7 @@ T = TypeVar("T")
 class AsyncZooKeeperLink(ZooKeeperLinkBase):
     """The connections of one client to a ZooKeeper ensemble, shared by all tasks of an event loop."""
 
-    def __init__(self, target: ZooKeeperTarget, namespace: str, continuity: Continuity, history: History) -> None:
+    def __init__(self, target: ZooKeeperTarget, namespace: str, continuity: Continuity, history: SeenWrites) -> None:
         refuse_subinterpreter()
         super().__init__(target, namespace, continuity, history)
         self._loop = asyncio.get_running_loop()

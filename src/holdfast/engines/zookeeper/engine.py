@@ -36,7 +36,7 @@ from ...model import (
 from ..common.batches import by_turnstile
 from ..common.cell_change import PutArguments
 from .cells import check_size
-from .history import History
+from .history import SeenWrites
 from .links import ClaimOperation
 from .listing import list_page, look, summary
 from .losses import ZooKeeperLossBoard
@@ -64,7 +64,7 @@ class ZooKeeperEngine:
         self.identity = f"{self.target.identity}#{namespace}"
         self.continuity = Continuity()
         self.continuity.board = ZooKeeperLossBoard(self.continuity)
-        self._history = History()
+        self._history = SeenWrites()
         self.capabilities = with_all_features(
             engine="zookeeper",
             scope="fleet",

@@ -19,7 +19,7 @@ from ...contract import Request
 from ...errors import Misuse, Unavailable
 from ..common.facts import EngineFacts, NodeFacts, ServerAccess, ask_each, measure, one_line
 from .engine import ZooKeeperEngine
-from .history import History
+from .history import SeenWrites
 from .links import ZooKeeperLink
 from .requests import Exists, GetData, NoNodeError
 from .session import ZooKeeperSession
@@ -54,7 +54,7 @@ def read_facts(engine: ZooKeeperEngine, timeout_s: float, measure_s: float) -> E
     """Read the settings and state of each ZooKeeper server, and measure the response times."""
     target = engine.target
     facts: dict[str, str] = {}
-    with closing(_HealthLink(target, engine.namespace, engine.continuity, History())) as link:
+    with closing(_HealthLink(target, engine.namespace, engine.continuity, SeenWrites())) as link:
         trips_s = measure(lambda: link.call(engine.ping(), timeout_s), measure_s / 2)
         granted_s = link.session.client.granted_s
         read = engine.read("holdfast doctor", ())

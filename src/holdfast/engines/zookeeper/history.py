@@ -57,7 +57,7 @@ class Seen(NamedTuple):
     restores: int
 
 
-class History:
+class SeenWrites:
     """What an engine's sessions have seen. A new session, in a forked child too, compares the server with it.
 
     The sessions' threads write here without a mutex. Every value was true once, so a race only leaves older evidence.

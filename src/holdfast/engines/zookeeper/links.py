@@ -28,7 +28,7 @@ from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...model import Turnstile
 from ..common.own_thread import in_own_thread
 from .cells import CellOperations
-from .history import History
+from .history import SeenWrites
 from .pieces import Piece
 from .requests import writes
 from .session import ZooKeeperSession
@@ -81,7 +81,7 @@ class ZooKeeperLinkBase:
     lifeline = None
     session_type = ZooKeeperSession
 
-    def __init__(self, target: ZooKeeperTarget, namespace: str, continuity: Continuity, history: History) -> None:
+    def __init__(self, target: ZooKeeperTarget, namespace: str, continuity: Continuity, history: SeenWrites) -> None:
         self.session = self.session_type(target, namespace, continuity, history)
         self.state = self.session.state
         self.watcher = ClaimWatcher(self.session)

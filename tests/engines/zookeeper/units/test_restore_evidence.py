@@ -10,7 +10,7 @@ import pytest
 from holdfast import Unavailable
 from holdfast._transport.operations import run
 from holdfast.engines.zookeeper.errors import Overloaded, exceptions
-from holdfast.engines.zookeeper.history import History
+from holdfast.engines.zookeeper.history import SeenWrites
 from holdfast.engines.zookeeper.state import SessionState
 from holdfast.engines.zookeeper.target import target_at
 
@@ -24,8 +24,8 @@ def stat(zxid: int, created_ms: int = 1000) -> SimpleNamespace:
 
 
 @pytest.fixture
-def history() -> History:
-    history = History()
+def history() -> SeenWrites:
+    history = SeenWrites()
     history.start_from(WRITTEN)
     run(history.write_witness(STATE, WRITTEN, "life"), lambda _: [stat(WRITTEN)])
     return history
@@ -45,26 +45,26 @@ def history() -> History:
     ],
 )
 def test_only_a_missing_write_shows_a_restore(
-    history: History, zxid: int, life: str, reply: Any, is_restored: bool
+    history: SeenWrites, zxid: int, life: str, reply: Any, is_restored: bool
 ) -> None:
     assert run(history.shows_restore(STATE, history.seen(), zxid, life), lambda _: [reply]) is is_restored
 
 
-def test_a_restore_that_one_session_has_reported_is_not_reported_by_another(history: History) -> None:
+def test_a_restore_that_one_session_has_reported_is_not_reported_by_another(history: SeenWrites) -> None:
     before = history.seen()
     history.forget()
     for seen in (before, history.seen()):
         assert not run(history.shows_restore(STATE, seen, 1, "life"), lambda _: [None])
 
 
-def test_a_throttled_creation_is_retried_instead_of_going_on_without_a_witness(history: History) -> None:
+def test_a_throttled_creation_is_retried_instead_of_going_on_without_a_witness(history: SeenWrites) -> None:
     missing = exceptions.NoNodeError()
     replies = iter([[missing], [([], stat(1))], [exceptions.ThrottledOpError(), missing]])
     with pytest.raises(Overloaded):
         run(history.write_witness(STATE, NEXT_EPOCH, "life"), lambda _: next(replies))
 
 
-def test_a_broken_connection_proves_nothing_and_keeps_the_witness(history: History) -> None:
+def test_a_broken_connection_proves_nothing_and_keeps_the_witness(history: SeenWrites) -> None:
     seen = history.seen()
     with pytest.raises(Unavailable):
         run(history.shows_restore(STATE, seen, NEXT_EPOCH, "life"), lambda _: [exceptions.ConnectionLoss()])
