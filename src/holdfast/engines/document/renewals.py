@@ -44,10 +44,14 @@ def _renew(
 ) -> Steps[Statuses]:
     def renew(change: QueueChange, _: bool) -> Statuses:
         found = {claim.id: renew_one(change, claim) for claim in claims}
-        return {id: status if status.state is State.GONE else change.status(id) for id, status in found.items()}
+        statuses = {id: status if status.state is State.GONE else change.status(id) for id, status in found.items()}
+        # A waiter can be admitted while its renewal loses races. Its lease then depends on this same renewal.
+        update.is_urgent |= any(status.state is State.ADMITTED for status in statuses.values())
+        return statuses
 
     holds = any(client.observed.is_admitted(turnstile, claim.id) for claim in claims)
-    return client.update(Update(turnstile, renew, until, rides=True, is_urgent=holds), told=lambda found: found)
+    update: Update[Statuses] = Update(turnstile, renew, until, rides=True, is_urgent=holds)
+    return client.update(update, told=lambda found: found)
 
 
 def _renew_members(
