@@ -119,6 +119,8 @@ class Claimants(Application):
         lock = client.lock(name, **options) if permits == 1 else client.semaphore(name, permits, **options)
         with Attempt(host, lock._spec.turnstile.address) as attempt:
             await lock.waiters()  # a client's first request may take seconds, which are no wait in the queue
+            if isinstance(host.backend, Documents):
+                await client.ping()  # a look leaves the check of an empty store to the first write
             asked_at, about = now(), {"key": attempt.key, "since": host.environment.scheduler.now}
             async with lock as lease:
                 with attempt.holding(lease):
