@@ -46,7 +46,7 @@ def _renew(
         found = {claim.id: renew_one(change, claim) for claim in claims}
         statuses = {id: status if status.state is State.GONE else change.status(id) for id, status in found.items()}
         # A waiter can be admitted while its renewal loses races. Its lease then depends on this same renewal.
-        update.is_urgent |= any(status.state is State.ADMITTED for status in statuses.values())
+        update.is_urgent = holds or any(status.state is State.ADMITTED for status in statuses.values())
         return statuses
 
     holds = any(client.observed.is_admitted(turnstile, claim.id) for claim in claims)
