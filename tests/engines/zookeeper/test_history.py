@@ -15,6 +15,8 @@ import pytest
 from kazoo.security import READ_ACL_UNSAFE
 
 import holdfast
+from holdfast._runtime.threads import drive
+from holdfast.core.recovery import end_delay
 from holdfast.engines.zookeeper import history
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.zookeeper import ZooKeeperEnsemble
@@ -155,15 +157,18 @@ def test_a_client_that_may_not_write_the_witness_still_gets_locks(
 
 @pytest.mark.parametrize("api_name", ["sync"])
 @pytest.mark.parametrize("owner", ["", "bob:secret@"], ids=["open", "with a login"])
-def test_the_witness_is_as_open_as_its_namespace(
+def test_the_witness_and_the_loss_board_are_as_open_as_their_namespace(
     zookeeper_ensemble: ZooKeeperEnsemble, connect: Callable[..., Any], owner: str
 ) -> None:
-    """The first client after an election creates it, and may be an operator's command with a login."""
+    """The first client after an election may be an operator's command with a login."""
     url = zookeeper_ensemble.url
     use(url.replace("://", f"://{owner}"))
     restart_all(zookeeper_ensemble)
     operator = connect(url.replace("://", "://bob:secret@"), patience_s=60.0)
     operator.ping()
     session = session_of(operator)
-    acl, _ = session.client.get_acls(session.history.seen().witness.path)
-    assert [entry.id.scheme for entry in acl] == ["digest" if owner else "world"]
+    drive(end_delay(operator.session.renewer))
+    board = f"{session.state.space}/l"
+    for path in (session.history.seen().witness.path, board, f"{board}/ended"):
+        acl, _ = session.client.get_acls(path)
+        assert [entry.id.scheme for entry in acl] == ["digest" if owner else "world"]

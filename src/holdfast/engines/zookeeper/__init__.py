@@ -87,8 +87,8 @@ The records of ``once`` and of rate limits are persistent znodes, so the session
   release their locks. Raise the quota with ``setquota``, or drop cells that you do not need.
 - Leave room in the quota. A record takes two znodes, and needs a third while it is changed. If the lock of ``once``
   fits but its record does not, the call raises `OutcomeUnknown`, and a duplicate may run the work again.
-- With several servers, each of the first eight elections adds one [empty znode](#data-loss-on-zookeeper) to a
-  namespace. Count them in the quota.
+- With several servers, clients add up to eight [empty znodes](#data-loss-on-zookeeper) to each namespace over time.
+  Count them in the quota.
 - A request that the server throttles (``throttledOpWaitTime``) is retried for ``patience_s``.
 
 ### Data loss on ZooKeeper

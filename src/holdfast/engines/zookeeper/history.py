@@ -19,7 +19,6 @@ from .errors import exceptions
 from .requests import (
     Create2,
     Exists,
-    GetACL,
     NoAuthError,
     NodeExistsError,
     NoNodeError,
@@ -28,7 +27,6 @@ from .requests import (
     send,
 )
 from .state import Operation, SessionState
-from .target import security
 
 WITNESSES = 8
 """After this many epochs, a witness is used again. That can hide a loss, but never feigns one."""
@@ -100,7 +98,9 @@ class SeenWrites:
         path = _witness_path(state, zxid)
         (stat,) = yield [SetData(path, b"", -1)]
         if isinstance(stat, NoNodeError):
-            stat = yield from _create(state, path)
+            created, stat = yield [Create2(path, b"", state.shared_acl, 0), SetData(path, b"", -1)]
+            if not isinstance(created, (NodeExistsError, *_NOT_ALLOWED)):
+                state.checked(created, wrote=False)
         if isinstance(stat, _NOT_ALLOWED):
             self._witness = None
             return
@@ -126,20 +126,6 @@ class SeenWrites:
                 self._witness = Witness(path, stat.mzxid, stat.ctime, witness.life)
 
         send(client, [SetData(path, b"", -1)], on_replies)
-
-
-def _create(state: SessionState, path: str) -> Operation[Any]:
-    """Create a witness unless another client is first, and return the reply to a write of it."""
-    (reply,) = yield [GetACL(state.space)]
-    if isinstance(reply, _NOT_ALLOWED):
-        return reply
-    namespace_acl, _ = state.checked(reply, wrote=False)
-    # All clients share the witness. An operator who logs in to an open namespace must not lock the others out of it.
-    acl = namespace_acl if namespace_acl == security.OPEN_ACL_UNSAFE else state.target.acl
-    created, stat = yield [Create2(path, b"", acl, 0), SetData(path, b"", -1)]
-    if not isinstance(created, (NodeExistsError, *_NOT_ALLOWED)):
-        state.checked(created, wrote=False)
-    return stat
 
 
 def _is_lost(state: SessionState, witness: Witness | None, life: str) -> Operation[bool]:

@@ -133,7 +133,7 @@ def _notice(state: SessionState, reply: Any) -> Notice | None:
 
 def _read_clock(state: SessionState) -> Operation[int | None]:
     """Return ZooKeeper's time in milliseconds, or None if this client may only read."""
-    _, stat = yield [Create2(f"{state.space}/l", b"", state.target.acl, 0), SetData(f"{state.space}/l", b"", -1)]
+    _, stat = yield [Create2(f"{state.space}/l", b"", state.shared_acl, 0), SetData(f"{state.space}/l", b"", -1)]
     if isinstance(stat, (NoNodeError, NoAuthError)):
         return None
     return int(state.checked(stat, wrote=False).mtime)
@@ -141,7 +141,7 @@ def _read_clock(state: SessionState) -> Operation[int | None]:
 
 def _post(state: SessionState, name: str, data: bytes) -> Operation[None]:
     board = f"{state.space}/l"
-    acl = state.target.acl
+    acl = state.shared_acl
     path = f"{board}/{name}"
     replies = yield [Create2(board, b"", acl, 0), Create2(path, data, acl, 0), SetData(path, data, -1)]
     for reply in replies:

@@ -59,7 +59,7 @@ def test_a_restore_that_one_session_has_reported_is_not_reported_by_another(hist
 
 def test_a_throttled_creation_is_retried_instead_of_going_on_without_a_witness(history: SeenWrites) -> None:
     missing = exceptions.NoNodeError()
-    replies = iter([[missing], [([], stat(1))], [exceptions.ThrottledOpError(), missing]])
+    replies = iter([[missing], [exceptions.ThrottledOpError(), missing]])
     with pytest.raises(Overloaded):
         run(history.write_witness(STATE, NEXT_EPOCH, "life"), lambda _: next(replies))
 
