@@ -117,6 +117,18 @@ def test_a_leader_that_stops_early_is_renewed_at_once_after_a_wait(new_stage, ti
     assert [at for at in stage.times("renew") if at or not waits] == ([0.5] if waits and terms[1] else [])
 
 
+def test_a_candidate_that_stops_when_unsure_confirms_its_lease_before_it_leads(stage):
+    lease = election.candidate(stage.session, election.rules(stage.engine.capabilities, "e", TTL_S, "stop"), b"")
+
+    class Disturbed(election.Candidacy):
+        async def take(self, session, claim_state, deadline):
+            await super().take(session, claim_state, deadline)
+            claim_state.renewal_failed("the connection broke", session.runtime.now(), session.runtime.now() + 1)
+
+    assert stage.outcome(election.campaign(stage.session, lease, Disturbed(b""), None)) == (True, 0)
+    assert (lease.unsure, bool(lease.ended), stage.times("renew")) == (False, False, [0])
+
+
 @pytest.mark.parametrize(("answer", "outcome"), [(unavailable, None), (fails(Cancelled()), Cancelled)])
 def test_a_failed_note_of_resignation_does_not_delay_the_release(stage, answer, outcome):
     lease, term = lead(stage)
