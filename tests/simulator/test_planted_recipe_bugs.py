@@ -106,7 +106,7 @@ BUGS = {
         "await self._end_cancelled(self.release(), error)", "pass",
     ),
     "a leader that stops leaves its claim": Bug(
-        "lost-leaders", "promises: the claim of a former leader", ClaimState, "renewal_failed",
+        "lost-leaders", "promises: the claim of a former leader", ClaimState, "_end_unsure",
         ", leave_at=now", "",
     ),
     "Both returns a lease that has ended": Bug(
