@@ -475,7 +475,9 @@ def test_a_job_holds_up_none_in_another_namespace(sqlite_url):
 
 def test_a_job_holds_up_none_of_a_client_that_stands_for_another_process():
     runs = []
-    with testing.client() as hf, stubborn_job(hf.election("e")), hf.other().election("e").running(runs.append):
+    # The second job is stopped last. That may move the simulated clock, which waits for the stubborn job's thread.
+    with testing.client() as hf, contextlib.ExitStack() as second, stubborn_job(hf.election("e")):
+        second.enter_context(hf.other().election("e").running(runs.append))
         eventually(lambda: runs)
 
 
