@@ -91,6 +91,10 @@ class DocumentServer:
         elif not cancels or write_s < call.timeout_s:
             self._scheduler.at(self._scheduler.now + write_s, self.process, self._execute, request)
 
+    def stored_for_s(self, claim_id: str) -> float:
+        """Return how long ago a claim was first written to its queue, or infinity if it never was."""
+        return self._scheduler.now - self._entered_at.get(claim_id, -math.inf)
+
     def _execute(self, request: tuple[Call, Reply]) -> None:
         call, reply = request
         if call.method in ("time", "rough_time"):

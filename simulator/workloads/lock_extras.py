@@ -119,12 +119,13 @@ class Claimants(Application):
         lock = client.lock(name, **options) if permits == 1 else client.semaphore(name, permits, **options)
         with Attempt(host, lock._spec.turnstile.address) as attempt:
             await lock.waiters()  # a client's first request may take seconds, which are no wait in the queue
-            if isinstance(host.backend, Documents):
-                await client.ping()  # a look leaves the check of an empty store to the first write
             asked_at, about = now(), {"key": attempt.key, "since": host.environment.scheduler.now}
             async with lock as lease:
                 with attempt.holding(lease):
                     got_at = now()
+                    queued_s = waited_s = got_at - asked_at
+                    if isinstance(host.backend, Documents):  # a caller can lose races for seconds before it is queued
+                        queued_s = min(waited_s, host.backend.server.stored_for_s(lease._claim_state.claim.id))
                     await do_work(host)
                     looked_at, holders, seen_at, waiters = now(), await lock.holders(), now(), await lock.waiters()
                     expect(host, len(holders) <= permits, "a look shows no more holders than fit")
@@ -135,7 +136,7 @@ class Claimants(Application):
                     slack_s = prompt_s(plan, host.backend) + UNNOTED_S + (seen_at - asked_at) / 50 + _skew_s(host)
                     for one in mine:
                         is_right = looked_at - got_at - slack_s <= one.held_s <= seen_at - got_at + slack_s
-                        is_right &= abs(one.waited_s - (got_at - asked_at)) <= slack_s
+                        is_right &= queued_s - slack_s <= one.waited_s <= waited_s + slack_s
                         expect(host, is_right, "held and waiting time are apart", seen=repr(one), **about)
         return attempt.acquired
 
