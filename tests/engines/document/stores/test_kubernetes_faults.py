@@ -97,7 +97,9 @@ def test_a_pause_that_a_watch_was_asked_for_holds_back_only_watches(
     api.refuse("WATCH", status=429, headers={"Retry-After": "30"})
     with contextlib.closing(store.watch(lambda key, document: None)) as watch:
         watch.follow("a")
-        eventually(lambda: api.refused)
+        # The client must have read the refusal, since the next `follow` aborts a request that is still open.
+        eventually(lambda: "cannot watch Kubernetes" in caplog.text)
+        caplog.clear()
         watch.follow("b")  # this makes the watch try again at once
         eventually(lambda: "has asked for a pause" in caplog.text)
         assert store.write("a", "{}", None, 60) is not None
