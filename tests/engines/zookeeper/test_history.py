@@ -12,12 +12,14 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from kazoo.security import READ_ACL_UNSAFE
+from kazoo.security import OPEN_ACL_UNSAFE, READ_ACL_UNSAFE
 
 import holdfast
 from holdfast._runtime.threads import drive
 from holdfast.core.recovery import end_delay
 from holdfast.engines.zookeeper import history
+from holdfast.engines.zookeeper.requests import Create2
+from holdfast.engines.zookeeper.session import ZooKeeperSession
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.zookeeper import ZooKeeperEnsemble
 from tests.engines.zookeeper.test_cluster import back_up, each_of, restore, servers  # noqa: F401
@@ -153,6 +155,27 @@ def test_a_client_that_may_not_write_the_witness_still_gets_locks(
     client.lock("x").acquire(timeout_s=60).release()
     assert session_of(client).history.seen().witness is None
     assert not is_in_doubt(client)
+
+
+@pytest.mark.parametrize("api_name", ["sync"])
+def test_the_loss_board_is_open_if_an_anonymous_client_wins_the_race_to_create_the_namespace(
+    zookeeper_ensemble: ZooKeeperEnsemble, connect: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a loss of all data, all clients find the namespace missing at the same time."""
+    url = zookeeper_ensemble.url
+    create_parents = ZooKeeperSession._create_parents
+
+    def come_second(session: ZooKeeperSession, cells: str) -> Any:
+        state = session.state
+        yield [Create2(path, b"", OPEN_ACL_UNSAFE, 0) for path in (state.root, state.space)]
+        return (yield from create_parents(session, cells))
+
+    monkeypatch.setattr(ZooKeeperSession, "_create_parents", come_second)
+    operator = connect(url.replace("://", "://bob:secret@"), patience_s=60.0)
+    drive(end_delay(operator.session.renewer))
+    session = session_of(operator)
+    acl, _ = session.client.get_acls(f"{session.state.space}/l")
+    assert acl == OPEN_ACL_UNSAFE
 
 
 @pytest.mark.parametrize("api_name", ["sync"])

@@ -36,6 +36,9 @@ covers up to 100 locks. Listings and cell reads do use ``sync``, and can be stal
 - ``lease.wanted`` reports waiters only after the first renewal.
 - A wrong password is noticed only when the client accesses a protected znode. Only ``zookeepers://`` encrypts
   passwords. A password cannot be rotated, because znodes are tied to the password that created them.
+- The client that creates a namespace sets its ACL. In an open namespace, the notices of a recovery delay are open too,
+  whatever ``acl`` says, because every client has to see them. A client with a login needs ``acl=open`` to share locks
+  with anonymous clients.
 - For SASL, install ``pure-sasl``, and pass `connect` a ``KazooClient`` with ``sasl_options``. You need not start that
   client, and its ``timeout`` becomes the session timeout. Set ``default_acl=CREATOR_ALL_ACL`` to keep other users out.
 
