@@ -139,6 +139,8 @@ def check_steadiness(events: Sequence[Event]) -> Verdict:
             serving.add(node)
         elif what == "stops":
             serving.discard(node)
+        elif what == "killed":
+            serving = {address for address in serving if not address.startswith(f"{event['who']}:")}
         elif what == "ring" and event["change"] == "added":
             rings.setdefault(event["who"], set()).add(node)
         elif what == "ring" and event["change"] == "removed":
