@@ -247,6 +247,8 @@ class SimulatedSystem(System):
         self.host_name = f"h{host}"
         self._server, self._host, self._inbox = server, host, inbox
         self._sockets: list[Libpq | _WakeSocket] = []
+        self.cancellations = 0
+        """How many requests to cancel are under way."""
         threads.at_exit(self._close_sockets)
 
     def add_socket(self, socket: Libpq | _WakeSocket) -> int:
@@ -282,7 +284,11 @@ class SimulatedSystem(System):
         return connection
 
     def cancel(self, pg: Any, until: float) -> None:
-        pg.cancel(until - self.monotonic())
+        self.cancellations += 1
+        try:
+            pg.cancel(until - self.monotonic())
+        finally:
+            self.cancellations -= 1
 
     def ready_sockets(self, until: float, *sockets: int, writes: Collection[int] = ()) -> set[int]:
         self.threads.wait(lambda: any(map(self.is_readable, sockets)), until - self.monotonic())

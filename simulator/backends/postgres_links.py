@@ -69,7 +69,7 @@ class ThreadedClient:
         has_late_handshake = any(not opening.has_caller for opening in self._link._opener._running)
         kind = "too many"
         if connections == self._most + 1 and has_late_handshake:
-            kind = "late handshake"
+            kind = "cancelled handshake" if self._system.cancellations else "late handshake"
         elif connections == self._most + 1 and self._link._pool._count_closing():
             kind = "cancellation"
         event = {"at": self._threads.scheduler.now, "what": "connections", "who": self._system.host_name}

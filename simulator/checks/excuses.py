@@ -203,6 +203,8 @@ EXCUSES: dict[str, Excuse] = {
     "connections: late handshake": Excuse((A.RUNNING,), own_host=True),
     # A call that the network has left unanswered keeps its connection until it is cancelled. The next does not wait.
     "connections: cancellation": Excuse((A.CONNECTED,), own_host=True),
+    # Both at once: a handshake's own query has timed out, and is cancelled while the caller connects again.
+    "connections: cancelled handshake": Excuse((A.RUNNING, A.CONNECTED), own_host=True),
     "patience": Excuse((A.HOST_CLOCK, *DELAYS), own_host=True),
     "promises: an extended lease lasts as long as was asked": Excuse((*RENEWED, A.QUICK), own_host=True),
     "promises: a crowd is not taken for an outage": Excuse(CALM, during=True),

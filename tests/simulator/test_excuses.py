@@ -133,7 +133,7 @@ def test_after_a_pause_a_handshake_that_has_outlasted_its_caller_is_one_connecti
     KINDS[plan.protocol].backend.require()
     outcome = run(plan)
     assert outcome.violations == []
-    assert "connections: late handshake" in [excused.check for excused in outcome.excused]
+    assert {one.assumption for one in outcome.excused if one.check.endswith("handshake")} == {Assumption.RUNNING}
 
 
 def test_a_client_may_have_one_more_connection_while_it_cancels_an_unanswered_call() -> None:
@@ -142,6 +142,15 @@ def test_a_client_may_have_one_more_connection_while_it_cancels_an_unanswered_ca
     outcome = run(plan)
     assert outcome.violations == []
     assert "connections: cancellation" in [excused.check for excused in outcome.excused]
+
+
+def test_a_client_may_have_one_more_connection_while_it_cancels_the_query_of_a_handshake() -> None:
+    plan = saved_plan("rush@postgres", 9000010)
+    KINDS[plan.protocol].backend.require()
+    outcome = run(plan)
+    assert outcome.violations == []
+    excused = {one.assumption for one in outcome.excused if one.check == "connections: cancelled handshake"}
+    assert excused == {Assumption.CONNECTED}
 
 
 def test_a_client_may_have_one_more_connection_while_it_tests_its_listener(monkeypatch: pytest.MonkeyPatch) -> None:
