@@ -132,6 +132,7 @@ def test_a_routers_calls_convert_their_timeout() -> None:
 
     router = Router(HashRing(["a"]), repeatable=True)
     hour = timedelta(hours=1)
-    assert 3000 < router.call("key", time_left, timeout_s=hour) <= 3600
+    # If the clock has not ticked, the rounding of the deadline can leave a little more than the hour.
+    assert 3000 < router.call("key", time_left, timeout_s=hour) < 3600.001
     ((_, left_s),) = router.call_many(["key"], time_left, timeout_s=hour)
-    assert 3000 < left_s <= 3600
+    assert 3000 < left_s < 3600.001
