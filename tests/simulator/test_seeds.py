@@ -41,6 +41,15 @@ def test_no_seed_breaks_a_guarantee(protocol: str, first: int) -> None:
     gc.collect()  # a run leaves its cycles behind, and may not collect them while the next one runs
 
 
+def test_a_weight_that_is_stored_just_before_its_member_expires_is_restored() -> None:
+    plan = saved_plan("balancing@postgres", 700449)
+    try:
+        KINDS[plan.protocol].backend.require()
+    except NotInstalled as missing:
+        pytest.skip(str(missing))
+    assert run(plan).violations == []
+
+
 def test_a_restarted_member_that_is_paused_after_a_look_gets_its_name() -> None:
     plan = saved_plan("balancing@redis", 896425)
     try:

@@ -155,8 +155,9 @@ class PreferenceWriter:
         if self._membership.id not in (member_id, ""):
             # This process has joined again meanwhile, and the old id counts no more.
             await self._write(change, what, waits=waits)
-        elif is_stored:
+        elif is_stored and assigner.member_id == member_id:
             assigner.remember_preference(assignment)
         else:
-            # The membership has expired, and the assignment keeps nothing for it. `restore` sends this after rejoining.
+            # The membership has expired, before the write or since, and the assignment keeps nothing for it. `restore`
+            # sends this after rejoining.
             assigner.keep_preference(change(assigner.preference._replace(member=member_id)), assignment.epoch)
