@@ -51,7 +51,9 @@ def test_no_count_of_many_clients_is_lost(
     monkeypatch.setattr(update_queue, "TURN_MS", 30_000)
     monkeypatch.setattr(update_queue, "WAIT_MS", 30_000)
     monkeypatch.setattr(node_health, "LEAST_TRY_S", 10.0)
-    stores = [new_store(preset) for _ in range(4)]
+    monkeypatch.setattr(node_health, "LEAST_CONNECT_S", 10.0)
+    monkeypatch.setattr(node_health, "MOST_CONNECT_S", 10.0)
+    stores = [new_store(preset, try_s=10.0) for _ in range(4)]
     totals: list[int] = []
 
     def add(store: Any) -> None:
