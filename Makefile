@@ -46,7 +46,7 @@ PYTEST   = $(BIN)/python -m pytest $(PYTEST_OPTIONS)
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help help-more venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-old-libraries test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
+.PHONY: help help-more venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
 .NOTPARALLEL:
 
 # Prints the targets that have a description, under their headings. The argument is awk's condition on a heading.
@@ -101,7 +101,7 @@ storm: $(VENV)/.ready-test ## check all workloads under pauses, kills, network c
 	@$(BIN)/holdfast storm --for '$(MINUTES)m' $(if $(ENGINE),--engine '$(ENGINE)') $(STORM_ARGS)
 
 clean: ## remove the virtual environments, build output and caches
-	rm -rf $(VENV) $(VENV)-lowest $(VENV)-oldest $(VENV)-traced $(VENV)*-hiredis build dist src/*.egg-info src/holdfast/placement/_kernel*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) $(VENV)-lowest $(VENV)-traced $(VENV)*-hiredis build dist src/*.egg-info src/holdfast/placement/_kernel*.so .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 help-more: ## list the other targets: more tests, benchmarks and releases
@@ -143,9 +143,6 @@ test-servers: $(VENV)/.ready-test ## install the newest and oldest servers in bu
 	  echo "$$servers"; sh tools/with_servers.sh "$$servers" $(PYTEST) tests/contract \
 	    --junitxml="build/results/$$(basename "$$servers")-servers.xml" $(PYTEST_ARGS) || exit 1; \
 	done
-
-test-old-libraries: $(VENV)-oldest/.ready ## the integrations' tests with the oldest Django, Celery, SQLAlchemy and so on; needs Python 3.11
-	@$(BIN)/python -m tools.old_libraries test '$(VENV)-oldest' $(PYTEST_OPTIONS) -m "not slow" $(PYTEST_ARGS)
 
 test-clusters: $(VENV)/.ready-test ## put clusters of the newest and oldest servers through failovers, restarts and cuts; about an hour
 	@sh tools/server_versions.sh build/servers
@@ -241,15 +238,11 @@ $(VENV)-traced/.ready: $(VENV)/.ready-test tests/traced/requirements.txt tools/l
 	@sh tools/layered_venv.sh '$(VENV)' '$(VENV)-traced' --requirement tests/traced/requirements.txt
 	@touch '$@'
 
-$(VENV)-oldest/.ready: $(VENV)/.ready-test tools/old_libraries.py tools/layered_venv.sh
-	@$(BIN)/python -m tools.old_libraries install '$(VENV)-oldest'
-	@touch '$@'
-
 build/python/.ready: tools/newest_python.sh tests/programs/requirements.txt
 	@sh tools/newest_python.sh build/python
 	@touch '$@'
 
-build/windows/.ready: tools/windows.sh tests/platforms/requirements.txt | $(VENV)/.ready-test
+build/windows/.ready: .python-version tools/windows.sh tests/platforms/requirements.txt | $(VENV)/.ready-test
 	@sh tools/windows.sh build/windows '$(BIN)/python'
 	@touch '$@'
 

@@ -15,17 +15,18 @@ from setuptools.command.build import build
 
 HERE = "src/holdfast/placement/"
 PARTS = ("base", "batch", "change", "fill", "finders", "hash", "readers", "ring", "table")
-# One binary for Python 3.11 and every later one. Free-threaded builds have no limited API and get a binary each.
+# One binary for Python 3.14 and every later one. Free-threaded builds have no limited API and get a binary each.
 limited = not get_config_var("Py_GIL_DISABLED")
 
 kernel = Extension(
     "holdfast.placement._kernel",
     [HERE + "_kernel.c"],
     depends=[HERE + f"_kernel_{part}.h" for part in PARTS],
-    define_macros=[("Py_LIMITED_API", "0x030B0000")] if limited else [],
+    define_macros=[("Py_LIMITED_API", "0x030E0000")] if limited else [],
     # Placements are the same on every machine: no multiplication is fused with an addition. (MSVC fuses none.)
     # What debuggers read would be four fifths of the binary.
-    extra_compile_args=[] if platform == "win32" else ["-ffp-contract=off", "-g0"],
+    # The language is C23, under the name that compilers of all ages know.
+    extra_compile_args=["/std:clatest"] if platform == "win32" else ["-std=c2x", "-ffp-contract=off", "-g0"],
     extra_link_args=["-s"] if platform == "linux" else [],  # nor does anybody need the names of its own functions
     py_limited_api=limited,
     optional=True,
@@ -43,5 +44,5 @@ class FreshBuild(build):
 if environ.get("HOLDFAST_KERNEL") == "python":
     setup(cmdclass={"build": FreshBuild})
 else:
-    options = {"bdist_wheel": {"py_limited_api": "cp311"}} if limited else {}
+    options = {"bdist_wheel": {"py_limited_api": "cp314"}} if limited else {}
     setup(cmdclass={"build": FreshBuild}, ext_modules=[kernel], options=options)

@@ -131,7 +131,7 @@ class _Text(NamedTuple):
     origins: list[tuple[Path, int]]
 
     def begins(self, rows: list[bytes]) -> bool:
-        return 0 < len(self.lines) <= len(rows) and all(map(re.Pattern.fullmatch, self.lines, rows))
+        return 0 < len(self.lines) <= len(rows) and all(map(re.Pattern.fullmatch, self.lines, rows, strict=False))
 
 
 @functools.cache

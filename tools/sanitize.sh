@@ -14,7 +14,7 @@ rm -f "$folder"/holdfast/placement/_kernel*.so
 include=$("$python" -c 'import sysconfig; print(sysconfig.get_path("include"))')
 gcc -std=c11 -Wall -Wextra -Wno-unused-parameter -Wno-missing-field-initializers -Wno-cast-function-type -Werror \
     -O1 -g -fno-omit-frame-pointer -fsanitize=address,undefined -fno-sanitize-recover=all \
-    -shared -fPIC -DPy_LIMITED_API=0x030B0000 -I"$include" \
+    -shared -fPIC -DPy_LIMITED_API=0x030E0000 -I"$include" \
     src/holdfast/placement/_kernel.c -o "$folder/holdfast/placement/_kernel.abi3.so"
 
 # Use malloc, because Python's own allocator would hide out-of-bounds accesses from the sanitizer. Leaks are not

@@ -1,8 +1,8 @@
 #!/bin/sh
 # Usage: tools/venv.sh FOLDER EXTRAS
 # Create a virtual environment in FOLDER, and install this checkout of holdfast into it in editable mode.
-# It uses $PYTHON if set, and otherwise the newest Python found. If there is no Python 3.11 or later with the venv
-# module, it uses uv.
+# It uses $PYTHON if set, and otherwise prefers the version in .python-version. If there is no Python 3.14 or later
+# with the venv module, it uses uv.
 # VERSIONS=highest upgrades all packages. VERSIONS=lowest-direct installs the lowest versions that pyproject.toml
 # allows.
 set -eu
@@ -15,14 +15,14 @@ fail() { say "$@"; exit 1; }
 has() { command -v "$1" >/dev/null 2>&1; }
 
 # Test each Python by running it. The command may exist but be a broken version manager shim, or the macOS stub.
-fits() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' </dev/null >/dev/null 2>&1; }
+fits() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 14))' </dev/null >/dev/null 2>&1; }
 whole() { "$1" -c 'import ensurepip, ssl, venv' </dev/null >/dev/null 2>&1; }
 
 find_python() {
     if [ -n "${PYTHON:-}" ]; then
         set -- "$PYTHON"
     else
-        set -- python3.14 python3.13 python3.12 python3.11 python3.15 python3 python # the newest may lack wheels
+        set -- "python$(cat .python-version)" python3.15 python3 python # uWSGI, which the tests need, may not build for the newest
     fi
     python=
     for name; do
@@ -38,7 +38,7 @@ find_python() {
 create() {
     find_python
     if [ -z "$python" ] && [ -n "${PYTHON:-}" ]; then
-        fail "PYTHON=$PYTHON does not run, or is older than 3.11."
+        fail "PYTHON=$PYTHON does not run, or is older than 3.14."
     fi
     if [ -n "$python" ] && ! whole "$python" && ! has uv; then
         package=$("$python" -c 'import sys; print("python%d.%d-venv" % sys.version_info[:2])')
@@ -50,13 +50,11 @@ create() {
         "$python" -m venv --clear "$venv"
     elif has uv; then
         say "making $venv with uv"
-        uv venv --quiet --seed --clear --python "${PYTHON:->=3.11}" "$venv"
-    elif has apt-get; then
-        fail "no Python 3.11 or newer was found. Run: sudo apt-get install python3 python3-venv   (or install uv)"
+        uv venv --quiet --seed --clear --python "${PYTHON:->=3.14}" "$venv"
     elif has brew; then
-        fail "no Python 3.11 or newer was found. Run: brew install python   (or install uv)"
+        fail "no Python 3.14 or newer was found. Run: brew install python   (or install uv)"
     else
-        fail "no Python 3.11 or newer was found. Install one (or uv), or name it: make PYTHON=/path/to/python …"
+        fail "no Python 3.14 or newer was found. Install one (or uv), or name it: make PYTHON=/path/to/python …"
     fi
 }
 
@@ -84,7 +82,7 @@ case ,$extras, in
     # uWSGI embeds the Python that built it. A cached wheel may be from another Python of the same version.
     install "$extras" && {
         (export PIP_NO_CACHE_DIR=1 UV_NO_CACHE=1 && install "$extras,test-compiled") ||
-            say "uWSGI could not be built, since it needs a C compiler and Python.h; its tests will be skipped"
+            say "uWSGI could not be built, since it needs a C compiler, Python.h and libpython; its tests will be skipped"
     }
     ;;
 *) install "$extras" ;;

@@ -8,7 +8,7 @@ say() { echo "holdfast: $*" >&2; }
 fail() { say "$@"; exit 1; }
 has() { command -v "$1" >/dev/null 2>&1; }
 
-version=3.12
+version=$(cat .python-version)
 host_python=$2
 
 [ "$(uname -sm)" = "Linux x86_64" ] || fail "the tests under Wine need Linux on x86-64."

@@ -16,13 +16,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - { target: test-newest, python: "3.14" }
-          - { target: test-lowest, python: "3.11" }
-          - { target: test-servers, python: "3.13" }
-          - { target: sim, python: "3.13" }
+        target: [test-newest, test-lowest, test-servers, sim]
     container:
-      image: python:${{ matrix.python }}-bookworm
+      image: python:3.14-bookworm
       options: --privileged # tests/network makes network and mount namespaces
     steps:
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0

@@ -18,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.14"]
+        python: ["3.14", "3.15"]
     steps:
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
@@ -35,11 +35,11 @@ jobs:
       - name: Install the servers in WSL
         run: |
           wsl --set-default-version 1
-          wsl --install Ubuntu-24.04 --web-download --no-launch
-          wsl --distribution Ubuntu-24.04 --user root --exec sh -c 'apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends redis-server postgresql python3-psycopg'
+          wsl --install Ubuntu-26.04 --web-download --no-launch
+          wsl --distribution Ubuntu-26.04 --user root --exec sh -c 'apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends redis-server postgresql python3-psycopg'
       - name: Test
         run: >
-          wsl --distribution Ubuntu-24.04 --user root --exec env PYTHONPATH=src python3 -m tests.platforms.server_host
+          wsl --distribution Ubuntu-26.04 --user root --exec env PYTHONPATH=src python3 -m tests.platforms.server_host
           .venv/Scripts/python.exe -m pytest -p tests.platforms.selection -p tools.no_skips -n 3
 
   macos:
@@ -48,7 +48,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.14"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
         with:

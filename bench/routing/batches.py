@@ -59,7 +59,7 @@ class Cache:
             for node, batch in batches.items():
                 try:
                     replies.append((batch, self.mget(node, batch)))
-                except (redis.ConnectionError, redis.TimeoutError):
+                except redis.ConnectionError, redis.TimeoutError:
                     failed.add(node)
                     if len(failed) == len(self.ring):
                         raise

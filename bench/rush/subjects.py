@@ -158,7 +158,7 @@ async def _advisory(pool: psycopg_pool.AsyncConnectionPool, name: str, timeout_s
             remaining_s = _remaining_s(timeout_s, began) or 0  # to PostgreSQL, 0 means no timeout
             await connection.execute(statement, [f"{remaining_s * 1e3:.0f}ms", name])
             await work(name)
-    except (psycopg_pool.PoolTimeout, psycopg.errors.LockNotAvailable):
+    except psycopg_pool.PoolTimeout, psycopg.errors.LockNotAvailable:
         raise Refused from None
 
 

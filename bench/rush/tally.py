@@ -83,7 +83,7 @@ class Tally:
         self._offered.append(began)
         try:
             yield key
-        except (holdfast.AcquireTimeout, Refused):
+        except holdfast.AcquireTimeout, Refused:
             self._refused_after_s.append(time.monotonic() - began)
         except Exception as error:
             self._errors.append(type(error).__name__)

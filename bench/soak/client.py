@@ -129,7 +129,7 @@ class Client:
             if not self._pipe.poll(STUCK_S):
                 raise Failed(f"the client is stuck: no answer within {STUCK_S:.0f} s; {self._stacks()}")
             answer = self._pipe.recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             raise Failed("the client's process ended") from None
         if isinstance(answer, str):
             raise Failed(answer)
@@ -204,7 +204,7 @@ def _own(url: str) -> Own:
     stored = _memory(url) if url.startswith("memory:") else None
     uncounted = _even_out()
     # Python's own cache of attributes keeps up to 4,096 of their names.
-    getattr(sys, "_clear_internal_caches" if sys.version_info >= (3, 13) else "_clear_type_cache")()
+    sys._clear_internal_caches()
     gc.collect()
     process = Path("/proc/self")
     memory = next(line for line in (process / "status").read_text().splitlines() if line.startswith("VmRSS"))

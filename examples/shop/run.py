@@ -102,5 +102,5 @@ if __name__ == "__main__":
             sys.exit(not asyncio.run(main(given.without, given.customers, Path(folder), is_rush=given.rush)))
     except NotInstalled as missing:
         parser.error(str(missing))
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         parser.exit(2, "interrupted before the audit\n")

@@ -82,7 +82,7 @@ class Rush:
                     response.raise_for_status()
                     self.sale.told.add((key, await response.json()))
                     answer = "served"
-        except (aiohttp.ClientConnectionError, aiohttp.ClientPayloadError):
+        except aiohttp.ClientConnectionError, aiohttp.ClientPayloadError:
             answer = "cut off"
         self.waits_s[answer][key] = time.monotonic() - due
 

@@ -181,7 +181,7 @@ class Documents(Backend):
         for address, turnstile in self._environment.turnstiles.items():
             fields = self._fields("queue", address)
             stored = fields.get("claims", ())
-            claims = tuple(map(self._view, stored, self.server.remaining_s(stored)))
+            claims = tuple(map(self._view, stored, self.server.remaining_s(stored), strict=False))
             yield Snapshot(turnstile.kind, turnstile.name, fields.get("capacity", 0), claims)
 
     def cell(self, name: str) -> bytes | None:

@@ -343,7 +343,7 @@ class Wire:
                 if self._watched:
                     await self.send("watch", partial(self._watch, list(self._watched)), 1.0)
                 break
-            except (OutcomeUnknown, Unavailable):
+            except OutcomeUnknown, Unavailable:
                 await self._scheduler.rest(pause_s)
                 pause_s = min(2 * pause_s, RETRY_MOST_S)
         self._resync()

@@ -40,7 +40,7 @@ class Wait:
     box: Box
     until: float
 
-    def __await__(self) -> Generator[Wait, None, None]:
+    def __await__(self) -> Generator[Wait]:
         yield self
 
 

@@ -36,6 +36,6 @@ class Finder:
             self._worker.stdin.write(pickle.dumps(plan))
             self._worker.stdin.flush()
             outcome: Outcome = pickle.load(self._worker.stdout)
-        except (EOFError, BrokenPipeError):
+        except EOFError, BrokenPipeError:
             raise RuntimeError(f"the worker has ended at seed {plan.seed}; its standard error says why") from None
         return outcome

@@ -25,7 +25,7 @@ class Wrapper:
         return await self._lock.__aexit__(*error)
 
 
-def stream(manager: Any) -> Generator[Any, Callable[[], Any], None]:
+def stream(manager: Any) -> Generator[Any, Callable[[], Any]]:
     """Yield the lease from within a block. Whoever resumes the generator sends the rest of that block."""
     with manager as lease:
         rest = yield lease

@@ -67,7 +67,7 @@ async def _change(host: Host, cell: OpenCell) -> None:
             entries[key] = change.value
     try:
         applied = await cell.put(_listed(entries), changes)
-    except (OutcomeUnknown, StaleToken):
+    except OutcomeUnknown, StaleToken:
         return
     expect(host, list(applied) == due, "a put says which changes it applied", applied=list(applied), due=due)
 

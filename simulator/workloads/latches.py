@@ -65,7 +65,7 @@ class Latch(Workload):
         except AcquireTimeout:
             host.note("refused", id=id, first_read=reads[0])
             return size
-        except (HoldfastError, Interrupted):
+        except HoldfastError, Interrupted:
             host.note("unknown", id=id)
             return None
         host.note("done", id=id, **({} if op == "reset" else {"left": left}))

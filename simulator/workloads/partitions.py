@@ -192,7 +192,7 @@ class Partitions(Workload):
         try:
             with Exposed(host):
                 await member.join()
-        except (HoldfastError, Interrupted):
+        except HoldfastError, Interrupted:
             host.note("failed", id=id)
             return False
         host.note("done", id=id)

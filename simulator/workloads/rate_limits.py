@@ -47,7 +47,7 @@ class RateLimit(Workload):
                     timeout_s = None if random() < 0.7 else plan.ttl_s * random()
                     await rate_limit.wait(host.session, rules, timeout_s, weight)
                     passed = True
-        except (HoldfastError, Interrupted):
+        except HoldfastError, Interrupted:
             passed = False
         if not passed:
             host.note("refused", id=id)

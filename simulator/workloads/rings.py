@@ -97,7 +97,7 @@ class Ring(Workload):
             try:
                 with Exposed(host):
                     await server.drain()
-            except (HoldfastError, Interrupted):
+            except HoldfastError, Interrupted:
                 pass
             else:
                 host.note("drained", key="group:x", node=server.address)

@@ -50,7 +50,7 @@ class WorkerIds(Workload):
         except AcquireTimeout:
             host.note("refused", id=id, number=count_of(plan), disturbed_until=_disturbed_until(host))
             return False
-        except (HoldfastError, Interrupted):
+        except HoldfastError, Interrupted:
             host.note("unknown", id=id)
             return False
         claim_state, key = leases.claim_state_of(host.session, lease), f"worker:x/{lease.number}"

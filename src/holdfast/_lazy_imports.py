@@ -42,7 +42,7 @@ class _ImportGate:
         return (True for _ in range(round(self.WAIT_S / self.NAP_S)))
 
     @contextlib.contextmanager
-    def importing(self) -> Generator[None, None, None]:
+    def importing(self) -> Generator[None]:
         """Make forks of other threads wait for the block, which imports something."""
         thread_id = _thread.get_ident()
         key = object()

@@ -506,7 +506,7 @@ try:
 except Unsupported as error:
     print(error)
 """
-    assert "pip install 'redis>=5" in subprocess.check_output([sys.executable, "-c", program], text=True)
+    assert "pip install 'redis>=8" in subprocess.check_output([sys.executable, "-c", program], text=True)
 
 
 def test_the_environment_names_the_engine(

@@ -26,7 +26,7 @@ def use_arguments(lock: Any, taken: Any, store: Any, results: Any) -> None:
 
 @pytest.mark.skipif("forkserver" not in multiprocessing.get_all_start_methods(), reason="this system has no fork")
 def test_a_process_takes_clients_locks_and_stores_as_arguments(sqlite_url: str, tmp_path: Path) -> None:
-    processes = multiprocessing.get_context("forkserver")  # the default since Python 3.14
+    processes = multiprocessing.get_context("forkserver")  # the default
     results = processes.Queue()
     nodes = [f"sqlite:///{tmp_path}/node{number}.db" for number in range(3)]
     with holdfast.connect(sqlite_url) as client, ShardedStore(nodes) as store, client.lock("taken"):
@@ -126,16 +126,14 @@ def test_the_lock_of_tutorials_travels_without_its_lease(sqlite_url: str) -> Non
     assert restored.release()
 
 
-if sys.version_info >= (3, 14):
+def test_a_subinterpreter_has_the_asyncio_api_and_is_refused_the_blocking_one_before_it_takes_a_lock(
+    sqlite_url: str,
+) -> None:
+    from concurrent import interpreters
 
-    def test_a_subinterpreter_has_the_asyncio_api_and_is_refused_the_blocking_one_before_it_takes_a_lock(
-        sqlite_url: str,
-    ) -> None:
-        from concurrent import interpreters
-
-        inner = interpreters.create()
-        inner.exec(
-            f"""if True:
+    inner = interpreters.create()
+    inner.exec(
+        f"""if True:
             import asyncio, sys
             sys.path[:] = {sys.path!r}
             import holdfast
@@ -156,8 +154,8 @@ if sys.version_info >= (3, 14):
             else:
                 raise AssertionError("the lock was acquired")
             """
-        )
-        inner.close()
-        with holdfast.connect(sqlite_url) as client:
-            lease = client.lock("x").try_acquire()
-            assert lease is not None
+    )
+    inner.close()
+    with holdfast.connect(sqlite_url) as client:
+        lease = client.lock("x").try_acquire()
+        assert lease is not None

@@ -271,7 +271,7 @@ def test_arguments_within_the_limits_are_compared(hf, value):
 
 @pytest.mark.parametrize("case", ["digits and text", "integer", "levels"])
 def test_a_result_beyond_a_limit_is_returned_and_its_run_is_recorded(hf, case):
-    result = {"digits and text": [Decimal(1), "x" * 11_000_000], "integer": 1 << 100_000, "levels": nested(50_000)}[
+    result = {"digits and text": [Decimal(1), "x" * 11_000_000], "integer": 1 << 100_000, "levels": nested(200_000)}[
         case
     ]
     once = hf.once("a", same_arguments=True)

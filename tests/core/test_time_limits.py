@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import ctypes
-import faulthandler
 import gc
 import itertools
-import re
 import sys
-import tempfile
 import threading
 import weakref
 from collections.abc import Callable, Iterator
@@ -29,37 +26,10 @@ class TimeLimit(BaseException):
     pass
 
 
-class ThreadArgument:
-    """A thread's id as an argument for ctypes, which reads it just before the call.
-
-    On Python 3.11, a thread that has not begun yet has the id of its creator, and gets the exceptions that are meant
-    for that. So reading the argument waits until only one thread has the id.
-    """
-
-    def __init__(self, ident: int) -> None:
-        self._ident = ident
-
-    @property
-    def _as_parameter_(self) -> ctypes.c_ulong:
-        if sys.version_info < (3, 12):
-            gc.collect()  # a later collection could start a thread, to close a client that another test has dropped
-            eventually(lambda: self._ident not in ids_of_threads_without_frames())
-        return ctypes.c_ulong(self._ident)
-
-
-def ids_of_threads_without_frames() -> list[int]:
-    """Return the ids of the threads that run no Python code, such as new ones. Only `faulthandler` lists them."""
-    with tempfile.TemporaryFile() as dump:
-        faulthandler.dump_traceback(dump)
-        dump.seek(0)
-        found = re.findall(rb"Thread 0x([0-9a-f]+).*\s+<no Python frame>", dump.read())
-    return [int(digits, 16) for digits in found]
-
-
 def raising_in(thread: threading.Thread) -> Callable[[], object]:
     assert thread.ident is not None
     raise_there = ctypes.pythonapi.PyThreadState_SetAsyncExc
-    return partial(raise_there, ThreadArgument(thread.ident), ctypes.py_object(TimeLimit))
+    return partial(raise_there, ctypes.c_ulong(thread.ident), ctypes.py_object(TimeLimit))
 
 
 def slow_operand() -> Any:

@@ -54,7 +54,7 @@ def test_an_engine_that_is_away_delays_no_timeout(api: Api, acquire: str, fails:
         began = hf.clock.now()
         try:
             await go(ACQUIRES[acquire](api, hf))
-        except (Unavailable, AcquireTimeout):
+        except Unavailable, AcquireTimeout:
             pass
         else:
             assert fails in ("renew and leave", "open", "put")  # which not every acquire needs

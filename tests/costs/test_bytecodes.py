@@ -15,7 +15,7 @@ from tests.support import bytecodes, cache_bytecodes
 
 # Each version of Python has its own bytecodes, and other systems take other paths. These are the ones of `.ci/run`.
 # Elsewhere the tests are not collected, since a skip would fail CI.
-__test__ = sys.implementation.cache_tag == "cpython-311" and sys.platform == "linux"
+__test__ = sys.implementation.cache_tag == "cpython-314" and sys.platform == "linux"
 
 RECORDS = tomllib.loads(Path(__file__).with_name("record.toml").read_text())
 RECORD = RECORDS["bytecodes"]

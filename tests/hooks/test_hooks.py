@@ -307,7 +307,7 @@ def test_threads_that_fight_for_one_lock_leave_nothing() -> None:
                     try:
                         with hf.lock("x", timeout_s=chance.choice([0.002, 5.0])):
                             time.sleep(0)
-                    except (AcquireTimeout, LeaseLost):
+                    except AcquireTimeout, LeaseLost:
                         pass
 
     threads = [threading.Thread(target=work, args=(number,)) for number in range(6)]

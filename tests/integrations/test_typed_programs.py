@@ -13,7 +13,7 @@ import holdfast
 
 PROGRAMS = Path(__file__).with_name("typed")
 
-STRICT = ("--config-file=", "--strict", "--python-version=3.11", "--follow-imports=silent")
+STRICT = ("--config-file=", "--strict", "--python-version=3.14", "--follow-imports=silent")
 WITHOUT_STUBS = ("--ignore-missing-imports", "--allow-subclassing-any")
 """Django, Celery and APScheduler have no type annotations of their own."""
 

@@ -77,8 +77,7 @@ if sysconfig.get_config_var("Py_GIL_DISABLED") and _kernel.NAME == "c":  # free-
         compiled, _ = both(3)
         some = [f"key-{index}" for index in range(3000)]
         shared = [id(compiled._table), *map(id, set(compiled.locate(some)))]
-        if sys.version_info >= (3, 14):
-            shared.append(id(compiled))
+        shared.append(id(compiled))
         counts = [ctypes.c_ssize_t.from_address(address + 16) for address in shared]  # the field ob_ref_shared
 
         def read() -> None:

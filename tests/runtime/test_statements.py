@@ -27,7 +27,7 @@ def test_this_python_is_understood():
     assert statements.is_readable(sys._getframe())
 
 
-@pytest.mark.parametrize("instructions", ["_SEND", "_GET_AWAITABLE", "_BEFORE_SEND", "_LOOKUPS"])
+@pytest.mark.parametrize("instructions", ["_SEND", "_GET_AWAITABLE", "_BEFORE_SEND", "_LOAD_SPECIAL"])
 def test_the_check_notices_other_bytecode(monkeypatch, instructions):
     monkeypatch.setattr(statements, instructions, ())
     assert not statements._reads_own_statements()

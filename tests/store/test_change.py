@@ -103,7 +103,7 @@ class Writer(threading.Thread):
                     self._store.set(key, str(number).encode())
                     self.written[key] = number
                     found = self._store.get(key)
-                except (Unavailable, OutcomeUnknown):
+                except Unavailable, OutcomeUnknown:
                     continue
                 except HoldfastError as wrong:
                     self.wrong.append(repr(wrong))

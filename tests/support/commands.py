@@ -126,7 +126,7 @@ def is_running(pid: int) -> bool:
     """Whether it still does anything: a zombie does not."""
     try:
         state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):  # the second, if it ends while the file is open
+    except FileNotFoundError, ProcessLookupError:  # the second, if it ends while the file is open
         if sys.platform == "linux":
             return False
         try:

@@ -41,6 +41,6 @@ def _is_writable(path: Path) -> bool:
                 witness.rollback()
             finally:
                 locks.release(TRANSACTION, witness)
-        except (FileBusy, sqlite3.OperationalError):
+        except FileBusy, sqlite3.OperationalError:
             return False
     return True

@@ -28,7 +28,7 @@ KEY = "cell"
 KEYS = NODE_KEYS + bulk(KEY) + bulk("entries")
 TRIES = 3
 
-Client = Generator[QuorumRound, Replies, None]
+Client = Generator[QuorumRound, Replies]
 
 
 class Node:

@@ -156,23 +156,13 @@ def test_a_store_refuses_the_certificate_of_another_host(another: TlsServer, fol
         "zookeepers://127.0.0.1:{port}?ca={ca}",
     ],
 )
-def test_a_certificate_that_only_new_pythons_refuse_is_explained(
-    url: str, port: int, folder: Path, connect: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    create = ssl.create_default_context
-
-    def create_as_python_3_13(*args: Any, **options: Any) -> ssl.SSLContext:
-        context = create(*args, **options)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", create_as_python_3_13)
+def test_a_certificate_that_breaks_rfc_5280_is_explained(url: str, port: int, folder: Path, connect: Any) -> None:
     client = connect(url.format(port=port, ca=folder / "ca.pem"), patience_s=1.0)
 
     def is_explained() -> bool:
         with pytest.raises(Unavailable) as refused:
             client.lock("x").acquire()
-        says = r"Missing Authority Key Identifier.*Python 3\.13.*authorityKeyIdentifier"
+        says = r"Missing Authority Key Identifier.*RFC 5280.*authorityKeyIdentifier"
         return bool(re.search(says, str(refused.value)))
 
     eventually(is_explained)  # on a busy machine, a handshake may time out first

@@ -73,7 +73,7 @@ def application(shop: Shop, sale: Sale) -> fastapi.FastAPI:
             else:
                 async with places:
                     await subject.use(app.state.client, sale.item, TIMEOUT_S, sell)
-        except (holdfast.AcquireTimeout, Refused):
+        except holdfast.AcquireTimeout, Refused:
             return _refusal()
         except Exception as error:  # uvicorn would close the connection, and the customers' pool would shrink
             return JSONResponse({"error": type(error).__name__}, 500)

@@ -224,7 +224,7 @@ class KazooLock(PlainLock):
                 alarm.start()
             if self.acquire_lock(timeout_s):
                 return True
-        except (self.errors.LockTimeout, self.errors.CancelledError):
+        except self.errors.LockTimeout, self.errors.CancelledError:
             pass
         finally:
             alarm.cancel()

@@ -37,12 +37,6 @@ The interpreter:
 - `leaks` calls ``Py_IncRef`` through ctypes.
   Buys: an abandoned connection is never finalized, and so never closes a descriptor that has a new owner.
   Fallback: none. The function is part of CPython's stable ABI.
-- `coroutine_mark` sets asyncio's ``_is_coroutine`` on Python 3.11.
-  Buys: FastAPI gets the client without waiting for its thread pool.
-  Fallback: later versions of Python have a public function, which is used there.
-- `wait_for` follows what a task awaits down to `asyncio.wait_for`, and reads its variables, on Python 3.11.
-  Buys: a lost lease stops its block or job, although that function can drop the cancellation.
-  Fallback: the task is cancelled once. So it is if a child task or compiled code calls that function.
 - `executor_calls` reads the callbacks of the futures that a task awaits, and the variables of asyncio's own.
   Buys: a leader's job, a partition's callback and a block that ``aclose`` cancels keep their lease during a step in
   `asyncio.to_thread` or ``run_in_executor``.

@@ -36,8 +36,6 @@ _STACK_ENTRIES = ("enter_context", "enter_async_context")
 _ENTRIES = {*_OWN_ENTRIES, *_STACK_ENTRIES}
 _EXITS = ("__exit__", "__aexit__")
 
-_HAS_EAGER_TASKS = sys.version_info >= (3, 12)
-
 _REACH = 8
 """How many callers of an `ExitStack` are searched for a wrapper around it. Mostly there is none, however far out."""
 
@@ -210,7 +208,7 @@ def _up_to_statement() -> tuple[list[FrameType], FrameType | None]:
         else:
             reach -= 1
         frame = frame.f_back
-    own = _of_running_task(frames) if _HAS_EAGER_TASKS else frames
+    own = _of_running_task(frames)
     return own, statement if own is frames else None
 
 
@@ -302,7 +300,7 @@ def _is_frameless(site: Site | None, frames: list[FrameType]) -> bool:
 
 def _of_running_task(frames: list[FrameType]) -> list[FrameType]:
     """Leave out the frames of the task that is starting the running one. An eager task begins on top of those."""
-    task = strands.running_asyncio_task() if _HAS_EAGER_TASKS else None
+    task = strands.running_asyncio_task()
     if task is None:
         return frames
     root = getattr(task.get_coro(), "cr_frame", None)  # an `anext()` has none

@@ -23,9 +23,7 @@ _SEND = opmap.get("SEND")
 _GET_AWAITABLE = opmap.get("GET_AWAITABLE")
 _OF_ENTRY = 1  # the argument of GET_AWAITABLE after `__aenter__`
 _BEFORE_SEND = {*map(opmap.get, ("CACHE", "EXTENDED_ARG", "LOAD_COMMON_CONSTANT", "LOAD_CONST", "PUSH_NULL"))}
-_BEFORE_WITH = opmap.get("BEFORE_WITH")  # up to Python 3.13
-_LOAD_SPECIAL = opmap.get("LOAD_SPECIAL")  # from Python 3.14 on
-_LOOKUPS = (_BEFORE_WITH, opmap.get("BEFORE_ASYNC_WITH"), _LOAD_SPECIAL)
+_LOAD_SPECIAL = opmap.get("LOAD_SPECIAL")
 
 _is_understood = True  # until the check at the end of this file, which needs the answers
 
@@ -51,7 +49,7 @@ def entering(frames: Iterable[FrameType]) -> list[FrameType]:
                 at -= 2
             is_entering = bytecode[at] == _GET_AWAITABLE and bytecode[at + 1] == _OF_ENTRY
         else:
-            is_entering = bytecode[at] == _BEFORE_WITH or _LOAD_SPECIAL in (bytecode[at], bytecode[at - 2])
+            is_entering = _LOAD_SPECIAL in (bytecode[at], bytecode[at - 2])
         if is_entering:
             found.append(frame)
     return found
@@ -59,7 +57,7 @@ def entering(frames: Iterable[FrameType]) -> list[FrameType]:
 
 def is_lookup(code: CodeType, at: int) -> bool:
     """Return whether the instruction at an offset is known to be a statement's lookup of its exit."""
-    return _is_understood and 0 <= at < len(code.co_code) and code.co_code[at] in _LOOKUPS
+    return _is_understood and 0 <= at < len(code.co_code) and code.co_code[at] == _LOAD_SPECIAL
 
 
 @functools.cache
@@ -110,7 +108,7 @@ def _reads_own_statements() -> bool:
     probe = _TrialManager()
     try:
         next(_use(probe).__await__(), None)
-    except (AttributeError, LookupError, ValueError):  # frames or bytecode are missing, or have another form
+    except AttributeError, LookupError, ValueError:  # frames or bytecode are missing, or have another form
         return False
     # Each statement makes a lookup and an entry. Their exits follow, and then two lookups and two calls by hand.
     return probe.answers == [True] * 4 + [False] * 6

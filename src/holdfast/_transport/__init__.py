@@ -47,9 +47,8 @@ host. ``ca.pem`` is the certificate of your own certificate authority (CA), if y
   ``require`` if you also give ``sslrootcert``. The default, ``prefer``, checks no certificate, and uses TLS only if the
   server offers it.
 - With Sentinel or Redis Cluster, the certificates must include the addresses that the servers announce.
-- Python 3.13 and later reject certificates that do not follow RFC 5280.
-- A client object that you pass keeps its own TLS settings. To check host names, redis-py 5 needs
-  ``ssl_check_hostname=True``, and kazoo needs ``check_hostname=True``.
+- Python rejects certificates that do not follow RFC 5280.
+- A client object that you pass keeps its own TLS settings. To check host names, kazoo needs ``check_hostname=True``.
 
 ### Host names and DNS
 

@@ -198,7 +198,7 @@ def unresolved(host: str, why: str) -> str:
 def is_numeric(host: str) -> bool:
     try:
         socket.inet_pton(family_of(host), host.partition("%")[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 

@@ -49,6 +49,6 @@ def reason(error: object) -> str:
     if not any(rule in text for rule in STRICT_RULES):
         return text
     return (
-        f"{text}; Python 3.13 and later refuse this certificate, since it does not follow RFC 5280: create it again "
+        f"{text}; Python refuses this certificate, since it does not follow RFC 5280: create it again "
         "with the extensions subjectKeyIdentifier=hash and authorityKeyIdentifier=keyid"
     )

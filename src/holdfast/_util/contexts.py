@@ -89,7 +89,7 @@ def run_side_by_side(functions: Sequence[Callable[[], None]], name: str) -> None
 
 def try_start_thread(function: Callable[[], None], name: str, new_thread: NewThread = daemon_thread) -> bool:
     """Run ``function`` in a new thread. Return False if none can be started, so that the caller does the work."""
-    if sys.is_finalizing():  # Python 3.11 would wait for ever for the thread to begin
+    if sys.is_finalizing():
         return False
     try:
         new_thread(function, name).start()

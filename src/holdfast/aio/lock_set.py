@@ -37,7 +37,7 @@ class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
         await self._gathering.release()
 
     def _cancel_task_on_lost(self) -> None:  # asyncio only
-        self._canceller = tasks.runtime_of(self._session).block_canceller(self._has_told)
+        self._canceller = tasks.runtime_of(self._session).block_canceller()
         unfired = [self._canceller]
 
         def cancel_once() -> None:  # a second cancellation would look like somebody else's

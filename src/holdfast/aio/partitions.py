@@ -206,7 +206,7 @@ class PartitionLease(Lease):
         async with self._lock:
             try:
                 await cells.put(self._session, await self._open(), checkpoint, [])
-            except (LeaseLost, StaleToken):
+            except LeaseLost, StaleToken:
                 self._share.saves.note_refused()
                 raise
         self._share.saves.note_saved()

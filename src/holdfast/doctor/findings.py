@@ -101,5 +101,5 @@ def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
     """Return a setting as a number, or ``default`` if the server reported none."""
     try:
         return float(node.says[name])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return default

@@ -155,7 +155,7 @@ def ntp_state() -> NtpState | None:
     try:
         timex = _Timex()
         state: int = ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.byref(timex))
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return None
     if state < 0:
         return None

@@ -135,7 +135,7 @@ class TcpProxy:
     async def _serve(self, reader: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
         try:
             up, server = await asyncio.open_connection(*self.target)
-        except (OSError, asyncio.CancelledError):  # the proxy may be closed while a client connects
+        except OSError, asyncio.CancelledError:  # the proxy may be closed while a client connects
             client.transport.abort()
             return
         connection = ProxiedConnection(self, client, server)

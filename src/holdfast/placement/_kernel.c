@@ -8,7 +8,7 @@
  *   finder     the core of an algorithm: it maps a key's hash to a slot
  *   Table      an immutable snapshot of a placement: its hash function, its finder and its node names
  *
- * The module uses only the limited API of CPython 3.11, so one binary works with every later version. Free-threaded
+ * The module uses only the limited API of CPython 3.14, so one binary works with every later version. Free-threaded
  * builds of Python have no limited API. For them, the same source is compiled without it (see setup.py). */
 
 #define PY_SSIZE_T_CLEAN
@@ -100,13 +100,11 @@ lookup_set_table(PyObject *self, PyObject *value, void *closure)
     UNLOCK();
 #if !HAS_GIL
     wait_for_readers();
-#if PY_VERSION_HEX >= 0x030E0000
     /* Enable deferred reference counting for this placement. Otherwise every lookup in every thread would write to the
-     * same reference count. The garbage collector then frees the placement. This needs Python 3.14. */
+     * same reference count. The garbage collector then frees the placement. */
     if (old == NULL) {
         PyUnstable_Object_EnableDeferredRefcount(self);
     }
-#endif
 #endif
     Py_XDECREF((PyObject *)old);
     return 0;
@@ -627,12 +625,10 @@ static PyMethodDef kernel_functions[] = {
     {NULL},
 };
 
-/* The first two empty entries are placeholders. PyInit__kernel fills them in if the running Python supports those
- * module slots. Python 3.11 rejects slots that it does not know. */
 static PyModuleDef_Slot kernel_slots[] = {
     {Py_mod_exec, kernel_exec},
-    {0},
-    {0},
+    {Py_mod_multiple_interpreters, Py_MOD_PER_INTERPRETER_GIL_SUPPORTED},
+    {Py_mod_gil, Py_MOD_GIL_NOT_USED},
     {0},
 };
 
@@ -651,12 +647,5 @@ static PyModuleDef kernel_module = {
 PyMODINIT_FUNC
 PyInit__kernel(void)
 {
-    enum { MULTIPLE_INTERPRETERS = 3, GIL = 4 }; /* the limited API of 3.11 does not define names for these slots */
-    if (Py_Version >= 0x030C0000) {
-        kernel_slots[1] = (PyModuleDef_Slot){MULTIPLE_INTERPRETERS, (void *)2}; /* supports a GIL per interpreter */
-    }
-    if (Py_Version >= 0x030D0000) {
-        kernel_slots[2] = (PyModuleDef_Slot){GIL, (void *)1}; /* needs no GIL */
-    }
     return PyModuleDef_Init(&kernel_module);
 }

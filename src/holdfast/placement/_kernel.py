@@ -233,7 +233,7 @@ def _each(keys: Iterable[Key]) -> Iterable[Key]:
     """Return the items of a flat buffer of integers, such as a numpy array, as ``int``. Other keys stay as they are."""
     try:
         view = memoryview(cast(Any, keys))
-    except (TypeError, ValueError, BufferError):
+    except TypeError, ValueError, BufferError:
         return keys
     native_order = "<" if byteorder == "little" else ">"
     form = (view.format or "B").removeprefix("@").removeprefix("=").removeprefix(native_order)

@@ -266,5 +266,5 @@ class Placement(PlacementView):
     def _known(self, table: Table, name: str) -> Node:
         try:
             return table.state.nodes[name]  # type: ignore[no-any-return]
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             raise Misuse(f"there is no node {shown(name)} among the nodes that keys are assigned to") from None

@@ -207,7 +207,7 @@ class PartitionLease(Lease):
         with self._lock:
             try:
                 drive(cells.put(self._session, self._open(), checkpoint, []))
-            except (LeaseLost, StaleToken):
+            except LeaseLost, StaleToken:
                 self._share.saves.note_refused()
                 raise
         self._share.saves.note_saved()

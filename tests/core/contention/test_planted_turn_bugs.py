@@ -100,7 +100,7 @@ def test_a_planted_bug_is_found(name, new_stage, caplog, monkeypatch):
         offered = {"stage": new_stage(), "new_stage": new_stage, "caplog": caplog, **case}
         try:
             test(**{parameter: offered[parameter] for parameter in inspect.signature(test).parameters})
-        except (AssertionError, HoldfastError):
+        except AssertionError, HoldfastError:
             return True
         return False
 

@@ -137,7 +137,7 @@ def host_in_c(work: Callable[[], None]) -> None:
         work()
 
     ended = threading.Event()
-    requests = map(application, [{"wsgi.version": (1, 0)} for _ in range(2)], "ab")
+    requests = map(application, [{"wsgi.version": (1, 0)} for _ in range(2)], "ab", strict=False)
     _thread.start_new_thread(list, (itertools.chain(requests, iter(ended.set, None)),))
     assert ended.wait(60)
 

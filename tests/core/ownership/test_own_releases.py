@@ -409,22 +409,6 @@ def test_the_lock_of_a_dropped_asynchronous_generator_is_waited_for() -> None:
     Api("aio").run(scenario)
 
 
-if sys.version_info < (3, 14):  # from then on, a statement's helper cannot be told from one that has moved
-
-    def test_a_wait_for_oneself_is_refused_through_an_asynchronous_context_manager() -> None:
-        async def scenario(hf: Any) -> None:
-            @contextlib.asynccontextmanager
-            async def locked() -> Any:
-                async with hf.lock("x"):
-                    yield
-
-            async with locked():
-                with pytest.raises(Misuse, match="wait for itself"):
-                    await hf.lock("x").acquire(timeout_s=1)
-
-        Api("aio").run(scenario)
-
-
 def test_generators_inside_the_block_of_a_reentrant_lock_all_get_in(hf: Any) -> None:
     lock = hf.lock("x", reentrant=True, timeout_s=1)
 

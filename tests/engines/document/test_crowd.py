@@ -81,7 +81,7 @@ class Crowd:
                     state = State.ADMITTED if observed.is_admitted(LOCK, id) else state
                     continue
                 renew_at = began + TTL_S / 3
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 self.counts["failed"] += 1
                 yield self.now + 0.5 + self._random() / 2
         release = replace(engine.leave(LOCK, id, False), give_up_at=NEVER_S)

@@ -40,7 +40,7 @@ class Client:
         def is_answered() -> bool:
             try:
                 results.append(self.link.call(request, 30.0))
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 return False
             return True
 

@@ -203,6 +203,7 @@ def test_a_link_whose_loop_has_ended_closes_its_sockets_when_it_is_collected(eng
         await signaled.wait()
         for link in (holder, waiter):
             link._threads.shutdown(wait=True)  # a thread keeps its last call for a moment, and with it the link
+            link._process._database.close(30.0)  # sqlite3 would warn of it, perhaps only during a later test
 
     gc.collect()
     with warnings.catch_warnings(record=True) as caught:

@@ -223,8 +223,6 @@ class ChangingLoader:
 sys.__class__ = System
 remove(sys, "platform")
 remove(os, "memfd_create", "sched_getaffinity", "sched_setaffinity", "pidfd_open", "eventfd", "pipe2", "fdatasync")
-if sys.version_info < (3, 13):
-    remove(os, "waitid")
 hide_folders()
 change_clocks()
 CHANGES = {

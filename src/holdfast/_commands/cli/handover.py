@@ -71,5 +71,5 @@ def command(client: Client, name: str, to: str | None, stay_out: float, timeout:
 def _is_deserted(election: Election) -> bool:
     try:
         return election.leader(LOOK_S) is None and not election.candidates(LOOK_S)
-    except (Unavailable, OutcomeUnknown):  # the hand-over itself waits out an outage
+    except Unavailable, OutcomeUnknown:  # the hand-over itself waits out an outage
         return False

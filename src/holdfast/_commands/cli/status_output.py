@@ -301,7 +301,7 @@ def _plain(columns: tuple[str, ...], rows: list[tuple[str, ...]]) -> Iterator[st
     rows = [columns, *rows] if rows else []
     widths = [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        yield "  " + "  ".join(map(set_cell_size, row, widths)).rstrip()
+        yield "  " + "  ".join(map(set_cell_size, row, widths, strict=False)).rstrip()
 
 
 def _more(rest: int, what: str) -> Iterator[RenderableType]:

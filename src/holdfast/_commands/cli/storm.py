@@ -296,7 +296,7 @@ def delayed_interrupts() -> Generator[Callable[[], None]]:
         with handling(ENDING, receive):
             yield check
             check()
-    except (Interrupted, HoldfastError):
+    except Interrupted, HoldfastError:
         if not received:
             raise
         sys.exit(128 + received[0])

@@ -220,7 +220,7 @@ async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
             # This raises for a lone surrogate, which could not be sent back in a reply.
             json.dumps(found, ensure_ascii=False).encode()
             return dict(found)
-    except (ValueError, AttributeError, RecursionError):
+    except ValueError, AttributeError, RecursionError:
         pass
     raise HTTPException(400, f"the body must be a JSON object with {', '.join(fields)}")
 

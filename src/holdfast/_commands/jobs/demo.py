@@ -265,7 +265,7 @@ class _Demo:
             try:
                 self.client.lock("probe", timeout_s=1.0).acquire().release()
                 return
-            except (Unavailable, AcquireTimeout):
+            except Unavailable, AcquireTimeout:
                 worker.send_signal(signal.SIGCONT)
                 time.sleep(0.03)
         raise DemoFailed(

@@ -234,7 +234,7 @@ class OwnedPartition:
                 # again: that would hide a write which a restart has lost, and the counters would include its items.
                 self._opened.put(value, changes)
                 return
-            except (Unavailable, OutcomeUnknown):
+            except Unavailable, OutcomeUnknown:
                 time.sleep(RESEND_S)
         job = self._records.job
         raise LeaseLost(

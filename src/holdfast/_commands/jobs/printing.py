@@ -114,6 +114,6 @@ def allow_files(workers: int) -> None:
             limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
             try:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
-            except (ValueError, OSError):  # macOS has a bound of its own, even if the hard limit is infinite
+            except ValueError, OSError:  # macOS has a bound of its own, even if the hard limit is infinite
                 with contextlib.suppress(ValueError, OSError):
                     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(limit, OPEN_MAX)), hard))

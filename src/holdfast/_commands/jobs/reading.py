@@ -51,7 +51,7 @@ def _own_stream(stream: IO[bytes]) -> BufferedIOBase:
     """Duplicate ``stream``: Python would hang at exit, closing it while a thread is blocked reading it."""
     try:
         return io.BufferedReader(io.FileIO(os.dup(stream.fileno())), BLOCK_BYTES)
-    except (OSError, AttributeError):  # A stream in memory never blocks.
+    except OSError, AttributeError:  # A stream in memory never blocks.
         return cast(BufferedIOBase, stream)
 
 

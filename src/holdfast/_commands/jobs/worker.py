@@ -90,7 +90,7 @@ class ItemRunner:
             # The previous owner may have just stopped the job because an item failed, and that item must not run again.
             if part.is_open or not self._is_stopped():
                 items = part.load(self._partitions.state)
-        except (StaleToken, LeaseLost):
+        except StaleToken, LeaseLost:
             self._partitions.discard(part)
         except (Unavailable, OutcomeUnknown) as trouble:
             what = "cannot load partition %d of job %s, trying again in %g s: %s"
@@ -228,7 +228,7 @@ class ItemRunner:
     def _list_as_dead(self, part: OwnedPartition, item: JobItem, tries: int, outcome: CommandOutcome) -> None:
         try:
             part.fail(item, outcome, tries)
-        except (StaleToken, LeaseLost):
+        except StaleToken, LeaseLost:
             self._partitions.discard(part)
 
     def _stop(self, why: str) -> None:

@@ -76,7 +76,7 @@ def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
         has_ended = process is not None and _has_ended(*process)
     except FileNotFoundError:
         return False, f"{path} does not exist: `holdfast lead --state {path}` is not running"
-    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+    except ValueError, TypeError, LookupError, AttributeError, RecursionError:
         raise Misuse(f"{path} was not written by `holdfast lead --state`") from None
     if has_ended:
         return False, f"`holdfast lead --state {path}` was killed; its last status was: {state.status}"

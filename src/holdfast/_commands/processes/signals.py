@@ -141,7 +141,7 @@ def terminal_group() -> int | None:
     try:
         with open(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY), "rb", buffering=0) as terminal:
             return os.tcgetpgrp(terminal.fileno())
-    except (OSError, AttributeError):  # Windows has none of this
+    except OSError, AttributeError:  # Windows has none of this
         return None
 
 

@@ -72,7 +72,7 @@ class StatusFollower:
         try:
             view = await self._see(self._lengths, PATIENCE_S)
             await self._watch(view)
-        except (Misuse, Unsupported):
+        except Misuse, Unsupported:
             raise
         except HoldfastError as trouble:
             self._took_s = 0.0

@@ -114,7 +114,7 @@ async def _open_writer(server: RedisTarget, login: Login, timeout_s: float, hand
                 await _load_certificates(connection)
             await connection.connect()
         if task.cancelling() > earlier_cancellations:
-            # Before Python 3.12, redis-py may ignore a cancellation, because it uses wait_for().
+            # The driver has swallowed a cancellation, and the caller would go on to wait for its lock.
             raise asyncio.CancelledError
     except (Exception, asyncio.CancelledError) as error:
         if redis_connection.has_writer(connection):

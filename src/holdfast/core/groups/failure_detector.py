@@ -71,7 +71,7 @@ class FailureDetector:
         intervals = self._intervals
         count = len(self._intervals)
         self.mean_s = sum(intervals) / count
-        variance = max(0.0, sum(map(mul, intervals, intervals)) / count - self.mean_s**2)
+        variance = max(0.0, sum(map(mul, intervals, intervals, strict=False)) / count - self.mean_s**2)
         self.deviation_s = max(math.sqrt(variance), MIN_DEVIATION_SHARE * self.mean_s, MIN_DEVIATION_S)
 
     def phi(self, silent_s: float) -> float:

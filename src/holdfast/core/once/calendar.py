@@ -94,7 +94,7 @@ def _zone_named(name: str) -> tzinfo:
 
     try:
         return ZoneInfo(name)
-    except (LookupError, OSError, TypeError, ValueError):
+    except LookupError, OSError, TypeError, ValueError:
         raise Misuse(
             f"unknown time zone {shown(name)}: give a name such as Europe/Berlin, or install the package tzdata"
         ) from None

@@ -75,7 +75,7 @@ def _is_shown(tree: Any, site: FieldSite) -> bool:
 
     try:
         return bool(_at(tree, site.path) == json.loads(json.dumps(getattr(site.parent, site.name), default=unmasked)))
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         return False
 
 
@@ -133,7 +133,7 @@ class _WholeText:
             return self.of(value.get_secret_value())
         try:
             return json.dumps(value, default=_plain)
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             # Only a field that the plain digest leaves out or converts gets here, such as an open connection.
             return kind.__name__
 

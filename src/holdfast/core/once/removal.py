@@ -74,7 +74,7 @@ class _Removal:
         """Try briefly, and then in the background: an outage of the engine must not hold the rollback up."""
         try:
             await self._remove_left(min(FIRST_TRY_S, self._try_s))
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             self._session.parts[_BackgroundRemovals].running.add(self)
             self._session.runtime.spawn(self._keep_trying(), "holdfast-cleanup")
         except HoldfastError as error:

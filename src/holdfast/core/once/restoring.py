@@ -266,7 +266,7 @@ def _has_type(value: Any, annotation: Any) -> bool:
     if origin is dict and parts:
         return all(_has_type(key, parts[0]) and _has_type(item, parts[1]) for key, item in value.items())
     if origin is tuple and parts and ... not in parts:
-        return len(value) == len(parts) and all(map(_has_type, value, parts))
+        return len(value) == len(parts) and all(map(_has_type, value, parts, strict=False))
     if value.__class__ in (list, tuple, set, frozenset) and parts:
         return all(_has_type(item, parts[0]) for item in value)
     return True

@@ -460,7 +460,7 @@ class HeldLeases:
         """Return the acquisition of a lock if there is exactly one, or else None."""
         try:
             [[acquisition]] = self.by_key[key].values()
-        except (KeyError, ValueError, RuntimeError):  # the last if another thread changes the dictionary
+        except KeyError, ValueError, RuntimeError:  # the last if another thread changes the dictionary
             return None
         return acquisition
 

@@ -57,7 +57,7 @@ class MemberInfo(NamedTuple):
         try:
             name, weight, zone, grace_s, payload = json.loads(data)
             return MemberInfo(name, weight, zone, grace_s, base64.b64decode(payload))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise HoldfastError(
                 "another process that shares these partitions runs an incompatible release of holdfast; run "
                 "the same release everywhere"

@@ -71,7 +71,7 @@ class SaveReport(NamedTuple):
             if "given" in fields:
                 given = frozenset(number for (number,) in struct.iter_unpack("<I", base64.b64decode(fields["given"])))
             return SaveReport(saved_at, int(fields["refused"]), given)
-        except (ValueError, TypeError, LookupError, OverflowError, struct.error):
+        except ValueError, TypeError, LookupError, OverflowError, struct.error:
             return None
 
 

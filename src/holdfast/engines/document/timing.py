@@ -134,6 +134,6 @@ def machine_id() -> str:
         try:
             # A container with a time namespace of its own has another clock.
             return f"{boot_id()[:18]}{os.readlink('/proc/self/ns/time').removeprefix('time:')}"
-        except (OSError, HoldfastError):
+        except OSError, HoldfastError:
             pass
     return os.urandom(9).hex()

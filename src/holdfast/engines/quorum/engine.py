@@ -203,7 +203,7 @@ class QuorumEngine:
         yield from self._board.stamp()
         try:
             found = yield from protocol.renew(nodes.size, body, claims)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             found = {claim.id: ClaimStatus(State.GONE) for _, claim in batch if claim.ttl_s > nodes.longest_stop_s}
             if not found or not (yield from nodes.has_lost_long_leases()):
                 raise

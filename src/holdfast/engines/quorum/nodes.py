@@ -265,7 +265,7 @@ class QuorumNodes(NodeGroup[int]):
         try:
             yield from self.readmit()
             outcome = yield from start(self)
-        except (LongLeasesLost, UnfitServer):  # callers act on these types
+        except LongLeasesLost, UnfitServer:  # callers act on these types
             raise
         except Unavailable as error:
             if may_be_done:

@@ -76,7 +76,7 @@ class QuorumSubscription(NodeSubscription[int]):
         has_begun, self._has_begun = self._has_begun, True
         return not has_begun
 
-    def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
+    def subscribe(self) -> Generator[Sequence[bytes], list[Any]]:
         # The trial PUBLISH shows a missing permission, which the scripts would hide.
         for command in (pack("PUBLISH", self._channel, ""), pack("SUBSCRIBE", self._channel)):
             unwrap(reply_or_error((yield (command,))[0]))

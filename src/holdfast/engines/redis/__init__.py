@@ -21,7 +21,7 @@ the sentinels may ever watch several services.
 | ``wait_timeout_s`` | 1 | how many seconds to wait for those replicas |
 | ``client_name`` | none | the name of the connections in ``CLIENT LIST`` |
 | ``socket_connect_timeout``, ``socket_timeout`` | 15 | seconds to connect and to log in; can only be lowered |
-| ``socket_keepalive`` | true; false before redis-py 8 | lets the kernel detect dead connections |
+| ``socket_keepalive`` | true | lets the kernel detect dead connections |
 
 | option with Sentinel | default | meaning |
 | --- | --- | --- |

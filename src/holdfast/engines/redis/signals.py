@@ -61,7 +61,7 @@ class Channels(NodeSubscription[str]):
         # A signal handler that ran here with the mutex would keep the subscriber from delivering its signals.
         self._addresses.pop(channel, None)
 
-    def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
+    def subscribe(self) -> Generator[Sequence[bytes], list[Any]]:
         if not self._may_publish:
             # The scripts would hide a missing permission. This is tried first, since a subscriber cannot publish.
             (reply,) = yield [pack(self._prefix + b"PUBLISH", next(iter(self._addresses)), "")]

@@ -203,7 +203,7 @@ class SlotMap:
         self.stale = False
 
 
-def load_slots(slots: SlotMap) -> Generator[list[NodeBatch], list[list[Any]], None]:
+def load_slots(slots: SlotMap) -> Generator[list[NodeBatch], list[list[Any]]]:
     """Load the first answer to CLUSTER SLOTS that covers all slots, or else the one that covers most.
 
     Raises `Misuse` if a node is not part of a cluster or refuses the command, and `Unavailable` if no node replies.

@@ -104,7 +104,7 @@ class SignalPort(ABC):
         if not data.startswith(self._key):
             return []
         parts = iter(data[len(self._key) :].decode(errors="surrogateescape").split(SEPARATOR))
-        return list(map(Signal, parts, parts))
+        return list(map(Signal, parts, parts, strict=False))
 
 
 class SignalSocket(SignalPort):

@@ -14,7 +14,7 @@ def is_same_trigger(new: Any, stored: Any) -> bool:
     return (
         str(new) == str(stored)
         and all(str(getattr(new, name, None)) == str(getattr(stored, name, None)) for name in names)
-        and all(map(is_same_trigger, getattr(new, "triggers", ()), getattr(stored, "triggers", ())))
+        and all(map(is_same_trigger, getattr(new, "triggers", ()), getattr(stored, "triggers", ()), strict=False))
     )
 
 

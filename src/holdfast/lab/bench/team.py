@@ -161,7 +161,7 @@ def _answers(pipes: Sequence[Connection]) -> list[Any]:
         for pipe in ready:
             try:
                 answer = cast(Connection, pipe).recv()
-            except (EOFError, OSError):
+            except EOFError, OSError:
                 raise HoldfastError("a worker process ended in the middle of its work") from None
             if isinstance(answer, BaseException):
                 raise answer

@@ -57,7 +57,7 @@ def work(number: int, pipe: Connection, shared: Any, parent: int) -> None:
             _serve(number, lock, pipe, shared, parent)
             lock.close()
             pipe.send("finished")
-    except (EOFError, BrokenPipeError):  # The parent process has ended or closed the pipe.
+    except EOFError, BrokenPipeError:  # The parent process has ended or closed the pipe.
         pass
     except HoldfastError as error:
         pipe.send(error)

@@ -116,4 +116,4 @@ def table(rows: Sequence[Sequence[str]]) -> str:
     """Return table rows as text, with headings and aligned columns."""
     lines = [HEAD, *rows]
     widths = [max(len(line[column]) for line in lines) for column in range(len(HEAD))]
-    return "\n".join("  ".join(map(str.rjust, line, widths)) for line in lines)
+    return "\n".join("  ".join(map(str.rjust, line, widths, strict=False)) for line in lines)

@@ -56,7 +56,7 @@ class EtcdServer(EnsembleMember):
     def answers(self) -> bool:
         try:
             return "header" in self.request("kv/range", {"key": _text("health")}, timeout_s=2)
-        except (ssl.SSLError, http.client.HTTPException):
+        except ssl.SSLError, http.client.HTTPException:
             return False
 
     def request(self, path: str, body: Any = None, timeout_s: float = 10) -> Any:
@@ -88,7 +88,7 @@ class EtcdServer(EnsembleMember):
     def leads(self) -> bool:
         try:
             status = self.status()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
         return bool(status.get("leader") == status["header"]["member_id"])
 

@@ -88,7 +88,7 @@ class KubernetesServer(ServerProcess):
         try:
             # Kubernetes can take seconds to answer /readyz if many clients are waiting.
             return self.request("GET", "/readyz")[0] == 200
-        except (ssl.SSLError, http.client.HTTPException):
+        except ssl.SSLError, http.client.HTTPException:
             return False
 
     def __exit__(

@@ -120,7 +120,7 @@ class NodeList:
             number = math.nan if isinstance(weight, bool) else float(weight)  # type: ignore[arg-type]
         except OverflowError:
             number = math.inf
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             text.wrong(at, f"the weight of node {name!r} must be a number, not {shown(weight)}")
         if isinstance(weight, bool):
             text.wrong(at, f"the weight of node {name!r} must be a number, not {weight}")

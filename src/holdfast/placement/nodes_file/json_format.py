@@ -27,9 +27,8 @@ def parse_json(text: NamedText) -> Any:
             values.append(value)
             at = _end_of_space(text.text, at)
     except json.JSONDecodeError as wrong:
-        before = text.text[: wrong.pos].rstrip()
-        if before.endswith(",") and text.text[wrong.pos : wrong.pos + 1] in ("]", "}"):
-            text.wrong(len(before) - 1, "remove the comma after the last item")
+        if wrong.msg.startswith("Illegal trailing comma"):
+            text.wrong(wrong.pos, "remove the comma after the last item")
         if values and text.text[wrong.pos : wrong.pos + 1] == ",":
             text.wrong(wrong.pos, "a list in JSON begins with [ and ends with ]")
         text.wrong_syntax(wrong.pos, wrong.msg)

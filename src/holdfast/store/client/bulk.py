@@ -207,7 +207,7 @@ async def _copy_in(
             break
         except ReplyTooLarge as refusal:  # of the values that these keys have now
             return [outcome for part in refusal.divide(copies) for outcome in await _copy_in(store, part, rules)]
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             tries += 1
             if tries == TRIES:
                 raise

@@ -53,7 +53,7 @@ def from_lines(lines: Iterable[str | bytes]) -> Iterator[StoredItem]:
             item = StoredItem(_from_text("key", fields), _from_text("value", fields), fields.get("expires_at"))
         except Misuse:
             raise
-        except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+        except ValueError, TypeError, LookupError, AttributeError, RecursionError:
             raise Misuse(
                 f"line {number} is not in the format that `holdfast store export` writes: {shown(line)}; a "
                 f'line must look like {{"key": "user:7", "value": "Ada"}}, with "expires_at" as a '

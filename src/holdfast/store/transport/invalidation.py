@@ -25,7 +25,7 @@ class InvalidationSubscription(NodeSubscription[str]):
         self._cache = cache
         self._prefix = key_prefix(store)
 
-    def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
+    def subscribe(self) -> Generator[Sequence[bytes], list[Any]]:
         (client_id,) = _checked((yield (pack("CLIENT", "ID"),)))
         tracking = ("CLIENT", "TRACKING", "ON", "REDIRECT", str(client_id), "BCAST", "PREFIX", self._prefix)
         _checked((yield (pack(*tracking), pack("SUBSCRIBE", CHANNEL))))

@@ -108,7 +108,7 @@ def ours(world: World) -> Process:
                 machine.now, machine.wall = world.now, world.now + world.wall_s
         except StopIteration as end:
             return end.value
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             return None
 
     while True:

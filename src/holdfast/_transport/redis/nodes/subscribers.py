@@ -45,7 +45,7 @@ class NodeSubscription(Generic[K]):
     """The least time that a subscriber's `check` allows for an answer."""
     longest_pause_s = 1.0
 
-    def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
+    def subscribe(self) -> Generator[Sequence[bytes], list[Any]]:
         """Yield the first commands of a new connection, and check their replies."""
         raise NotImplementedError
 

@@ -91,7 +91,7 @@ class HttpReply(NamedTuple):
         """The parsed content, or None if it is not JSON."""
         try:
             return json.loads(self.data)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
 
     @property

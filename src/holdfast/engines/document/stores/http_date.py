@@ -15,7 +15,7 @@ def seconds_of(date: str | None) -> float | None:
     try:
         parts = parsedate_tz(date or "")
         return None if parts is None else float(mktime_tz(parts))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

@@ -197,7 +197,7 @@ class S3Store(ServerStore):
         """Return whether an ETag without quotes keeps the server from writing an object that does not exist."""
         try:
             return self._put(f"probe.{os.urandom(6).hex()}", "", timeout_s, IfMatch=bare) is None
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             raise
         except HoldfastError:  # the server rejects the header as malformed
             return False

@@ -130,7 +130,7 @@ def with_rival(name: str, found: Document, last_token: int) -> Document:
     queue: dict[str, Any] = {"layout": LAYOUT, "name": f"election:{name}", "writes": 0, "recent": (), "token": 0}
     try:
         queue |= json.loads(found.text or "{}")
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return found  # the engine refuses it
     queue["token"] = max(queue["token"], last_token)
     found = found._replace(text=json.dumps(queue))
@@ -173,7 +173,7 @@ def holder_in(text: str) -> dict[str, Any] | None:
         # Each change is reported to every waiter, so the other claims are not parsed.
         first: dict[str, Any] = _DECODER.raw_decode(text.partition('"claims":')[2].lstrip(" ["))[0]
         return first if first.get("admitted") else None
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         return None
 
 

@@ -131,7 +131,7 @@ class LoginProgram:
             )
             expires_at = time_of(status.get("expirationTimestamp"))
             now = wall()
-        except (ValueError, KeyError, TypeError, AttributeError):
+        except ValueError, KeyError, TypeError, AttributeError:
             showing.join(REST_S)
             self._failure = (
                 Unavailable,
