@@ -72,7 +72,9 @@ public final class Worker {
     private static Lock open(String kind, URI where) throws Exception {
         String address = where.getHost() + ":" + where.getPort();
         if (kind.equals("ShedLock")) {
-            return shedLock("jdbc:mariadb://" + address + where.getPath() + "?user=" + where.getUserInfo());
+            // The driver insists on TLS by default, and the bench's server on loopback has none.
+            String options = "?sslMode=disable&user=" + where.getUserInfo();
+            return shedLock("jdbc:mariadb://" + address + where.getPath() + options);
         }
         if (kind.equals("InterProcessMutex")) {
             int sessionMs = 24_000; // as in bench/common/sessions.py
