@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import os
 import sys
@@ -41,6 +42,15 @@ def has_input() -> bool:
 def discard_output() -> None:
     """Send stdout to /dev/null after a failed write, which Python would otherwise repeat at exit, with a traceback."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def finish_output(output: TextIO) -> None:
+    """Write the rest of stdout, or discard it if its reader has gone, as ``head`` does when it has seen enough."""
+    with contextlib.suppress(OSError):  # Python tries again at exit, and reports any other error then
+        try:
+            output.flush()
+        except BrokenPipeError:
+            discard_output()
 
 
 class _MessageFile(io.FileIO):
