@@ -14,6 +14,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from pathlib import Path
+from urllib.parse import quote
 
 from ..._insides.leaks import leak
 from ..._insides.rlocks import is_owned
@@ -105,7 +106,8 @@ class ProcessConnection:
 
     def _run_apart(self, statement: str) -> tuple[int, ...] | None:
         """Run ``statement`` on a connection of its own, and return its first row, or None after an error."""
-        existing = f"{self.path.absolute().as_uri()}?mode=rw"
+        # `Path.as_uri` would import urllib.request, and this may run in a signal handler or at exit.
+        existing = f"file:{quote(os.fsencode(self.path.absolute()), safe='')}?mode=rw"
         with (
             contextlib.suppress(sqlite3.Error),
             contextlib.closing(sqlite3.Connection(existing, timeout=0, uri=True)) as own,
