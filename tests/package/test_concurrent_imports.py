@@ -4,25 +4,26 @@ import subprocess
 import sys
 
 PROGRAM = """
-import threading
+import threading, time
 from concurrent.futures import ThreadPoolExecutor
 
 import holdfast
 
-begun = {"holdfast.aio": threading.Event(), "holdfast.aio.client": threading.Event()}
+begun = threading.Event()
 
 def meet(frame, *_):
-    if event := begun.get(frame.f_globals.get("__name__")):
-        event.set()
-        begun["holdfast.aio.client"].wait(20)
+    if frame.f_globals.get("__name__") == "holdfast.aio" and not begun.is_set():
+        begun.set()
+        time.sleep(1)  # for the other thread to reach the package, and wait for it
 
 threading.settrace(meet)
 with ThreadPoolExecutor(2) as pool:
     package = pool.submit(__import__, "holdfast.aio")
-    begun["holdfast.aio"].wait()
+    begun.wait()
     module = pool.submit(__import__, "holdfast.aio.client")  # as the unpickling of a client does
 package.result()
 module.result()
+assert holdfast.aio.Client is holdfast.aio.client.Client and holdfast.aio.connect
 """
 
 

@@ -93,7 +93,12 @@ if not TYPE_CHECKING:
     from .._lazy_imports import load_on_demand
 
     # Loaded at once, so that it does not hold up an event loop.
-    from .client import Client as Client
-    from .client import connect as connect
+    try:
+        from .client import Client as Client
+        from .client import connect as connect
+    except RuntimeError:
+        # Python 3.14 reports a deadlock if another thread has begun to import that module, and waits for this package.
+        # That thread loads it next. Any other error comes again at the first use of a name.
+        pass
 
     load_on_demand(globals(), _NAMES)
