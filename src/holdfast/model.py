@@ -144,7 +144,7 @@ class State(enum.IntEnum):
     TOMBSTONED = 5
 
 
-# For the path of every lock, since Python 3.11 finds a name six times as fast as a member of an enum.
+# For the path of every lock, since Python finds a name faster than a member of an enum.
 STATE_ADMITTED = State.ADMITTED
 STATE_WAITING = State.WAITING
 STATE_GONE = State.GONE

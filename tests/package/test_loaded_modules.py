@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import tempfile
@@ -86,6 +87,8 @@ def test_a_program_loads_what_is_recorded(program: str, parts: str, request: pyt
         for package, some in RECORD[part].items()
         for name in some.split()
     }
+    if "run" in parts and not hasattr(os, "memfd_create"):  # conda-forge's builds of Python lack it
+        recorded.add("tempfile")
     assert not loaded - recorded, "import these where they are used, or add them to the record"
     assert not recorded - loaded, "remove these from the record, so that the gain is kept"
 

@@ -109,6 +109,7 @@ def test_a_look_does_not_undo_another_threads_disabling_of_the_collector():
         instructions = itertools.count()
 
         def trace(frame, event, argument):
+            frame.f_trace = trace
             frame.f_trace_opcodes = True
             if next(instructions) == moment:
                 gc.disable()

@@ -45,6 +45,7 @@ def counting():
             counts[function] += event == "opcode"
             return on_step
 
+        frame.f_trace = on_step  # first, or Python does not instrument the code that is already running
         frame.f_trace_opcodes = True
         return on_step
 
