@@ -6,7 +6,7 @@ from dataclasses import field, make_dataclass
 from datetime import date
 from decimal import Decimal
 from functools import cached_property
-from typing import Annotated, Any, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, Optional, TypeVar, Union
 
 import pytest
 from pydantic import AfterValidator, BaseModel, Field, PrivateAttr, field_validator, model_validator
@@ -67,6 +67,22 @@ def test_a_field_whose_type_has_changed_takes_only_values_of_the_new_type(annota
     for value in unfitting:
         assert restored(kind, {"a": value}) == NO_RESULT
         assert restored(kind, {"a": value}, types=None) == kind(value), "an older record shows no change"
+
+
+@pytest.mark.parametrize(
+    ("annotation", "digest"),
+    [
+        (Optional[Decimal], "ff0cfd58"),  # noqa: UP045
+        (Union[str, Decimal], "b44d8e2a"),  # noqa: UP007
+        (Union[str, Decimal, None], "1d1f8deb"),  # noqa: UP007
+        (Optional[list[Optional[str]]], "9bafa2e2"),  # noqa: UP045
+        (dict[str, Union[str, Decimal]], "1f0bbf4f"),  # noqa: UP007
+    ],
+)
+def test_a_union_that_python_3_11_has_recorded_counts_as_unchanged(annotation, digest):
+    kind = make_dataclass("Result", [("amount", annotation)])
+    assert restored(kind, {"amount": 0}, {"amount": digest}) == kind(0)
+    assert restored(kind, {"amount": 0}, {"amount": "1"}) == NO_RESULT
 
 
 def test_only_the_very_default_may_have_another_type_than_its_field():

@@ -17,10 +17,11 @@ import inspect
 import re
 import typing
 import zlib
+from annotationlib import type_repr
 from datetime import timedelta
 from decimal import Decimal
 from enum import Enum, EnumType
-from types import UnionType
+from types import NoneType, UnionType
 from typing import Annotated, Any, Literal
 
 from ..._insides.interruptions import raise_interruption
@@ -38,8 +39,27 @@ _SCALARS = (str, bytes, bool, int, float, Decimal, timedelta)
 
 
 def type_digest(field: DeclaredField) -> str:
-    text = re.sub(r" at 0x\w+", "", repr(field.annotation))
-    return f"{zlib.crc32(text.encode()):x}"
+    return _digest(repr(field.annotation))
+
+
+def _digest(text: str) -> str:
+    without_addresses = re.sub(r" at 0x\w+", "", text)
+    return f"{zlib.crc32(without_addresses.encode()):x}"
+
+
+def _repr_before_3_14(annotation: Any) -> str:
+    """Return a type as older Pythons wrote it into records, if it was declared with ``Optional`` or ``Union``."""
+    arguments = typing.get_args(annotation)
+    text = repr(annotation)
+    if isinstance(annotation, UnionType):
+        others = [type_repr(argument) for argument in arguments if argument is not NoneType]
+        if len(others) == 1:
+            text = f"typing.Optional[{others[0]}]"
+        else:
+            text = f"typing.Union[{', '.join(map(type_repr, arguments))}]"
+    for argument in filter(typing.get_args, arguments):
+        text = text.replace(repr(argument), _repr_before_3_14(argument))
+    return text
 
 
 def _restore_untyped_dataclass(kind: Any, stored: dict[str, Any]) -> object:
@@ -210,8 +230,10 @@ def _names_only_scalars(factory: object) -> bool:
 
 
 def _fit_value(kind: Any, name: str, field: DeclaredField, value: Any, stored_type: str | None) -> object:
-    digest = type_digest(field)
-    if stored_type == digest:
+    if stored_type == (digest := type_digest(field)):
+        return value
+    digests = digest, _digest(_repr_before_3_14(field.annotation))
+    if stored_type in digests:
         return value
     annotation = field.annotation
     if not is_model(kind):
@@ -223,7 +245,8 @@ def _fit_value(kind: Any, name: str, field: DeclaredField, value: Any, stored_ty
         converted = _convert(kind, annotation, value)
         if converted == value:
             return converted
-    if stored_type == digest + FLATTENED or (stored_type is None and _may_hold_any_type(kind, name)):
+    is_flattened = any(stored_type == one + FLATTENED for one in digests)
+    if is_flattened or (stored_type is None and _may_hold_any_type(kind, name)):
         return value
     raise LookupError(f"the field {name} of {kind.__name__} has another type than the stored {type(value).__name__}")
 
