@@ -116,7 +116,7 @@ class Acquisition:
     strand: Strand
     """Who has executed the acquire. `HeldLeases.by_key` files the record under it."""
     asker: Strand
-    """Who has called ``acquire()``. This is ``strand``, unless another task has awaited it, as in `wait_for`."""
+    """Who has called ``acquire()``. This is ``strand``, unless another task has awaited it, as in `gather`."""
     origin: Origin | None
     """Where in the program a reentrant lock was acquired."""
     entrant: Entrant | None = None

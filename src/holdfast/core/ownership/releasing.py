@@ -57,7 +57,7 @@ def _meant(held: HeldLeases, key: str, name: str) -> Acquisition | HeldLease:
     if of_this_work is not None:
         return of_this_work
 
-    # The caller may have let another task await its `acquire()`, as `asyncio.wait_for` does.
+    # The caller may have let another task await its `acquire()`, as `asyncio.gather` does.
     unreleased = [acquisition for acquisition in held.acquisitions(key) if acquisition.awaits_release]
     asked_for = [found for found in unreleased if found.asker is caller and found.strand.has_ended()]
     if asked_for:
