@@ -183,3 +183,54 @@ in_child(child)
 assert store.get("key") == b"child"
 """
     run(program, f"sqlite://{tmp_path}")
+
+
+@pytest.mark.quick_on("redis")
+def test_no_thread_waits_for_a_lock_of_python_when_a_uwsgi_master_forks(url: str) -> None:
+    """The worker would inherit that wait, and crash when its own threads have reused the waiter's stack."""
+    program = """
+uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
+uwsgi.opt, uwsgi.worker_id = {}, lambda: 0
+hf = holdfast.connect(url)
+hf.lock("warm-up").acquire().release()
+
+def overwrite_stack(together):
+    nested = []
+    for _ in range(500):
+        nested = [nested]
+    repr(nested)
+    together.wait()  # so that each thread takes another of the old stacks
+
+def work():
+    uwsgi.worker_id = lambda: 1
+    signal.alarm(60)
+    locks = [threading.Lock() for _ in range(3000)]  # enough to meet each of Python's lists of waiters
+    for lock in locks:
+        lock.acquire()
+        lock.acquire(timeout=1e-4)
+    together = threading.Barrier(8)
+    threads = [threading.Thread(target=overwrite_stack, args=[together]) for _ in range(8)]
+    for step in (threading.Thread.start, threading.Thread.join):
+        list(map(step, threads))
+    for lock in locks:
+        lock.release()
+    hf.lock("x").acquire().release()
+
+in_child(work)
+"""
+    run(program, url)
+
+
+@pytest.mark.slow
+def test_a_uwsgi_master_renews_a_lease_that_it_takes_while_its_threads_sleep(redis_url: str) -> None:
+    program = """
+uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
+uwsgi.opt, uwsgi.worker_id = {}, lambda: 0
+hf = holdfast.connect(url)
+hf.lock("long", ttl_s=600).acquire().release()
+in_child(lambda: hf.lock("other").acquire().release())
+with hf.lock("short", ttl_s=3) as lease:
+    time.sleep(3.5)
+    assert lease.is_held
+"""
+    run(program, redis_url)

@@ -9,13 +9,14 @@ import threading
 import time
 import weakref
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from .._insides import exits
 from .._util import forks
 from .._util.clock import monotonic
 from .._util.messages import get_logger
 from .._util.thread_queue import is_background
+from .._util.uwsgi_master import is_unsafe_master
 from ..core.renewal.log_lines import some_of
 from ..core.session import Session
 from ..hooks.event import Event
@@ -42,7 +43,7 @@ SETTLE_S = 1.0
 """The longest time for which uWSGI's master waits for holdfast's threads, after each step of a lease."""
 
 _in_unsafe_master = False
-"""Whether this process is a uWSGI master that forks its workers without regard for Python's threads."""
+"""What `is_unsafe_master` said when the last session was opened."""
 
 
 def add(session: Session) -> None:
@@ -63,14 +64,6 @@ def current() -> list[Session]:
     """Return the sessions that this process has opened, and not begun to close."""
     forks.check()
     return [session for session in list(_sessions) if not session.renewer.closing]
-
-
-def is_unsafe_master() -> bool:
-    """Return the value for `_in_unsafe_master`. uWSGI's module has different functions in different builds."""
-    uwsgi: Any = sys.modules.get("uwsgi")
-    if not hasattr(uwsgi, "worker_id") or "py-call-uwsgi-fork-hooks" in uwsgi.opt:
-        return False
-    return not any(getattr(uwsgi, name, int)() for name in ("worker_id", "mule_id", "i_am_the_spooler"))
 
 
 def _let_threads_fall_asleep(event: Event) -> None:

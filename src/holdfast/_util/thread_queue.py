@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import math
 import queue
+import sys
 import threading
 from typing import Generic, TypeVar
 
 from .clock import monotonic
+from .uwsgi_master import PipeFlag, is_unsafe_master
 
 T = TypeVar("T")
 
@@ -33,8 +35,7 @@ def longest_sleep_s() -> float:
 class ThreadQueue(Generic[T]):
     """An unbounded first-in, first-out queue between threads.
 
-    It replaces `queue.SimpleQueue`, whose ``get(timeout=…)`` may ignore the timeout and wait for ever in CPython 3.11
-    and 3.12, for example after a signal handler has run.
+    Unlike `queue.SimpleQueue`, it limits each sleep to `longest_sleep_s`, and is safe in uWSGI's master.
 
     `put` never blocks. It may be called by a signal handler, or by a finalizer in the middle of any other method.
     """
@@ -44,7 +45,7 @@ class ThreadQueue(Generic[T]):
     def __init__(self) -> None:
         self._items: queue.SimpleQueue[T] = queue.SimpleQueue()
         # This lock serves as a wake-up flag: `put` releases it, and a waiting `get` blocks on acquiring it.
-        self._arrived = threading.Lock()
+        self._arrived = PipeFlag(is_background) if "uwsgi" in sys.modules and is_unsafe_master() else threading.Lock()
         self._arrived.acquire()
 
     def put(self, item: T) -> None:
