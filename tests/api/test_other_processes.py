@@ -146,7 +146,8 @@ def test_a_subinterpreter_has_the_asyncio_api_and_is_refused_the_blocking_one_be
                             await asyncio.sleep(0)
                     await asyncio.gather(use(), use())
 
-            asyncio.run(wait_for_each_other())
+            # Windows' default loop does not start in a subinterpreter.
+            asyncio.run(wait_for_each_other(), loop_factory=asyncio.SelectorEventLoop)
             try:
                 holdfast.connect({sqlite_url!r}).lock("x").acquire()
             except holdfast.Unsupported as error:
