@@ -44,7 +44,10 @@ class SignalAt:
         begins = begins and code.co_code[frame.f_lasti + 1] & 3 < 2
         # Python ignores the exceptions of the callback by which `descriptors` forgets a collected socket.
         is_ours = code.co_filename.startswith(self._within) and not code.co_filename.endswith("descriptors.py")
-        if (begins or event == "c_return") and is_ours:
+        # From Python 3.15 on, no handler runs between a mutex's `__enter__` and its block. Python 3.14 runs one there,
+        # and then never calls `__exit__`. docs/guarantees.md states that limit.
+        returns = event == "c_return" and arg.__name__ != "__enter__"
+        if (begins or returns) and is_ours:
             self._left -= 1
             if self._left == -1:
                 self.where = f"{code.co_filename}:{frame.f_lineno}"
