@@ -191,7 +191,7 @@ def test_two_threads_that_connect_to_one_process_at_once_keep_one_socket(
     assert left_open() == []
 
 
-def test_a_link_whose_loop_has_ended_closes_its_sockets_when_it_is_collected(engine: SqliteEngine) -> None:
+def test_a_link_whose_loop_has_ended_closes_its_sockets_and_file_when_collected(engine: SqliteEngine) -> None:
     async def hand_over() -> None:
         holder = engine.async_link()
         waiter = engine.async_link()
@@ -203,14 +203,13 @@ def test_a_link_whose_loop_has_ended_closes_its_sockets_when_it_is_collected(eng
         await signaled.wait()
         for link in (holder, waiter):
             link._threads.shutdown(wait=True)  # a thread keeps its last call for a moment, and with it the link
-            link._process._database.close(30.0)  # sqlite3 would warn of it, perhaps only during a later test
 
     gc.collect()
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         asyncio.run(hand_over())
         gc.collect()
-    assert [str(warning.message) for warning in caught if "socket" in str(warning.message)] == []
+    assert [str(warning.message) for warning in caught if warning.category is ResourceWarning] == []
 
 
 def test_the_claims_that_a_failed_close_leaves_are_known_to_be_dead(

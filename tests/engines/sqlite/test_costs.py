@@ -30,7 +30,7 @@ def test_a_free_lock_takes_ten_statements_and_writes_nine_pages(
             statements.append(statement)
             return super().execute(statement, *parameters)
 
-    monkeypatch.setattr(sqlite3, "Connection", Counting)
+    monkeypatch.setattr("holdfast.engines.sqlite.file._QuietConnection", Counting)
     engine = SqliteEngine(tmp_path / "holdfast.db")
     log = tmp_path / "holdfast.db-wal"
     link = engine.blocking_link()

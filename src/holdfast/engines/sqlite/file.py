@@ -158,10 +158,18 @@ def use_log(path: Path, application_id: int, page_bytes: int) -> None:
             raise Unsupported(f"SQLite cannot keep a write-ahead log beside {path}: use a file on a local disk")
 
 
+class _QuietConnection(sqlite3.Connection):
+    """A connection that is collected without a `ResourceWarning`, as that of an event loop that has ended is."""
+
+    def __del__(self) -> None:
+        with contextlib.suppress(sqlite3.Error):  # it may never have been opened
+            self.close()
+
+
 def open_file(path: Path) -> sqlite3.Connection:
     """Return a connection to a file that `create_file` has accepted. Raises `Misuse` or sqlite3.Error."""
     # This engine never calls `sqlite3.connect`. Tracers wrap that, and would make a span of every statement.
-    connection = sqlite3.Connection(path, timeout=0, isolation_level=None, check_same_thread=False)
+    connection = _QuietConnection(path, timeout=0, isolation_level=None, check_same_thread=False)
     try:
         # Only a crash of the machine loses commits then, and it ends their holders too. Tokens still rise, since they
         # come from the wall clock. `SqliteFile.sync_log` saves the commits that have to outlast a crash.
