@@ -77,6 +77,7 @@ def test_a_field_whose_type_has_changed_takes_only_values_of_the_new_type(annota
         (Union[str, Decimal, None], "1d1f8deb"),  # noqa: UP007
         (Optional[list[Optional[str]]], "9bafa2e2"),  # noqa: UP045
         (dict[str, Union[str, Decimal]], "1f0bbf4f"),  # noqa: UP007
+        (dict[Union[int, str], Union[int, str, float]], "35156ed5"),  # noqa: UP007
     ],
 )
 def test_a_union_that_python_3_11_has_recorded_counts_as_unchanged(annotation, digest):

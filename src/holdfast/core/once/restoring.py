@@ -58,7 +58,8 @@ def _repr_before_3_14(annotation: Any) -> str:
         else:
             text = f"typing.Union[{', '.join(map(type_repr, arguments))}]"
     for argument in filter(typing.get_args, arguments):
-        text = text.replace(repr(argument), _repr_before_3_14(argument))
+        whole = rf"(?<!\| ){re.escape(repr(argument))}(?! \|)"  # and not a part of a longer union
+        text = _repr_before_3_14(argument).join(re.split(whole, text))
     return text
 
 
