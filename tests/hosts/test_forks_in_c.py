@@ -189,10 +189,15 @@ assert store.get("key") == b"child"
 def test_no_thread_waits_for_a_lock_of_python_when_a_uwsgi_master_forks(url: str) -> None:
     """The worker would inherit that wait, and crash when its own threads have reused the waiter's stack."""
     program = """
+from holdfast.engines.postgres import signals
+from holdfast.engines.postgres.system import System
+
+signals.POLL_S = 600.0
 uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
 uwsgi.opt, uwsgi.worker_id = {}, lambda: 0
 hf = holdfast.connect(url)
 hf.lock("warm-up").acquire().release()
+signals.SignalPoller(System(), lambda: None)  # which PostgreSQL has behind a pooler
 
 def overwrite_stack(together):
     nested = []
@@ -234,3 +239,50 @@ with hf.lock("short", ttl_s=3) as lease:
     assert lease.is_held
 """
     run(program, redis_url)
+
+
+IN_A_MASTER = """
+uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
+uwsgi.opt, uwsgi.worker_id = {}, lambda: 0
+from holdfast._util.thread_queue import ThreadQueue
+
+items, got = ThreadQueue(), []
+waiter = threading.Thread(target=lambda: got.append(items.get(60)), name="holdfast-waiter")
+"""
+
+
+def test_a_wake_up_in_a_uwsgi_master_stays_out_of_files_that_have_taken_over_its_numbers(tmp_path: Path) -> None:
+    program = """
+waiter.start()
+while not items._arrived._pipes or others_asleep() is None:
+    time.sleep(0.01)
+files = [Path(url, f"file{number}") for number in range(2)]
+for end, file in zip(items._arrived._pipes[0], files):
+    os.dup2(os.open(file, os.O_RDWR | os.O_CREAT), end.fd)
+numbers = [end.fd for end in items._arrived._pipes[0]]
+items.put("item")
+waiter.join()
+del items
+gc.collect()
+assert (got, [file.read_bytes() for file in files]) == (["item"], [b"", b""])
+assert all(map(os.fstat, numbers))
+"""
+    run(IN_A_MASTER + program, str(tmp_path))
+
+
+def test_a_thread_in_a_uwsgi_master_outlasts_a_shortage_of_descriptors() -> None:
+    program = """
+refused = threading.Event()
+
+def refuse():
+    refused.set()
+    raise OSError(24, "Too many open files")
+
+os.pipe = refuse
+waiter.start()
+refused.wait()
+items.put("item")
+waiter.join()
+assert got == ["item"]
+"""
+    run(IN_A_MASTER + program, "")

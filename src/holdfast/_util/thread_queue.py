@@ -85,3 +85,28 @@ class ThreadQueue(Generic[T]):
 
     def is_empty(self) -> bool:
         return self._items.empty()
+
+
+class _QueuedEvent(threading.Event):
+    """An event whose waiters sleep in a `ThreadQueue`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._wakes: ThreadQueue[None] = ThreadQueue()
+
+    def set(self) -> None:
+        super().set()
+        self._wakes.put(None)
+
+    def wait(self, timeout: float | None = None) -> bool:
+        until = monotonic() + (math.inf if timeout is None else timeout)
+        while not self.is_set() and (left_s := until - monotonic()) > 0:
+            self._wakes.wait(left_s)
+            if self.is_set():
+                self._wakes.put(None)  # for the next waiter
+        return self.is_set()
+
+
+def new_event() -> threading.Event:
+    """Return an event for which a background thread can safely wait in uWSGI's master too."""
+    return _QueuedEvent() if is_unsafe_master() else threading.Event()

@@ -11,12 +11,18 @@ import os
 import select
 import sys
 import threading
+import time
 import weakref
 from collections.abc import Callable
 from typing import Any
 
+from .descriptors import identity_of
+
 LONGEST_POLL_S = 86_400.0
 """`select.poll` accepts no timeout above about 24 days."""
+
+RETRY_S = 0.05
+"""How long a thread sleeps if it cannot open its pipe."""
 
 
 def is_unsafe_master() -> bool:
@@ -25,6 +31,25 @@ def is_unsafe_master() -> bool:
     if not hasattr(uwsgi, "worker_id") or "py-call-uwsgi-fork-hooks" in uwsgi.opt:
         return False
     return not any(getattr(uwsgi, name, int)() for name in ("worker_id", "mule_id", "i_am_the_spooler"))
+
+
+class _PipeEnd:
+    """An end of a pipe. Other code may close all descriptors, and its next file then gets this one's number."""
+
+    def __init__(self, fd: int) -> None:
+        self.fd = fd
+        self._identity = identity_of(fd)
+        os.set_blocking(fd, False)
+        weakref.finalize(self, _close_if_same, fd, self._identity).atexit = False
+
+    @property
+    def is_open(self) -> bool:
+        return identity_of(self.fd) == self._identity
+
+
+def _close_if_same(fd: int, identity: object) -> None:
+    if identity_of(fd) == identity:
+        os.close(fd)
 
 
 class PipeFlag:
@@ -37,31 +62,39 @@ class PipeFlag:
         self._is_background = is_background
         self._lock = threading.Lock()
         self._pid = os.getpid()  # a worker leaves the pipe alone, or it would wake the master's threads
-        self._pipes: list[tuple[int, int]] = []  # if two threads open one at once, both use the first
+        self._pipes: list[tuple[_PipeEnd, _PipeEnd]] = []  # if two threads open one at once, both use the first
 
     def acquire(self, *, timeout: float = -1) -> None:
         if os.getpid() != self._pid or not self._is_background(threading.current_thread()) or timeout < 0:
             self._lock.acquire(timeout=timeout)
-        elif not self._pipes:
-            self._open_pipe()  # and return, because a release until now has written nothing
+        elif (pipe := next(iter(self._pipes), None)) is None:
+            self._open_pipe(timeout)  # and return, because a release until now has written nothing
+        elif all(end.is_open for end in pipe):
+            _wait_for_byte(pipe[0], timeout)
         else:
-            reader, _ = self._pipes[0]
-            poll = select.poll()
-            poll.register(reader, select.POLLIN)
-            poll.poll(min(timeout, LONGEST_POLL_S) * 1000)
-            with contextlib.suppress(BlockingIOError):
-                os.read(reader, 4096)
+            with contextlib.suppress(ValueError):  # another thread has noticed it too
+                self._pipes.remove(pipe)
 
     def release(self) -> None:
-        if self._pipes and os.getpid() == self._pid:
-            _, writer = self._pipes[0]
-            with contextlib.suppress(BlockingIOError):  # a full pipe wakes its reader too
-                os.write(writer, b".")
+        for _, writer in self._pipes[:1]:
+            if os.getpid() == self._pid and writer.is_open:
+                with contextlib.suppress(BlockingIOError, BrokenPipeError):  # a full pipe wakes its reader too
+                    os.write(writer.fd, b".")
         self._lock.release()
 
-    def _open_pipe(self) -> None:
-        pipe = os.pipe()
-        for end in pipe:
-            os.set_blocking(end, False)
-            weakref.finalize(self, os.close, end).atexit = False
-        self._pipes.append(pipe)
+    def _open_pipe(self, timeout_s: float) -> None:
+        try:
+            reader, writer = os.pipe()
+        except OSError:  # no descriptor is free, and the renewer has to outlast that
+            time.sleep(min(timeout_s, RETRY_S))
+        else:
+            self._pipes.append((_PipeEnd(reader), _PipeEnd(writer)))
+
+
+def _wait_for_byte(reader: _PipeEnd, timeout_s: float) -> None:
+    poll = select.poll()
+    poll.register(reader.fd, select.POLLIN)
+    poll.poll(min(timeout_s, LONGEST_POLL_S) * 1000)
+    if reader.is_open:
+        with contextlib.suppress(OSError):  # nothing was written, or it has been closed just now
+            os.read(reader.fd, 4096)

@@ -14,7 +14,7 @@ from ..._transport.opener import Opener
 from ..._util import clock
 from ..._util.chance import chance
 from ..._util.contexts import BackgroundThread
-from ..._util.thread_queue import ThreadQueue
+from ..._util.thread_queue import ThreadQueue, new_event
 from ..common import own_thread
 from . import connecting
 from .wake_socket import WakeSocket
@@ -65,7 +65,7 @@ class System:
         return threading.Lock()
 
     def event(self) -> threading.Event:
-        return threading.Event()
+        return new_event()
 
     def condition(self) -> threading.Condition:
         return threading.Condition()

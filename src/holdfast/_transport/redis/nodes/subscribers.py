@@ -15,6 +15,7 @@ from ...._util.contexts import BackgroundThread
 from ...._util.messages import get_logger
 from ...._util.pauses import GrowingPause
 from ...._util.shortages import NoThread
+from ...._util.thread_queue import new_event
 from ....errors import Unavailable
 from ...green_sockets import shut_down
 from ...operations import run
@@ -103,7 +104,7 @@ class Subscriber(Generic[K]):
         self._node = node
         self._open_connection = open_connection
         self._noticed = threading.Condition()
-        self._stopping = threading.Event()
+        self._stopping = new_event()
         self._allowed_silence_s = subscription.ping_s  # `check` shortens this, until data comes
 
     def connect(self, timeout_s: float) -> RedisConnection:
