@@ -185,19 +185,11 @@ assert store.get("key") == b"child"
     run(program, f"sqlite://{tmp_path}")
 
 
-@pytest.mark.quick_on("redis")
-def test_no_thread_waits_for_a_lock_of_python_when_a_uwsgi_master_forks(url: str) -> None:
-    """The worker would inherit that wait, and crash when its own threads have reused the waiter's stack."""
-    program = """
-from holdfast.engines.postgres import signals
-from holdfast.engines.postgres.system import System
-
-signals.POLL_S = 600.0
+# A worker inherits the waits of its master's threads for locks of Python. This one then reuses their stacks, and
+# crashes if there was such a wait.
+MASTER_AND_WORKER = """
 uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
 uwsgi.opt, uwsgi.worker_id = {}, lambda: 0
-hf = holdfast.connect(url)
-hf.lock("warm-up").acquire().release()
-signals.SignalPoller(System(), lambda: None)  # which PostgreSQL has behind a pooler
 
 def overwrite_stack(together):
     nested = []
@@ -206,7 +198,7 @@ def overwrite_stack(together):
     repr(nested)
     together.wait()  # so that each thread takes another of the old stacks
 
-def work():
+def start_worker():
     uwsgi.worker_id = lambda: 1
     signal.alarm(60)
     locks = [threading.Lock() for _ in range(3000)]  # enough to meet each of Python's lists of waiters
@@ -219,11 +211,51 @@ def work():
         list(map(step, threads))
     for lock in locks:
         lock.release()
+"""
+
+
+@pytest.mark.quick_on("redis")
+def test_no_thread_waits_for_a_lock_of_python_when_a_uwsgi_master_forks(url: str) -> None:
+    program = """
+from holdfast.engines.postgres import signals
+from holdfast.engines.postgres.system import System
+
+signals.POLL_S = 600.0
+hf = holdfast.connect(url)
+hf.lock("warm-up").acquire().release()
+signals.SignalPoller(System(), lambda: None)  # which PostgreSQL has behind a pooler
+
+def work():
+    start_worker()
     hf.lock("x").acquire().release()
 
 in_child(work)
 """
-    run(program, url)
+    run(MASTER_AND_WORKER + program, url)
+
+
+def test_a_store_in_a_uwsgi_master_does_not_crash_a_worker(tmp_path: Path) -> None:
+    program = """
+from holdfast.store.maintenance.maintainer import StoreMaintainer
+
+is_resting = threading.Event()
+
+async def rest(maintainer):  # a round could have a transaction open at the fork
+    is_resting.set()
+    await maintainer._access.sleep(600)
+
+StoreMaintainer.run = rest
+store = holdfast.ShardedStore([f"{url}/{number}.db" for number in range(3)])
+store.set("key", b"master")
+is_resting.wait()
+
+def work():
+    start_worker()
+    assert store.get("key") == b"master"
+
+in_child(work)
+"""
+    run(MASTER_AND_WORKER + program, f"sqlite://{tmp_path}")
 
 
 @pytest.mark.slow

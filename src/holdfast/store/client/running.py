@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
 from ..._util.contexts import BackgroundThread
+from ..._util.thread_queue import new_event
 from ...core.groups.watch import Watch
 from ...errors import Misuse, Unavailable
 from ...sync.client import Client
@@ -42,7 +43,7 @@ class RunningStore(StoreClientState):
         self.flights = SingleFlight()
         # Unlike a task, a thread can hang in the function of its update while other callers run.
         self.updates = SingleFlight(stuck_s=self.options.within_s / 4)
-        self._closing = threading.Event()
+        self._closing = new_event()
         self._watch: Watch[StoreMap] | None = None
         self._threads: list[threading.Thread] = []
         self._discarded = False
