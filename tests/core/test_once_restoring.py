@@ -3,7 +3,7 @@
 import enum
 import itertools
 from dataclasses import field, make_dataclass
-from datetime import date
+from datetime import date, datetime
 from decimal import Decimal
 from functools import cached_property
 from typing import Annotated, Any, Literal, NamedTuple, Optional, TypeVar, Union
@@ -78,6 +78,11 @@ def test_a_field_whose_type_has_changed_takes_only_values_of_the_new_type(annota
         (Optional[list[Optional[str]]], "9bafa2e2"),  # noqa: UP045
         (dict[str, Union[str, Decimal]], "1f0bbf4f"),  # noqa: UP007
         (dict[Union[int, str], Union[int, str, float]], "35156ed5"),  # noqa: UP007
+        (tuple[Union[str, date], Union[str, datetime]], "d2a0fdc"),  # noqa: UP007
+        (dict[Optional[str], Optional[list[Optional[str]]]], "fa8e8307"),  # noqa: UP045
+        (Optional[dict[str, int | str]], "89f93875"),  # noqa: UP045
+        (list[Optional[int]] | None, "71b0c1a3"),  # noqa: UP045
+        (tuple[Optional[int], int | None], "442cb584"),  # noqa: UP045
     ],
 )
 def test_a_union_that_python_3_11_has_recorded_counts_as_unchanged(annotation, digest):

@@ -14,6 +14,7 @@ import copy
 import dataclasses
 import functools
 import inspect
+import itertools
 import re
 import typing
 import zlib
@@ -35,6 +36,9 @@ StoredTypes = dict[str, str]
 FLATTENED = "~"
 """Follows the digest of a field in which a subclass, such as a named tuple, was stored as its base."""
 
+MAX_SPELLINGS = 1024
+"""Bounds the work of `_spellings`. It covers every way to write ten unions in one field's type."""
+
 _SCALARS = (str, bytes, bool, int, float, Decimal, timedelta)
 
 
@@ -47,20 +51,32 @@ def _digest(text: str) -> str:
     return f"{zlib.crc32(without_addresses.encode()):x}"
 
 
-def _repr_before_3_14(annotation: Any) -> str:
-    """Return a type as older Pythons wrote it into records, if it was declared with ``Optional`` or ``Union``."""
+def _spellings(annotation: Any) -> list[str]:
+    """Return the texts that a record may have for a type, beginning with today's.
+
+    Before Python 3.14, a union was written as it was declared: with ``|``, or with ``Optional`` or ``Union``.
+    """
     arguments = typing.get_args(annotation)
-    text = repr(annotation)
+    outlines = [repr(annotation)]
     if isinstance(annotation, UnionType):
-        others = [type_repr(argument) for argument in arguments if argument is not NoneType]
-        if len(others) == 1:
-            text = f"typing.Optional[{others[0]}]"
-        else:
-            text = f"typing.Union[{', '.join(map(type_repr, arguments))}]"
-    for argument in filter(typing.get_args, arguments):
-        whole = rf"(?<!\| ){re.escape(repr(argument))}(?! \|)"  # and not a part of a longer union
-        text = _repr_before_3_14(argument).join(re.split(whole, text))
-    return text
+        outlines.append(_with_optional_or_union(arguments))
+    nested = {repr(argument): _spellings(argument) for argument in arguments if typing.get_args(argument)}
+    if not nested:
+        return outlines
+    # The longest comes first, because one argument's text can begin with another's.
+    any_nested = "|".join(map(re.escape, sorted(nested, key=len, reverse=True)))
+    texts: list[str] = []
+    for outline in outlines:
+        choices = [nested.get(piece, [piece]) for piece in re.split(f"({any_nested})", outline)]
+        texts += map("".join, itertools.islice(itertools.product(*choices), MAX_SPELLINGS))
+    return texts
+
+
+def _with_optional_or_union(members: tuple[Any, ...]) -> str:
+    others = [member for member in members if member is not NoneType]
+    if len(others) == 1:
+        return f"typing.Optional[{type_repr(others[0])}]"
+    return f"typing.Union[{', '.join(map(type_repr, members))}]"
 
 
 def _restore_untyped_dataclass(kind: Any, stored: dict[str, Any]) -> object:
@@ -231,9 +247,9 @@ def _names_only_scalars(factory: object) -> bool:
 
 
 def _fit_value(kind: Any, name: str, field: DeclaredField, value: Any, stored_type: str | None) -> object:
-    if stored_type == (digest := type_digest(field)):
+    if stored_type == type_digest(field):
         return value
-    digests = digest, _digest(_repr_before_3_14(field.annotation))
+    digests = [_digest(text) for text in _spellings(field.annotation)]
     if stored_type in digests:
         return value
     annotation = field.annotation
@@ -246,7 +262,7 @@ def _fit_value(kind: Any, name: str, field: DeclaredField, value: Any, stored_ty
         converted = _convert(kind, annotation, value)
         if converted == value:
             return converted
-    is_flattened = any(stored_type == one + FLATTENED for one in digests)
+    is_flattened = any(stored_type == known + FLATTENED for known in digests)
     if is_flattened or (stored_type is None and _may_hold_any_type(kind, name)):
         return value
     raise LookupError(f"the field {name} of {kind.__name__} has another type than the stored {type(value).__name__}")
