@@ -7,7 +7,6 @@ import contextlib
 import functools
 import os
 import sys
-import threading
 from collections.abc import Callable
 
 from .._util import forks
@@ -63,35 +62,8 @@ def watch_child() -> None:
 def _watch_once(pid: int, parent: object) -> None:
     package = sys.modules["multiprocessing"]
     util = sys.modules["multiprocessing.util"]
-    thread = threading.current_thread()
     if parent is None:
         # A forkserver's child imports the main module before it knows its parent, and then discards its finalizers.
         util.register_after_fork(watch_child, lambda again: os.getpid() == pid and again())  # pyright: ignore[reportUnknownLambdaType]
-    elif package.get_start_method(allow_none=True) == "spawn":
-        return
-    elif util.is_exiting() and thread is not threading.main_thread() and not thread.daemon:  # too late for a finalizer
-        threading.Thread(target=_end_after_threads, name="holdfast-exit").start()
-    else:
-        util.Finalize(None, _end_child, exitpriority=-sys.maxsize)
-
-
-def _end_child() -> None:
-    # Before Python 3.13, the finalizers run when the target returns, and only then does Python wait for threads.
-    if threading.main_thread().is_alive() and _other_threads():
-        threading.Thread(target=_end_after_threads, name="holdfast-exit").start()
-    else:
-        clean_up()
-
-
-def _end_after_threads() -> None:
-    while threads := _other_threads():
-        threads[0].join()
-    clean_up()
-
-
-def _other_threads() -> list[threading.Thread]:
-    """Return the threads that keep this process alive, except the current one."""
-    current = threading.current_thread()
-    return [
-        thread for thread in threading.enumerate() if thread is not current and not thread.daemon and thread.is_alive()
-    ]
+    elif package.get_start_method(allow_none=True) != "spawn":
+        util.Finalize(None, clean_up, exitpriority=-sys.maxsize)  # it runs when the child's threads have ended
