@@ -73,8 +73,8 @@ def refused(action):
 '''
 
 
-def run(program: str, url: str) -> None:
-    command = [sys.executable, "-c", PRELUDE + program, url]
+def run(program: str, url: str, *, before: str = "") -> None:
+    command = [sys.executable, "-c", before + PRELUDE + program, url]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False)
     assert (done.returncode, done.stderr) == (0, ""), done.stderr
 
@@ -271,6 +271,30 @@ with hf.lock("short", ttl_s=3) as lease:
     assert lease.is_held
 """
     run(program, redis_url)
+
+
+@pytest.mark.parametrize(
+    "patch", ["from gevent.monkey import patch_all", "from eventlet import monkey_patch as patch_all"]
+)
+def test_a_uwsgi_master_with_greenlets_renews_its_lease(patch: str, redis_url: str) -> None:
+    patching = f"""
+import logging, warnings
+warnings.simplefilter("ignore")
+logging.disable()  # eventlet complains of the locks that are older than its patch
+{patch}
+patch_all()
+"""
+    program = """
+from holdfast._clients import open_sessions
+
+open_sessions.SETTLE_S = 600.0  # a greenlet has the id of its caller's thread, which never seems to sleep
+uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
+uwsgi.opt, uwsgi.worker_id = {}, lambda: 0
+with holdfast.connect(url) as hf, hf.lock("migration", ttl_s=3) as lease:
+    time.sleep(3.5)
+    assert lease.is_held
+"""
+    run(program, redis_url, before=patching)
 
 
 IN_A_MASTER = """

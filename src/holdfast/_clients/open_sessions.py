@@ -83,6 +83,8 @@ def _let_threads_fall_asleep(event: Event) -> None:
 
 def _is_running(thread: threading.Thread) -> bool:
     """Return whether Linux shows the thread as running (R) or in a wait that cannot be interrupted (D)."""
+    if thread.native_id == threading.get_native_id():
+        return False  # a greenlet of the caller's own thread, which cannot run while the caller does
     try:
         return Path(f"/proc/self/task/{thread.native_id}/stat").read_bytes().rpartition(b") ")[2][:1] in b"RD"
     except OSError:

@@ -10,7 +10,7 @@ import threading
 from typing import Generic, TypeVar
 
 from .clock import monotonic
-from .uwsgi_master import PipeFlag, is_unsafe_master
+from .uwsgi_master import PipeFlag, needs_pipes
 
 T = TypeVar("T")
 
@@ -44,8 +44,9 @@ class ThreadQueue(Generic[T]):
 
     def __init__(self) -> None:
         self._items: queue.SimpleQueue[T] = queue.SimpleQueue()
-        # This lock serves as a wake-up flag: `put` releases it, and a waiting `get` blocks on acquiring it.
-        self._arrived = PipeFlag(is_background) if "uwsgi" in sys.modules and is_unsafe_master() else threading.Lock()
+        # This is a wake-up flag: `put` releases it, and a waiting `get` blocks on acquiring it.
+        # The look at `sys.modules` only saves two calls, since each wait for a lock makes a queue.
+        self._arrived = PipeFlag(is_background) if "uwsgi" in sys.modules and needs_pipes() else threading.Lock()
         self._arrived.acquire()
 
     def put(self, item: T) -> None:
@@ -109,4 +110,4 @@ class _QueuedEvent(threading.Event):
 
 def new_event() -> threading.Event:
     """Return an event for which a background thread can safely wait in uWSGI's master too."""
-    return _QueuedEvent() if is_unsafe_master() else threading.Event()
+    return _QueuedEvent() if needs_pipes() else threading.Event()

@@ -14,7 +14,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from .descriptors import identity_of
 
@@ -31,6 +31,15 @@ def is_unsafe_master() -> bool:
     if not hasattr(uwsgi, "worker_id") or "py-call-uwsgi-fork-hooks" in uwsgi.opt:
         return False
     return not any(getattr(uwsgi, name, int)() for name in ("worker_id", "mule_id", "i_am_the_spooler"))
+
+
+def needs_pipes() -> bool:
+    """Return whether holdfast's threads have to sleep on pipes in this process.
+
+    The greenlets of gevent and eventlet do not: their locks leave no entry in Python's list. Nor can they, since
+    eventlet has no `select.poll`, and a greenlet that survives a fork would read the master's wake-up.
+    """
+    return is_unsafe_master() and type(threading.Lock()).__module__ == "_thread"
 
 
 class _PipeEnd:
@@ -52,6 +61,11 @@ def _close_if_same(fd: int, identity: object) -> None:
         os.close(fd)
 
 
+class _Pipe(NamedTuple):
+    reader: _PipeEnd
+    writer: _PipeEnd
+
+
 class PipeFlag:
     """A wake-up flag with the methods of a lock. The master's background threads wait for it on a pipe.
 
@@ -62,24 +76,34 @@ class PipeFlag:
         self._is_background = is_background
         self._lock = threading.Lock()
         self._pid = os.getpid()  # a worker leaves the pipe alone, or it would wake the master's threads
-        self._pipes: list[tuple[_PipeEnd, _PipeEnd]] = []  # if two threads open one at once, both use the first
+        self._pipes: list[_Pipe] = []
 
-    def acquire(self, *, timeout: float = -1) -> None:
-        if os.getpid() != self._pid or not self._is_background(threading.current_thread()) or timeout < 0:
+    @property
+    def _pipe(self) -> _Pipe | None:
+        """The pipe in use. If two threads open one at once, both use the first."""
+        return next(iter(self._pipes), None)  # one step, because another thread may remove it
+
+    def acquire(self, *, timeout: float | None = None) -> None:
+        """Lower the flag, after waiting for at most ``timeout`` seconds. Without a timeout, it must be raised now."""
+        if timeout is None:
+            self._lock.acquire()
+        elif os.getpid() != self._pid or not self._is_background(threading.current_thread()):
             self._lock.acquire(timeout=timeout)
-        elif (pipe := next(iter(self._pipes), None)) is None:
+        elif (pipe := self._pipe) is None:
             self._open_pipe(timeout)  # and return, because a release until now has written nothing
-        elif all(end.is_open for end in pipe):
-            _wait_for_byte(pipe[0], timeout)
-        else:
+        elif pipe.reader.is_open and pipe.writer.is_open:
+            _wait_for_byte(pipe.reader, timeout)
+        else:  # other code has closed the pipe, so the next call opens another
             with contextlib.suppress(ValueError):  # another thread has noticed it too
                 self._pipes.remove(pipe)
 
     def release(self) -> None:
-        for _, writer in self._pipes[:1]:
-            if os.getpid() == self._pid and writer.is_open:
-                with contextlib.suppress(BlockingIOError, BrokenPipeError):  # a full pipe wakes its reader too
-                    os.write(writer.fd, b".")
+        """Raise the flag. Like a lock, this raises `RuntimeError` if nobody has acquired it since the last call."""
+        pipe = self._pipe
+        if pipe is not None and os.getpid() == self._pid and pipe.writer.is_open:
+            with contextlib.suppress(BlockingIOError, BrokenPipeError):  # a full pipe wakes its reader too
+                os.write(pipe.writer.fd, b".")
+        # This comes last, because it usually raises: a thread that waits on the pipe never takes the lock.
         self._lock.release()
 
     def _open_pipe(self, timeout_s: float) -> None:
@@ -88,7 +112,7 @@ class PipeFlag:
         except OSError:  # no descriptor is free, and the renewer has to outlast that
             time.sleep(min(timeout_s, RETRY_S))
         else:
-            self._pipes.append((_PipeEnd(reader), _PipeEnd(writer)))
+            self._pipes.append(_Pipe(_PipeEnd(reader), _PipeEnd(writer)))
 
 
 def _wait_for_byte(reader: _PipeEnd, timeout_s: float) -> None:
