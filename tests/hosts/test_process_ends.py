@@ -215,17 +215,23 @@ os._exit(0)
 
 
 @pytest.mark.parametrize(
-    ("option", "then", "warnings"),
-    [("master", "", 1), ("master", ".release()", 0), ("py-call-uwsgi-fork-hooks", "", 0)],
+    ("option", "at_import", "warnings"),
+    [
+        ("master", "hf.lock('x')", 0),
+        ("master", "hf.lock('x').acquire()", 1),
+        ("master", "hf.lock('x').acquire().release()", 1),
+        ("master", "with holdfast.connect(url) as own, own.lock('x'): pass", 0),
+        ("py-call-uwsgi-fork-hooks", "hf.lock('x').acquire()", 0),
+    ],
 )
-def test_a_uwsgi_worker_is_told_that_a_lease_in_the_master_can_make_workers_hang(
-    run: Run, option: str, then: str, warnings: int
+def test_a_uwsgi_worker_is_told_that_a_connected_master_can_make_workers_hang(
+    run: Run, option: str, at_import: str, warnings: int
 ) -> None:
     program = f"""
 uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
 uwsgi.opt, uwsgi.worker_id = {{{option!r}: True}}, lambda: 0
 hf = holdfast.connect(url)
-hf.lock("x").acquire(){then}
+{at_import}
 for name in ("worker", "its child"):
     if os.fork():
         os.wait()

@@ -128,17 +128,17 @@ def _warn_if_threads_stand_still() -> None:
 
 def _after_fork() -> None:
     global _in_unsafe_master  # noqa: PLW0603
+    parent_is_connected = any(not session.renewer.closing for session in list(_sessions))
     for session in list(_sessions):
         _left_behind.extend(state.turnstile.address for state in session.claim_states.values() if state.admitted)
         _inherited.append(session)
         _sessions.discard(session)
         session.abandon("this process is a fork of the one that held it")
         session.runtime.link.abandon()
-    if _in_unsafe_master and _left_behind:
+    if _in_unsafe_master and parent_is_connected:  # even without a lease, threads wake to check their connections
         log.warning(
-            "uWSGI's master holds %s, and a worker hangs if it is forked during a renewal: start uWSGI with "
-            "--py-call-uwsgi-fork-hooks or --lazy-apps",
-            some_of(_left_behind),
+            "uWSGI's master is connected to an engine, and a worker hangs if it is forked while one of holdfast's "
+            "threads runs: start uWSGI with --py-call-uwsgi-fork-hooks or --lazy-apps"
         )
     _in_unsafe_master = False
     _warn_if_daemonized()
