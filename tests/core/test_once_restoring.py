@@ -83,6 +83,7 @@ def test_a_field_whose_type_has_changed_takes_only_values_of_the_new_type(annota
         (Optional[dict[str, int | str]], "89f93875"),  # noqa: UP045
         (list[Optional[int]] | None, "71b0c1a3"),  # noqa: UP045
         (tuple[Optional[int], int | None], "442cb584"),  # noqa: UP045
+        (tuple[(Optional[int],) * 12], "115f6693"),  # noqa: UP045
     ],
 )
 def test_a_union_that_python_3_11_has_recorded_counts_as_unchanged(annotation, digest):

@@ -52,14 +52,14 @@ def _digest(text: str) -> str:
 
 
 def _spellings(annotation: Any) -> list[str]:
-    """Return the texts that a record may have for a type, beginning with today's.
+    """Return the texts that a record may have for a type, beginning with the one that has no ``|``.
 
     Before Python 3.14, a union was written as it was declared: with ``|``, or with ``Optional`` or ``Union``.
     """
     arguments = typing.get_args(annotation)
     outlines = [repr(annotation)]
     if isinstance(annotation, UnionType):
-        outlines.append(_with_optional_or_union(arguments))
+        outlines.insert(0, _with_optional_or_union(arguments))
     nested = {repr(argument): _spellings(argument) for argument in arguments if typing.get_args(argument)}
     if not nested:
         return outlines
@@ -249,7 +249,7 @@ def _names_only_scalars(factory: object) -> bool:
 def _fit_value(kind: Any, name: str, field: DeclaredField, value: Any, stored_type: str | None) -> object:
     if stored_type == type_digest(field):
         return value
-    digests = [_digest(text) for text in _spellings(field.annotation)]
+    digests = {type_digest(field), *map(_digest, _spellings(field.annotation))}
     if stored_type in digests:
         return value
     annotation = field.annotation
