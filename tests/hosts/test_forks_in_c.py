@@ -185,12 +185,18 @@ assert store.get("key") == b"child"
     run(program, f"sqlite://{tmp_path}")
 
 
-# A worker inherits the waits of its master's threads for locks of Python. This one then reuses their stacks, and
-# crashes if there was such a wait.
-MASTER_AND_WORKER = """
+MASTER = """
+from holdfast._clients import open_sessions
+
 uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
 uwsgi.opt, uwsgi.worker_id = {}, lambda: 0
+# These masters lack the fork hooks on purpose. test_process_ends.py tests the warning about that.
+open_sessions.log.addFilter(lambda record: "uWSGI's master is connected" not in record.getMessage())
+"""
 
+# A worker inherits the waits of its master's threads for locks of Python. This one then reuses their stacks, and
+# crashes if there was such a wait.
+WORKER = """
 def overwrite_stack(together):
     nested = []
     for _ in range(500):
@@ -231,7 +237,7 @@ def work():
 
 in_child(work)
 """
-    run(MASTER_AND_WORKER + program, url)
+    run(MASTER + WORKER + program, url)
 
 
 def test_a_store_in_a_uwsgi_master_does_not_crash_a_worker(tmp_path: Path) -> None:
@@ -255,14 +261,12 @@ def work():
 
 in_child(work)
 """
-    run(MASTER_AND_WORKER + program, f"sqlite://{tmp_path}")
+    run(MASTER + WORKER + program, f"sqlite://{tmp_path}")
 
 
 @pytest.mark.slow
 def test_a_uwsgi_master_renews_a_lease_that_it_takes_while_its_threads_sleep(redis_url: str) -> None:
     program = """
-uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
-uwsgi.opt, uwsgi.worker_id = {}, lambda: 0
 hf = holdfast.connect(url)
 hf.lock("long", ttl_s=600).acquire().release()
 in_child(lambda: hf.lock("other").acquire().release())
@@ -270,11 +274,17 @@ with hf.lock("short", ttl_s=3) as lease:
     time.sleep(3.5)
     assert lease.is_held
 """
-    run(program, redis_url)
+    run(MASTER + program, redis_url)
 
 
 @pytest.mark.parametrize(
-    "patch", ["from gevent.monkey import patch_all", "from eventlet import monkey_patch as patch_all"]
+    "patch",
+    [
+        "from gevent import monkey; monkey.patch_all()",
+        "import eventlet; eventlet.monkey_patch()",
+        "import eventlet; eventlet.monkey_patch(thread=False)",
+    ],
+    ids=["gevent", "eventlet", "eventlet without threads"],
 )
 def test_a_uwsgi_master_with_greenlets_renews_its_lease(patch: str, redis_url: str) -> None:
     patching = f"""
@@ -282,24 +292,20 @@ import logging, warnings
 warnings.simplefilter("ignore")
 logging.disable()  # eventlet complains of the locks that are older than its patch
 {patch}
-patch_all()
 """
     program = """
-from holdfast._clients import open_sessions
-
 open_sessions.SETTLE_S = 600.0  # a greenlet has the id of its caller's thread, which never seems to sleep
-uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
-uwsgi.opt, uwsgi.worker_id = {}, lambda: 0
-with holdfast.connect(url) as hf, hf.lock("migration", ttl_s=3) as lease:
-    time.sleep(3.5)
-    assert lease.is_held
+with holdfast.connect(url) as hf, hf.lock("migration", ttl_s=9) as lease:
+    before_s = lease.remaining_s
+    while (left_s := lease.remaining_s) <= before_s:  # until it is renewed
+        assert lease.is_held
+        before_s = left_s
+        time.sleep(0.05)
 """
-    run(program, redis_url, before=patching)
+    run(MASTER + program, redis_url, before=patching)
 
 
-IN_A_MASTER = """
-uwsgi = sys.modules["uwsgi"] = type(sys)("uwsgi")
-uwsgi.opt, uwsgi.worker_id = {}, lambda: 0
+WAITER = """
 from holdfast._util.thread_queue import ThreadQueue
 
 items, got = ThreadQueue(), []
@@ -323,7 +329,7 @@ gc.collect()
 assert (got, [file.read_bytes() for file in files]) == (["item"], [b"", b""])
 assert all(map(os.fstat, numbers))
 """
-    run(IN_A_MASTER + program, str(tmp_path))
+    run(MASTER + WAITER + program, str(tmp_path))
 
 
 def test_a_thread_in_a_uwsgi_master_outlasts_a_shortage_of_descriptors() -> None:
@@ -341,4 +347,4 @@ items.put("item")
 waiter.join()
 assert got == ["item"]
 """
-    run(IN_A_MASTER + program, "")
+    run(MASTER + WAITER + program, "")

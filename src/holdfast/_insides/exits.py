@@ -53,7 +53,7 @@ atexit.register(_AfterAtexit())
 
 
 def watch_child() -> None:
-    """Clean up also if this process is a forked child of `multiprocessing`, which runs no `atexit` functions."""
+    """Clean up also if this process is a forked child of `multiprocessing`, which discards its `atexit` functions."""
     if imported("multiprocessing.util"):
         _watch_once(os.getpid(), sys.modules["multiprocessing"].parent_process())
 

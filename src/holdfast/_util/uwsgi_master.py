@@ -36,10 +36,14 @@ def is_unsafe_master() -> bool:
 def needs_pipes() -> bool:
     """Return whether holdfast's threads have to sleep on pipes in this process.
 
-    The greenlets of gevent and eventlet do not: their locks leave no entry in Python's list. Nor can they, since
-    eventlet has no `select.poll`, and a greenlet that survives a fork would read the master's wake-up.
+    The locks of gevent and eventlet leave no entry in Python's list, so greenlets need no pipe. A pipe would even harm
+    them: a greenlet survives a fork, and would read the master's wake-up.
     """
-    return is_unsafe_master() and type(threading.Lock()).__module__ == "_thread"
+    if not is_unsafe_master():
+        return False
+    has_real_threads = type(threading.Lock()).__module__ == "_thread"
+    can_poll = hasattr(select, "poll")  # eventlet removes it, even if it leaves threads alone
+    return has_real_threads and can_poll
 
 
 class _PipeEnd:
@@ -84,7 +88,7 @@ class PipeFlag:
         return next(iter(self._pipes), None)  # one step, because another thread may remove it
 
     def acquire(self, *, timeout: float | None = None) -> None:
-        """Lower the flag, after waiting for at most ``timeout`` seconds. Without a timeout, it must be raised now."""
+        """Wait up to ``timeout`` seconds for the flag, and clear it. Without a timeout, it must be set already."""
         if timeout is None:
             self._lock.acquire()
         elif os.getpid() != self._pid or not self._is_background(threading.current_thread()):
@@ -98,7 +102,7 @@ class PipeFlag:
                 self._pipes.remove(pipe)
 
     def release(self) -> None:
-        """Raise the flag. Like a lock, this raises `RuntimeError` if nobody has acquired it since the last call."""
+        """Set the flag. Like an unlocked lock, this may raise `RuntimeError`, which the caller should ignore."""
         pipe = self._pipe
         if pipe is not None and os.getpid() == self._pid and pipe.writer.is_open:
             with contextlib.suppress(BlockingIOError, BrokenPipeError):  # a full pipe wakes its reader too
