@@ -41,6 +41,10 @@ def test_no_seed_breaks_a_guarantee(protocol: str, first: int) -> None:
     gc.collect()  # a run leaves its cycles behind, and may not collect them while the next one runs
 
 
+def test_a_late_retry_with_a_short_timeout_gets_its_write_through_a_slow_store() -> None:
+    assert run(saved_plan("rwlock@documents", 9500006)).violations == []
+
+
 def test_a_weight_that_is_stored_just_before_its_member_expires_is_restored() -> None:
     plan = saved_plan("balancing@postgres", 700449)
     try:

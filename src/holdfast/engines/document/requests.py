@@ -38,6 +38,8 @@ class Deadline:
         """Whether a request has failed since the last write that was answered. Reads then prove nothing."""
         self.resends = True
         """Whether a request that times out may be sent again, instead of being reported at once."""
+        self.resend_share = 2.0
+        """How many times the timeout the next write gets that is sent again."""
         self.may_have_written = False
         """Whether a write has got no answer. The operation may then repeat one that was executed."""
         self.has_lost_race = False
@@ -107,8 +109,8 @@ class Requests:
         """Call ``method`` of the backend, and return its reply. ``leaving`` is as in `Call`.
 
         A write gets twice the timeout if the last one was slow. If it times out while the backend answers reads, it is
-        sent once more with that much. Late in an operation, when its caller may no longer retry, any request that times
-        out is sent once more.
+        sent once more with that much, which doubles for each further such write of the operation. Late in an operation,
+        when its caller may no longer retry, any request that times out is sent once more.
         """
         is_write = method in ("write", "delete")
         if is_write and self.write_s > until.timeout_s / 2:
@@ -123,7 +125,10 @@ class Requests:
                 raise
             try:
                 yield from self._send(until, "read", args[:1])
-                until.extend(2)
+                until.extend(until.resend_share)
+                # A late retry has a very short timeout. If the backend cancels writes that time out, all writes with
+                # the same share would fail, while its answers to the reads kept the operation going until its limit.
+                until.resend_share *= 2
                 return (yield from self._send(until, method, args))
             except Unavailable as error:
                 raise unknown from error

@@ -72,6 +72,16 @@ def test_a_timed_out_write_or_late_request_is_sent_once_more(
     assert sender.unanswered_at == (rig.now if error is OutcomeUnknown else -NEVER_S)
 
 
+def test_each_write_that_an_operation_sends_again_gets_twice_as_long_as_the_last() -> None:
+    rig, sender = start()
+    until = rig.until(8, 999)
+    for timeout_s in (16, 32, 64):
+        rig.on("write k", rig.hangs(OutcomeUnknown("silence")), rig.hangs(OutcomeUnknown("silence")))
+        with pytest.raises(OutcomeUnknown):
+            rig.run(sender.ask(until, "write", "k"))
+        assert rig.steps[-1] == Call("write", ("k",), timeout_s)
+
+
 @pytest.mark.parametrize(("passed_s", "resends", "is_given"), [(3, True, False), (4, True, True), (8, False, False)])
 def test_a_second_chance_needs_half_the_timeout_to_be_over(passed_s: float, resends: bool, is_given: bool) -> None:
     rig = Rig()
