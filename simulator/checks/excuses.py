@@ -178,7 +178,7 @@ EXCUSES: dict[str, Excuse] = {
     "order within: expired": Excuse((*CALM, A.ROOM), during=True),  # a caller whose claim has expired queues anew
     "register": Excuse((*EXCLUSION, A.NO_EVICTION)),
     "fault_free": Excuse(RENEWED, own_host=True),
-    "deadlines": Excuse((A.HOST_CLOCK, A.ENGINE_CLOCK, A.ONE_PRIMARY, A.DISKS_KEPT)),
+    "deadlines": Excuse((A.HOST_CLOCK, A.ENGINE_CLOCK, A.ONE_PRIMARY, A.DISKS_KEPT), during=True),
     "zombies": Excuse((A.ONE_PRIMARY,)),
     # The holder's process ends the lease, by its own clock. If the process is paused, the lease expires.
     "max hold": Excuse((A.RUNNING, A.HOST_CLOCK), own_host=True),
