@@ -56,7 +56,7 @@ The following belong to the promises themselves, so the checks accept them witho
 - ``store-edits``: the value on a node whose next write a cut has dropped, if the writer ended before a probe of its own
   got through, and no marker or hint showed the gap (only the routine repair finds it).
 - ``suspicions``: on a document store, a dead member that counts as alive until its lease has ended, if the store has no
-  clock, or the join took a twentieth of the TTL (polls date its renewals, or miss the first, so they seem irregular).
+  exact clock (polls date its renewals, so they seem irregular).
 - ``mistakes``: a second member once the first is lost; a second run after ``keep_s`` (what they clash with is gone).
 - worker ids: a skipped number, while a disturbed call was under way (that may have had it, and lost it in its rest).
 - worker ids: on a quorum, a skipped number for which two or more tries each got a minority during the call (a try

@@ -26,9 +26,6 @@ SUSPECTED_IN_S = 0.75 * TTL_S
 ENDED_IN_S = TTL_S + TTL_S / 3
 """How soon a dead member must be suspected or gone, if its renewals seem irregular: a TTL after the next poll."""
 
-SLOW_JOIN_S = TTL_S / 20
-"""After a longer join, the first renewal adds so little time that an observer may miss it."""
-
 
 class GroupHealth(Application):
     """In each round a host joins, reads its view of the group's health for some leases, and leaves."""
@@ -89,13 +86,11 @@ def _check_view(host: Host, health: Health) -> None:
 def _irregular_members(plan: Plan, events: Sequence[Event]) -> set[str]:
     """Return the claims on a document store whose renewals may seem irregular, so that a long silence is tolerated.
 
-    Without a clock, an observer dates each renewal by the poll that shows it. With one, lost races can delay a join.
+    Without an exact clock, an observer dates each renewal by the poll that shows it, which is up to a poll late.
     """
-    if not plan.protocol.endswith("@documents"):
+    if not plan.protocol.endswith("@documents") or features_of(plan).clock == "time":
         return set()
-    asked_at = {event["id"]: event["at"] for event in events if event["what"] == "ask"}
-    joins_s = {event["claim"]: event["at"] - asked_at[event["id"]] for event in events if event["what"] == "own"}
-    return {claim for claim, join_s in joins_s.items() if join_s > SLOW_JOIN_S or not features_of(plan).clock}
+    return {event["claim"] for event in events if event["what"] == "own"}
 
 
 def check_suspicions(events: Sequence[Event], irregular: set[str]) -> Verdict:

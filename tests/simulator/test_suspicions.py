@@ -8,16 +8,14 @@ from simulator.workloads import health
 from tests.support.planting import rewrite
 from tests.support.saved_plans import saved_plan
 
-# Polls show two renewals of h0 3 s apart, so its observers tolerate a silence of 5.7 s, in a lease of 6 s.
-WITHOUT_CLOCK = saved_plan("health@documents", 153328)
-
-# h0's join takes 0.7 s. Its observers miss the first renewal, and take two intervals for one.
-SLOW_JOIN = saved_plan("health@documents", 153172)
+# Polls show two renewals of h0 3 s apart, so an observer tolerates a silence of about 5 s, in a lease of 6 s.
+WITHOUT_CLOCK = saved_plan("health@documents", 1564)
+ROUGH_CLOCK = saved_plan("health@documents", 4480)
 
 STILL_ALIVE = "suspicions: h1 still takes h0.1.1 for alive"
 
 
-@pytest.mark.parametrize("plan", [WITHOUT_CLOCK, SLOW_JOIN], ids=["without a clock", "slow join"])
+@pytest.mark.parametrize("plan", [WITHOUT_CLOCK, ROUGH_CLOCK], ids=["without a clock", "rough clock"])
 def test_an_irregular_member_may_count_as_alive_until_its_lease_ends(plan, monkeypatch):
     assert run(plan).violations == []
 
@@ -28,4 +26,10 @@ def test_an_irregular_member_may_count_as_alive_until_its_lease_ends(plan, monke
 def test_an_irregular_member_must_not_stay_alive_after_that(monkeypatch):
     alive = "tuple(known.member for known in listed if not known.suspect)"
     rewrite(monkeypatch, Roster, "update", alive, f"tuple(dict.fromkeys(self.view.alive + {alive}))")
-    assert STILL_ALIVE in run(WITHOUT_CLOCK).violations
+    assert STILL_ALIVE in run(saved_plan("health@documents", 153328)).violations
+
+
+@pytest.mark.parametrize("seed", [153328, 153172, 9600012], ids=["without a clock", "slow join", "rough clock"])
+def test_a_first_renewal_that_adds_little_time_does_not_delay_a_suspicion(seed, monkeypatch):
+    monkeypatch.setattr(health, "_irregular_members", lambda *_: set())
+    assert run(saved_plan("health@documents", seed)).violations == []

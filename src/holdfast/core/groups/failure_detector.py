@@ -14,6 +14,7 @@ from operator import mul
 from statistics import NormalDist
 
 from ...errors import Misuse, shown
+from ...model import NEVER_S
 
 THRESHOLD = 8.0
 """The default phi at which a process is suspected, as in Akka and Cassandra."""
@@ -97,12 +98,14 @@ class HeartbeatHistory:
         self.remaining_s = remaining_s
         self.looked_at = now
         self.renewed_until = now + remaining_s
+        """When the lease ends by its last renewal, or infinity if that is in doubt."""
 
     def observe(self, remaining_s: float, now: float) -> None:
         """Record a look at the lease, and learn from a renewal since the last."""
         gap_s = now - self.looked_at
         end = now + remaining_s
-        was_renewed = remaining_s - self.remaining_s > self.detector.mean_s / 4
+        least_rise_s = self.detector.mean_s / 4
+        was_renewed = remaining_s - self.remaining_s > least_rise_s
         is_longer = remaining_s > 1.1 * self.length_s
         self.length_s = max(self.length_s, remaining_s)
         self.remaining_s = remaining_s
@@ -114,11 +117,15 @@ class HeartbeatHistory:
         elif gap_s > MAX_GAP_SHARE * self.detector.mean_s:
             self.renewed_until = end
         elif was_renewed:
-            interval_s = end - self.renewed_until
+            if self.renewed_until != NEVER_S:
+                # One long pause must not teach the detector to tolerate long silences.
+                longest_s = self.detector.silence_s(self._threshold)
+                self.detector.learn(min(max(end - self.renewed_until, 0.0), longest_s))
             self.renewed_until = end
-            # One long pause must not teach the detector to tolerate long silences.
-            longest_s = self.detector.silence_s(self._threshold)
-            self.detector.learn(min(max(interval_s, 0.0), longest_s))
+        elif end - self.renewed_until > least_rise_s:
+            # Either this reply is late, or the lease was renewed although the last look found it nearly whole too.
+            # Two intervals must not be learned as one, so the next look has to find the end anew.
+            self.renewed_until = NEVER_S
         else:
             # Not renewed. Network delay can only make `end` too late.
             self.renewed_until = min(self.renewed_until, end)
