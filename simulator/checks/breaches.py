@@ -159,7 +159,8 @@ class Breaches:
             if not host and backend.leases:
                 names |= {name_of(address) for address, _, _ in backend.status()}
             wrong_until = over
-            if assumption in (Assumption.ENGINE_CLOCK, Assumption.NO_STEP_BACK):
+            if assumption in (Assumption.HOST_CLOCK, Assumption.ENGINE_CLOCK, Assumption.NO_STEP_BACK):
+                # A client tells the server's time from its last reading and its own clock, so either error lasts.
                 wrong_until += backend.clock_reading_s
             # A server that is down or has forgotten harms no claim that is made later.
             spreads_until = now if fault.kind in ("forget", "wipe", "reboot", "power cut") else wrong_until

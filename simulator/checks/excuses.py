@@ -6,7 +6,7 @@ that assumption for the violation's name at the violation's time.
 An excuse that no seed needs is deleted. A fault records a *breach* of these assumptions:
 
 - Clocks keep time; the engine's is not set back. Broken by: a clock that stops, leaps or steps back. Until: one TTL
-  after the clock is right again.
+  after the clock is right again, and on a document store, after the clients have next read the store's clock.
 - The engine keeps its claims; there is one primary; each node keeps its disk; the machine stays up. Broken by: a
   restart without data, a failover, a rollback, a wiped node, a reboot. Until: one TTL after the fault.
 - No holder or waiter is evicted. Broken by: the operator. Until: one TTL after the eviction.
