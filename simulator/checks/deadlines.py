@@ -63,8 +63,8 @@ class Deadlines:
                 kept_s = max(0.0, theirs.remaining_s / rate)
                 if relies_s <= kept_s:
                     continue
-                # A breach is forgotten one TTL after its end, but a longer lease stays wrong for longer. So one counts
-                # too that had not ended when the request was sent from which the deadline counts.
+                # A breach is forgotten one TTL after its end, but a longer lease stays wrong for longer. So also
+                # count a breach that was still going on when the lease's request was sent.
                 sent_at = host.clock.true(mine.validity.counts_from)
                 stretch = [{"at": min(now, sent_at + 1.01 * environment.breaches.claim_s)}, {"at": now}]
                 if excused := excuse("deadlines", stretch, name_of(address), environment.breaches):

@@ -240,6 +240,8 @@ def test_whole_seconds_and_a_length_that_is_cut_off_as_on_etcd_suspect_nobody_wh
             see(renewed_at + ttl_s / 3)
             renewed_at += ttl_s / 3
         assert kinds == ["JOINED"], ttl_s
+        learned_s = roster._known["a"].heartbeats.detector.mean_s
+        assert learned_s == pytest.approx(ttl_s / 3, abs=0.5), ttl_s  # half of the whole second that etcd lists
         see(renewed_at + 2 * ttl_s)
         assert kinds[-1] == "GONE"
         assert "SUSPECT" in kinds or ttl_s < 5, ttl_s

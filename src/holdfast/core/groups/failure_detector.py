@@ -14,7 +14,6 @@ from operator import mul
 from statistics import NormalDist
 
 from ...errors import Misuse, shown
-from ...model import NEVER_S
 
 THRESHOLD = 8.0
 """The default phi at which a process is suspected, as in Akka and Cassandra."""
@@ -88,7 +87,7 @@ class FailureDetector:
 class HeartbeatHistory:
     """The renewals of one member's lease."""
 
-    __slots__ = ("_threshold", "detector", "length_s", "looked_at", "remaining_s", "renewed_until")
+    __slots__ = ("_threshold", "detector", "is_unsure", "length_s", "looked_at", "remaining_s", "renewed_until")
 
     def __init__(self, remaining_s: float, now: float, threshold: float = THRESHOLD) -> None:
         self._threshold = threshold
@@ -98,7 +97,8 @@ class HeartbeatHistory:
         self.remaining_s = remaining_s
         self.looked_at = now
         self.renewed_until = now + remaining_s
-        """When the lease ends by its last renewal, or infinity if that is in doubt."""
+        self.is_unsure = False
+        """Whether a renewal may have gone unnoticed since the one that ``renewed_until`` comes from."""
 
     def observe(self, remaining_s: float, now: float) -> None:
         """Record a look at the lease, and learn from a renewal since the last."""
@@ -113,22 +113,24 @@ class HeartbeatHistory:
         if is_longer:
             # The lease is longer than assumed, so its renewals are further apart.
             self.detector = FailureDetector(remaining_s * EXPECTED_SHARE)
-            self.renewed_until = end
+            self._count_from(end)
         elif gap_s > MAX_GAP_SHARE * self.detector.mean_s:
-            self.renewed_until = end
+            self._count_from(end)
         elif was_renewed:
-            if self.renewed_until != NEVER_S:
+            if not self.is_unsure:  # two intervals must not be learned as one
                 # One long pause must not teach the detector to tolerate long silences.
                 longest_s = self.detector.silence_s(self._threshold)
                 self.detector.learn(min(max(end - self.renewed_until, 0.0), longest_s))
-            self.renewed_until = end
-        elif end - self.renewed_until > least_rise_s:
-            # Either this reply is late, or the lease was renewed although the last look found it nearly whole too.
-            # Two intervals must not be learned as one, so the next look has to find the end anew.
-            self.renewed_until = NEVER_S
+            self._count_from(end)
         else:
-            # Not renewed. Network delay can only make `end` too late.
+            # If the end has moved, either this reply is late, or a renewal added little time to a nearly whole lease.
+            self.is_unsure |= end - self.renewed_until > least_rise_s
+            # Network delay can only make `end` too late.
             self.renewed_until = min(self.renewed_until, end)
+
+    def _count_from(self, end: float) -> None:
+        self.renewed_until = end
+        self.is_unsure = False
 
     @property
     def silent_s(self) -> float:

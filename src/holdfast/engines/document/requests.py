@@ -39,7 +39,7 @@ class Deadline:
         self.resends = True
         """Whether a request that times out may be sent again, instead of being reported at once."""
         self.resend_share = 2.0
-        """How many times the timeout the next write gets that is sent again."""
+        """The time that the next resent write gets, as a multiple of the timeout."""
         self.may_have_written = False
         """Whether a write has got no answer. The operation may then repeat one that was executed."""
         self.has_lost_race = False
