@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import multiprocessing
 import os
 import shutil
@@ -251,13 +252,29 @@ def test_a_probe_notices_at_once_that_lead_was_killed(sqlite_url: str, tmp_path:
 def test_what_only_linux_tells_is_left_out_elsewhere() -> None:
     is_linux = sys.platform == "linux"
     assert (timing.machine_id() == timing.machine_id()) == is_linux
-    assert open_sessions._is_running(threading.current_thread()) == is_linux
     assert blocked._is_runnable(threading.current_thread()) == is_linux
     assert (process_table.process_space() is not None) == is_linux
     examined = machine.examine(0.01)
     assert is_linux or (examined.ntp, examined.throttled_s, examined.clock_source) == (None, None, None)
     assert is_linux or not questions.is_terminal_asking()
     assert is_linux or not memory.url_of("memory://").startswith("sqlite:///dev/shm")
+
+
+def test_only_linux_tells_that_another_thread_is_running() -> None:
+    done = threading.Event()
+
+    def work() -> None:
+        while not done.is_set():
+            hashlib.pbkdf2_hmac("sha1", b"", b"", 100_000)  # runs without the global lock
+
+    worker = threading.Thread(target=work)
+    worker.start()
+    try:
+        eventually(lambda: open_sessions._is_running(worker) == (sys.platform == "linux"))
+        assert not open_sessions._is_running(threading.current_thread()), "a greenlet has its caller's thread id"
+    finally:
+        done.set()
+        worker.join()
 
 
 def test_the_lab_finds_the_processes_of_a_server() -> None:
