@@ -1,5 +1,7 @@
 """What a roster learns from its listings, and when it wants the next one."""
 
+import bisect
+import itertools
 import statistics
 
 import pytest
@@ -43,6 +45,19 @@ def test_the_intervals_of_heartbeats_are_read_from_the_rest_of_the_lease(looks, 
     assert history.detector.deviation_s == pytest.approx(max(statistics.pstdev(intervals), mean_s / 10))
     assert history.silent_s == max(12, *(remaining_s for _, remaining_s in looks)) - looks[-1][1]
     assert history.detector.phi(history.silent_s + history.suspect_in_s) == pytest.approx(8)
+
+
+@pytest.mark.parametrize("first_look_s", [0.01, 0.4, 1.0])
+@pytest.mark.parametrize("first_intervals", [[], [7.2], [6, 6], [7.2, 7.2], [7.2, 9.6], [4, 4, 4, 9.6, 9.6]], ids=str)
+def test_a_member_that_was_slow_at_first_is_later_suspected_as_soon_as_any_other(first_intervals, first_look_s):
+    renewals = list(itertools.accumulate([0, *first_intervals, *[4] * 120]))
+    members = roster.Roster(8, shows_renewals=True)
+    at = first_look_s
+    while at < renewals[-1] + SUSPECT_S + 0.5:
+        silent_s = at - renewals[bisect.bisect(renewals, at) - 1]
+        members.update(listing(a=12 - silent_s), START + at)
+        at += members.check_in_s
+    assert members.view.state_of("a") == "SUSPECT"
 
 
 @pytest.mark.parametrize(("at", "in_s"), [(1, 2), (5, SUSPECT_S - 5), (6.2, 0.25), (7, 2), (11, 1)])

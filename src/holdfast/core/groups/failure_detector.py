@@ -104,7 +104,8 @@ class HeartbeatHistory:
         """Record a look at the lease, and learn from a renewal since the last."""
         gap_s = now - self.looked_at
         end = now + remaining_s
-        least_rise_s = self.detector.mean_s / 4
+        interval_s = self.interval_s
+        least_rise_s = interval_s / 4
         was_renewed = remaining_s - self.remaining_s > least_rise_s
         is_longer = remaining_s > 1.1 * self.length_s
         self.length_s = max(self.length_s, remaining_s)
@@ -114,7 +115,7 @@ class HeartbeatHistory:
             # The lease is longer than assumed, so its renewals are further apart.
             self.detector = FailureDetector(remaining_s * EXPECTED_SHARE)
             self._count_from(end)
-        elif gap_s > MAX_GAP_SHARE * self.detector.mean_s:
+        elif gap_s > MAX_GAP_SHARE * interval_s:
             self._count_from(end)
         elif was_renewed:
             if not self.is_unsure:  # two intervals must not be learned as one
@@ -131,6 +132,12 @@ class HeartbeatHistory:
     def _count_from(self, end: float) -> None:
         self.renewed_until = end
         self.is_unsure = False
+
+    @property
+    def interval_s(self) -> float:
+        """How soon after one renewal the next may come, which the looks must keep up with."""
+        # Late renewals raise the mean. Looks at that slower pace would miss the punctual ones that lower it again.
+        return min(self.detector.mean_s, self.length_s * EXPECTED_SHARE)
 
     @property
     def silent_s(self) -> float:

@@ -172,7 +172,7 @@ class Roster:
         histories = [known.heartbeats for known in self._known.values() if known.heartbeats is not None]
         if not histories:
             return first_end_s
-        interval_s = min(history.detector.mean_s for history in histories)
+        interval_s = min(history.interval_s for history in histories)
         suspect_in_s = min((history.suspect_in_s for history in histories if history.suspect_in_s > 0), default=NEVER_S)
         return min(
             first_end_s, interval_s / LOOKS_PER_HEARTBEAT, max(suspect_in_s, interval_s / MAX_LOOKS_PER_HEARTBEAT)
