@@ -109,8 +109,8 @@ class Requests:
         """Call ``method`` of the backend, and return its reply. ``leaving`` is as in `Call`.
 
         A write gets twice the timeout if the last one was slow. If it times out while the backend answers reads, it is
-        sent once more with that much, which doubles for each further such write of the operation. Late in an operation,
-        when its caller may no longer retry, any request that times out is sent once more.
+        sent once more. The operation's first such resend gets twice the timeout, the next four times, and so on. Late
+        in an operation, when its caller may no longer retry, any request that times out is sent once more.
         """
         is_write = method in ("write", "delete")
         if is_write and self.write_s > until.timeout_s / 2:
