@@ -65,6 +65,16 @@ def test_a_duplicate_writes_nothing_and_needs_no_lease(stage, new_run, at_most_o
     assert len(stage.sent("put") + stage.sent("enter", RECORD)) == 1
 
 
+def test_a_record_that_has_expired_on_the_way_is_not_written_again_without_the_lease(stage):
+    lease = stage.hold()
+    run = key_run(stage)
+    stage.run(run.begin(lease))
+    stage.answers["enter"] = [late(stage, 100_000)]
+    stage.finish(stage.start(run.finish(7)))
+    assert len(stage.sent("enter", RECORD)) == 1
+    assert records(stage) == []
+
+
 @pytest.mark.parametrize(("is_released", "at"), [(False, 15.2), (True, 5)])
 def test_the_record_is_retried_for_a_ttl_while_the_lease_lasts(stage, is_released, at):
     lease = stage.hold()

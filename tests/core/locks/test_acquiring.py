@@ -5,11 +5,13 @@ import math
 
 import pytest
 
+from holdfast.core import batches
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE
 from holdfast.core.locks.waiting import Poll
 from holdfast.errors import AcquireTimeout, Unavailable
-from holdfast.model import Turnstile
+from holdfast.model import State, Turnstile
+from tests.support.recipes import late, then
 from tests.support.scripted import LOCK
 from tests.support.stage import TTL_S, named, since_start
 
@@ -98,6 +100,52 @@ def test_a_slow_reply_about_a_free_lock_is_not_reported_as_a_wait(new_stage):
     stage.hold(strategy=Poll())
     stage.until(3.5)
     assert stage.ops() == ["enter"]
+
+
+async def try_in_no_time(session, claim_state):
+    with contextlib.suppress(AcquireTimeout):
+        await leases.acquire(session, claim_state, QUEUE, 0)
+    return claim_state.admitted
+
+
+async def try_in_a_batch(session, claim_state):
+    (status,) = await batches.enter_many(session, [claim_state], nowait=True)
+    return status.state is State.ADMITTED
+
+
+@pytest.mark.parametrize("attempt", [leases.try_acquire, try_in_no_time, try_in_a_batch])
+@pytest.mark.parametrize("is_taken_meanwhile", [False, True])
+def test_a_try_whose_claim_expired_on_the_way_is_refused_only_if_the_lock_is_taken(stage, attempt, is_taken_meanwhile):
+    def pause():
+        stage.time += TTL_S + 1
+        if is_taken_meanwhile:
+            stage.rival()
+
+    stage.answers["enter"] = [then(pause)]
+    claim_state = stage.claim()
+    assert stage.run(attempt(stage.session, claim_state)) is not is_taken_meanwhile
+    (holder,) = stage.queue()
+    assert holder.id == ("rival" if is_taken_meanwhile else claim_state.claim.id)
+    if not is_taken_meanwhile:
+        assert stage.time < claim_state.validity.deadline < stage.time + holder.remaining_s
+
+
+@pytest.mark.parametrize("attempt", [leases.try_acquire, try_in_no_time, try_in_a_batch])
+def test_a_try_whose_claim_keeps_expiring_on_the_way_reports_an_outage(stage, attempt):
+    stage.answers["enter"] = [late(stage, TTL_S + 1)] * 9
+    with pytest.raises(Unavailable, match="longer than the lease"):
+        stage.run(attempt(stage.session, stage.claim()))
+    assert len(stage.sent("enter")) == 2
+    assert not stage.queue()
+
+
+@pytest.mark.parametrize(("late_replies", "outcome"), [(3, None), (99, Unavailable)])
+def test_a_polling_caller_outlasts_late_replies_for_its_patience(stage, late_replies, outcome):
+    stage.answers["enter"] = [late(stage, 1.5)] * late_replies
+    claim_state = stage.claim(ttl_s=1)
+    result, at = stage.outcome(leases.acquire(stage.session, claim_state, Poll(), None))
+    assert (result, claim_state.admitted) == (outcome, outcome is None)
+    assert at == (4.5 if outcome is None else 7.5)
 
 
 def test_a_refused_try_costs_one_request(stage):
