@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Hashable, Iterator
+import contextlib
+from collections.abc import Generator, Hashable, Iterator
 from pathlib import Path
 from typing import cast
 
-from coverage import Coverage
+from coverage import Coverage, CoverageData
 
 from .reach_meter import PACKAGE, FileReach
 
@@ -55,18 +56,28 @@ class PythonMeter:
 
     def stop(self) -> list[Hashable]:
         self._coverage.stop()
-        data = self._coverage.get_data()
-        return [(path, line) for path in data.measured_files() for line in data.lines(path) or ()]
+        with self._data() as data:
+            return [(path, line) for path in data.measured_files() for line in data.lines(path) or ()]
 
     def files(self, marks: set[Hashable]) -> Iterator[FileReach]:
         ran: dict[str, list[int]] = {}
         for file, line in cast(set[tuple[str, int]], marks):
             ran.setdefault(file, []).append(line)
-        self._coverage.get_data().add_lines(ran)
-        for part, path in _sources():
-            _, statements, _, missing, _ = self._coverage.analysis2(str(path))
-            counted = frozenset(statements) & lines_in_functions(path.read_text(encoding="utf-8"))
-            yield FileReach(part, path, counted, counted & frozenset(missing))
+        with self._data() as data:
+            data.add_lines(ran)
+            for part, path in _sources():
+                _, statements, _, missing, _ = self._coverage.analysis2(str(path))
+                counted = frozenset(statements) & lines_in_functions(path.read_text(encoding="utf-8"))
+                yield FileReach(part, path, counted, counted & frozenset(missing))
+
+    @contextlib.contextmanager
+    def _data(self) -> Generator[CoverageData]:
+        """Use the recorded lines for the last time. coverage.py would leave its in-memory database open."""
+        data = self._coverage.get_data()
+        try:
+            yield data
+        finally:
+            data.close(force=True)
 
 
 def _sources() -> Iterator[tuple[str, Path]]:
