@@ -60,11 +60,17 @@ def plain() -> str:
     return "plain"
 
 
-@pytest.fixture(scope="module")
-def worker() -> Iterator[None]:
+@pytest.fixture
+def worker(request: pytest.FixtureRequest) -> Iterator[None]:
+    """A worker with one thread, unless the test asks for more.
+
+    Celery queues a retry before it stores the state RETRY. In a second thread the retry could finish in between,
+    and RETRY would then overwrite its result.
+    """
+    threads = getattr(request, "param", 1)
     root = logging.getLogger()
     level = root.level
-    with start_worker(app, pool="threads", concurrency=3, perform_ping_check=False, shutdown_timeout=60):
+    with start_worker(app, pool="threads", concurrency=threads, perform_ping_check=False, shutdown_timeout=60):
         root.setLevel(level)  # the worker has raised it, which would hide records from the tests that follow
         yield
 
@@ -112,6 +118,7 @@ def test_a_task_comes_again_while_the_engine_cannot_be_reached(
     assert {type(reason) for reason in retries} == {Unavailable}
 
 
+@pytest.mark.parametrize("worker", [2], indirect=True)
 def test_a_task_waits_in_its_worker_if_it_may_or_if_the_broker_does_not_take_it_again(
     worker: None, retries: list[Any], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
