@@ -56,6 +56,8 @@ def test_a_member_that_was_slow_at_first_is_later_suspected_as_soon_as_any_other
     while at < renewals[-1] + SUSPECT_S + 0.5:
         silent_s = at - renewals[bisect.bisect(renewals, at) - 1]
         members.update(listing(a=12 - silent_s), START + at)
+        if renewals[-10] < at < renewals[-1] + SUSPECT_S - 0.5:
+            assert members.view.state_of("a") == "ALIVE"
         at += members.check_in_s
     assert members.view.state_of("a") == "SUSPECT"
 
