@@ -13,6 +13,7 @@ host_python=$2
 
 [ "$(uname -sm)" = "Linux x86_64" ] || fail "the tests under Wine need Linux on x86-64."
 has wine || fail "Wine is not installed. On Debian and Ubuntu, run: sudo make servers"
+has ld || fail "GNU ld is not installed. On Debian and Ubuntu, run: sudo apt-get install binutils"
 has micromamba || fail "Python for Windows comes from conda-forge: install micromamba first (https://mamba.readthedocs.io)"
 
 mkdir -p "$1"
@@ -41,6 +42,10 @@ MAMBA_ROOT_PREFIX=$folder/mamba MAMBA_REGISTER_ENVS=false micromamba create --ye
 rm -rf "$folder/mamba"
 # Wine 8 crashes in this module. Only `platform` uses it, and does without it.
 rm -f "$folder/cpython/DLLs/_wmi.pyd"
+# Extensions in Rust, such as Hypothesis's, take random bytes from a DLL that Wine 8 lacks. This one has no code: it
+# forwards the call to RtlGenRandom, which takes the same arguments.
+printf 'EXPORTS\nProcessPrng = advapi32.SystemFunction036\n' >"$folder/random.def"
+ld -m i386pep --shared --entry 0 -o "$folder/cpython/bcryptprimitives.dll" "$folder/random.def"
 
 "$host_python" -m pip install --quiet --disable-pip-version-check --root-user-action ignore --no-compile \
     --no-warn-conflicts --upgrade --target "$packages" --platform win_amd64 --python-version "$version" \
