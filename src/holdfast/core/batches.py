@@ -17,9 +17,14 @@ from .session import CLEANUP_S, Session
 
 
 async def enter_many(
-    session: Session, claim_states: Sequence[ClaimState], nowait: bool = False, give_up_at: float = NEVER_S
+    session: Session,
+    claim_states: Sequence[ClaimState],
+    nowait: bool = False,
+    give_up_at: float = NEVER_S,
+    *,
+    handles_gone: bool = False,
 ) -> list[ClaimStatus]:
-    """Send claims in one batch, and return their statuses. After an error, the caller must withdraw them all."""
+    """Do as `Session.enter` does, for several claims in one batch. After an error, the caller must withdraw all."""
     await session.prepare(give_up_at)
     if session.renewer.behind:
         # New claims would delay the late renewals further. The pacer lets no request begin until they have caught up,
@@ -57,11 +62,19 @@ async def enter_many(
         if isinstance(reply, Exception):
             # A slow batch and its retries share one patience.
             is_slow = session.runtime.now() - sent >= timeout_s / 2
-            status = await session.enter(claim_state, nowait, until if is_slow else give_up_at)
+            status = await session.enter(
+                claim_state, nowait, until if is_slow else give_up_at, handles_gone=handles_gone
+            )
         else:
             session.outages.note_answer("enter", claim_state.turnstile.address)
             status = await session.finish_enter(
-                claim_state, sent, reply, nowait=nowait, give_up_at=give_up_at, must_renew=False
+                claim_state,
+                sent,
+                reply,
+                nowait=nowait,
+                give_up_at=give_up_at,
+                must_renew=False,
+                handles_gone=handles_gone,
             )
         statuses.append(status)
     return statuses

@@ -7,8 +7,10 @@ import pytest
 
 from holdfast.core import batches
 from holdfast.core.locks import lease as leases
+from holdfast.core.locks import several
+from holdfast.core.locks.nesting import _ReadAgain
 from holdfast.core.locks.options import QUEUE
-from holdfast.core.locks.waiting import Poll
+from holdfast.core.locks.waiting import Adaptive, Backoff, Poll, Spin
 from holdfast.errors import AcquireTimeout, Unavailable
 from holdfast.model import State, Turnstile
 from tests.support.recipes import late, then
@@ -139,13 +141,41 @@ def test_a_try_whose_claim_keeps_expiring_on_the_way_reports_an_outage(stage, at
     assert not stage.queue()
 
 
-@pytest.mark.parametrize(("late_replies", "outcome"), [(3, None), (99, Unavailable)])
-def test_a_polling_caller_outlasts_late_replies_for_its_patience(stage, late_replies, outcome):
-    stage.answers["enter"] = [late(stage, 1.5)] * late_replies
+STRATEGIES_THAT_TRY = [Poll(), Spin(), Backoff(), Adaptive(), _ReadAgain(QUEUE, may_wait=lambda: False)]
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES_THAT_TRY)
+@pytest.mark.parametrize("timeout_s", [None, 30])
+def test_a_waiting_caller_outlasts_late_replies_beyond_its_patience(stage, strategy, timeout_s):
+    stage.answers["enter"] = [late(stage, 1.5)] * 10
     claim_state = stage.claim(ttl_s=1)
-    result, at = stage.outcome(leases.acquire(stage.session, claim_state, Poll(), None))
-    assert (result, claim_state.admitted) == (outcome, outcome is None)
-    assert at == (4.5 if outcome is None else 7.5)
+    assert stage.outcome(leases.acquire(stage.session, claim_state, strategy, timeout_s)) == (None, 15)
+    assert [holder.id for holder in stage.queue()] == [claim_state.claim.id]
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES_THAT_TRY)
+def test_late_replies_until_the_timeout_are_an_outage_and_not_a_busy_lock(stage, strategy):
+    stage.answers["enter"] = [late(stage, 1.5)] * 99
+    outcome, at = stage.outcome(leases.acquire(stage.session, stage.claim(ttl_s=1), strategy, 30))
+    assert outcome is Unavailable
+    assert 30 <= at <= 33
+    assert not stage.queue()
+
+
+def test_a_polling_caller_outlasts_late_replies_that_begin_during_its_wait(stage):
+    stage.rival(ttl_s=0.5)
+    stage.answers["enter"] = [late(stage, 0), *[late(stage, 1.5)] * 10]
+    assert stage.outcome(leases.acquire(stage.session, stage.claim(ttl_s=1), Poll(1), 30)) == (None, 16)
+
+
+@pytest.mark.parametrize(("timeout_s", "outcome"), [(None, None), (30, None), (8, Unavailable), (0, Unavailable)])
+def test_a_set_of_locks_outlasts_late_replies_until_its_timeout(stage, timeout_s, outcome):
+    stage.answers["enter"] = [late(stage, 1.5)] * 10
+    _, specs = several.specs(stage.engine.capabilities, ["a"], {"ttl_s": 1, "strategy": Poll()})
+    gathering = several.Gathering(stage.session, specs, leases.LeaseBase)
+    assert stage.outcome(gathering.run(timeout_s, in_block=False))[0] is outcome
+    assert [lease.is_held for lease in gathering.leases] == [outcome is None]
+    gathering.give_up()
 
 
 def test_a_refused_try_costs_one_request(stage):
