@@ -135,7 +135,7 @@ def test_a_try_whose_claim_expired_on_the_way_is_refused_only_if_the_lock_is_tak
 @pytest.mark.parametrize("attempt", [leases.try_acquire, try_in_no_time, try_in_a_batch])
 def test_a_try_whose_claim_keeps_expiring_on_the_way_reports_an_outage(stage, attempt):
     stage.answers["enter"] = [late(stage, TTL_S + 1)] * 9
-    with pytest.raises(Unavailable, match="longer than the lease"):
+    with pytest.raises(Unavailable, match=r"longer than the lease of .* s; raise ttl_s"):
         stage.run(attempt(stage.session, stage.claim()))
     assert len(stage.sent("enter")) == 2
     assert not stage.queue()
