@@ -6,6 +6,7 @@ import math
 import pytest
 
 from holdfast.core import batches
+from holdfast.core.contention.shared_requests import FEW_CLAIMS
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks import several
 from holdfast.core.locks.nesting import _ReadAgain
@@ -14,7 +15,7 @@ from holdfast.core.locks.waiting import Adaptive, Backoff, Poll, Spin
 from holdfast.errors import AcquireTimeout, Unavailable
 from holdfast.model import State, Turnstile
 from tests.support.recipes import late, then
-from tests.support.scripted import LOCK
+from tests.support.scripted import LOCK, unavailable
 from tests.support.stage import TTL_S, named, since_start
 
 OUTAGE_S = 1.0
@@ -141,19 +142,22 @@ def test_a_try_whose_claim_keeps_expiring_on_the_way_reports_an_outage(stage, at
     assert not stage.queue()
 
 
-STRATEGIES_THAT_TRY = [Poll(), Spin(), Backoff(), Adaptive(), _ReadAgain(QUEUE, may_wait=lambda: False)]
+STRATEGIES = [QUEUE, Poll(), Spin(), Backoff(), Adaptive(), _ReadAgain(QUEUE, may_wait=lambda: False)]
 
 
-@pytest.mark.parametrize("strategy", STRATEGIES_THAT_TRY)
+@pytest.mark.parametrize("strategy", STRATEGIES)
 @pytest.mark.parametrize("timeout_s", [None, 30])
-def test_a_waiting_caller_outlasts_late_replies_beyond_its_patience(stage, strategy, timeout_s):
+@pytest.mark.parametrize("other_locks", [0, FEW_CLAIMS])
+def test_a_waiting_caller_outlasts_late_replies_beyond_its_patience(stage, strategy, timeout_s, other_locks):
+    for number in range(other_locks):
+        stage.hold(named(number), ttl_s=600)
     stage.answers["enter"] = [late(stage, 1.5)] * 10
     claim_state = stage.claim(ttl_s=1)
     assert stage.outcome(leases.acquire(stage.session, claim_state, strategy, timeout_s)) == (None, 15)
     assert [holder.id for holder in stage.queue()] == [claim_state.claim.id]
 
 
-@pytest.mark.parametrize("strategy", STRATEGIES_THAT_TRY)
+@pytest.mark.parametrize("strategy", STRATEGIES)
 def test_late_replies_until_the_timeout_are_an_outage_and_not_a_busy_lock(stage, strategy):
     stage.answers["enter"] = [late(stage, 1.5)] * 99
     outcome, at = stage.outcome(leases.acquire(stage.session, stage.claim(ttl_s=1), strategy, 30))
@@ -162,16 +166,31 @@ def test_late_replies_until_the_timeout_are_an_outage_and_not_a_busy_lock(stage,
     assert not stage.queue()
 
 
+def test_a_waiter_whose_place_keeps_expiring_behind_a_holder_times_out(stage):
+    stage.rival()
+    stage.answers["enter"] = [late(stage, 1.5)] * 99
+    assert stage.outcome(leases.acquire(stage.session, stage.claim(ttl_s=1), QUEUE, 30)) == (AcquireTimeout, 30)
+    assert [claim.id for claim in stage.queue()] == ["rival"]
+
+
 def test_a_polling_caller_outlasts_late_replies_that_begin_during_its_wait(stage):
     stage.rival(ttl_s=0.5)
     stage.answers["enter"] = [late(stage, 0), *[late(stage, 1.5)] * 10]
     assert stage.outcome(leases.acquire(stage.session, stage.claim(ttl_s=1), Poll(1), 30)) == (None, 16)
 
 
+@pytest.mark.parametrize("strategy", [QUEUE, Poll()])
+@pytest.mark.parametrize("first_request", ["batch", "failed batch", "probe"])
 @pytest.mark.parametrize(("timeout_s", "outcome"), [(None, None), (30, None), (8, Unavailable), (0, Unavailable)])
-def test_a_set_of_locks_outlasts_late_replies_until_its_timeout(stage, timeout_s, outcome):
-    stage.answers["enter"] = [late(stage, 1.5)] * 10
-    _, specs = several.specs(stage.engine.capabilities, ["a"], {"ttl_s": 1, "strategy": Poll()})
+def test_a_set_of_locks_outlasts_late_replies_until_its_timeout(stage, strategy, first_request, timeout_s, outcome):
+    if first_request == "probe":  # with fail_fast_s, a server that has just failed is first asked for one lock
+        stage.session.outages.fail_fast_s = 60.0
+        stage.down = True
+        assert stage.outcome(leases.acquire(stage.session, stage.claim(), QUEUE, 0))[0] is Unavailable
+        stage.down = False
+    failures = [unavailable] if first_request == "failed batch" else []
+    stage.answers["enter"] = failures + [late(stage, 1.5)] * 10
+    _, specs = several.specs(stage.engine.capabilities, ["a"], {"ttl_s": 1, "strategy": strategy})
     gathering = several.Gathering(stage.session, specs, leases.LeaseBase)
     assert stage.outcome(gathering.run(timeout_s, in_block=False))[0] is outcome
     assert [lease.is_held for lease in gathering.leases] == [outcome is None]
