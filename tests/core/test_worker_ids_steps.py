@@ -2,11 +2,12 @@
 
 import pytest
 
-from holdfast import AcquireTimeout, Misuse, model
+from holdfast import AcquireTimeout, Misuse, Unavailable, model
 from holdfast.core import worker_ids
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.model import Signal, Turnstile
 from tests.support.recipes import late, then
+from tests.support.scripted import unavailable
 from tests.support.stage import TTL_S, Cancelled
 
 
@@ -40,6 +41,24 @@ def test_the_pause_after_a_lost_race_is_short_and_ends_at_the_timeout(stage, tim
     stage.answers["enter"] = [late(stage, 1)]
     assert stage.finish(start(stage, 2, timeout_s)).result.token == stage.queue(lock(1))[0].token
     assert stage.times("enter") == [0, pytest.approx(next_try_at)]
+
+
+@pytest.mark.parametrize("timeout_s", [None, 20 * TTL_S])
+def test_a_caller_with_time_left_outlasts_replies_that_come_after_the_lease(stage, timeout_s):
+    stage.answers["enter"] = [late(stage, TTL_S + 1)] * 10
+    assert stage.finish(start(stage, 2, timeout_s)).result.token == stage.queue(lock(0))[0].token
+
+
+@pytest.mark.parametrize(("timeout_s", "tries"), [(0, 2), (5 * TTL_S, 6)])
+def test_such_replies_until_the_timeout_are_an_outage_and_not_a_full_range(stage, timeout_s, tries):
+    stage.answers["enter"] = [late(stage, TTL_S + 1)] * 99
+    assert stage.finish(start(stage, 1, timeout_s)).outcome[0] is Unavailable
+    assert len(stage.sent("enter")) == tries
+
+
+def test_an_engine_that_grants_nothing_ends_even_a_search_without_timeout(stage):
+    stage.answers["enter"] = [unavailable] * 999
+    assert stage.finish(start(stage, 1, None)).outcome == (Unavailable, stage.session.patience_s)
 
 
 def test_a_full_range_is_tried_each_second_and_at_the_timeout(stage):
