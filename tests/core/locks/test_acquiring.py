@@ -166,11 +166,24 @@ def test_late_replies_until_the_timeout_are_an_outage_and_not_a_busy_lock(stage,
     assert not stage.queue()
 
 
-def test_a_waiter_whose_place_keeps_expiring_behind_a_holder_times_out(stage):
-    stage.rival()
+@pytest.mark.parametrize(("taken_s", "outcome", "left"), [(9000, AcquireTimeout, ["rival"]), (0.5, Unavailable, [])])
+def test_a_waiter_whose_place_keeps_expiring_times_out_only_if_the_lock_is_still_taken(stage, taken_s, outcome, left):
+    stage.rival(ttl_s=taken_s)
     stage.answers["enter"] = [late(stage, 1.5)] * 99
-    assert stage.outcome(leases.acquire(stage.session, stage.claim(ttl_s=1), QUEUE, 30)) == (AcquireTimeout, 30)
-    assert [claim.id for claim in stage.queue()] == ["rival"]
+    assert stage.outcome(leases.acquire(stage.session, stage.claim(ttl_s=1), QUEUE, 30)) == (outcome, 31.5)
+    assert [claim.id for claim in stage.queue()] == left
+
+
+def test_one_pause_past_the_timeout_does_not_cost_a_forgotten_waiter_the_free_lock(stage):
+    stage.rival()
+    waiter = stage.acquire(timeout_s=5)
+    stage.until(1)
+    for claim in reversed(stage.queue()):
+        stage.remove(claim.id)
+    stage.answers["enter"] = [late(stage, 40)]
+    stage.lose_signals()
+    assert stage.finish(waiter).outcome == (None, 41)
+    assert len(stage.queue()) == 1
 
 
 def test_a_polling_caller_outlasts_late_replies_that_begin_during_its_wait(stage):
