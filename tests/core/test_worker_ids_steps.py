@@ -56,6 +56,21 @@ def test_such_replies_until_the_timeout_are_an_outage_and_not_a_full_range(stage
     assert len(stage.sent("enter")) == tries
 
 
+def test_a_caller_outlasts_such_replies_also_after_another_has_given_up(stage):
+    stage.latency_s = 0.01
+    stage.answers["enter"] = [late(stage, TTL_S + 1)] * 10
+    patient, hurried = start(stage, 2, None), start(stage, 2, 0)
+    assert stage.finish(hurried).outcome[0] is Unavailable
+    assert stage.finish(patient).result.token == stage.queue(lock(0))[0].token
+
+
+def test_a_granted_number_that_cannot_be_renewed_is_an_outage(stage):
+    stage.answers["enter"] = [late(stage, TTL_S * 0.75)] * 99
+    stage.answers["renew"] = [unavailable] * 999
+    assert stage.finish(start(stage, 1, None)).outcome[0] is Unavailable
+    assert len(stage.sent("enter")) == 1
+
+
 def test_an_engine_that_grants_nothing_ends_even_a_search_without_timeout(stage):
     stage.answers["enter"] = [unavailable] * 999
     assert stage.finish(start(stage, 1, None)).outcome == (Unavailable, stage.session.patience_s)
