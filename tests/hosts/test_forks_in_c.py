@@ -319,9 +319,9 @@ waiter.start()
 while not items._arrived._pipes or others_asleep() is None:
     time.sleep(0.01)
 files = [Path(url, f"file{number}") for number in range(2)]
-for end, file in zip(items._arrived._pipes[0], files):
-    os.dup2(os.open(file, os.O_RDWR | os.O_CREAT), end.fd)
-numbers = [end.fd for end in items._arrived._pipes[0]]
+numbers = [end.fd for end in items._arrived._pipes[0]]  # once they are taken over, the waiter opens another pipe
+for number, file in zip(numbers, files):
+    os.dup2(os.open(file, os.O_RDWR | os.O_CREAT), number)
 items.put("item")
 waiter.join()
 del items
