@@ -77,7 +77,9 @@ class Caller:
 
     async def _run_once(self) -> str:
         key = self._stream.name(self._number)
-        once = SimulatedClient(self._host).once(key, timeout_s=self._timeout_s, ttl_s=self._host.plan.ttl_s)
+        once = SimulatedClient(self._host).once(
+            key, transaction=False, timeout_s=self._timeout_s, ttl_s=self._host.plan.ttl_s
+        )
         return await once.call(self._work)
 
     async def _use_lock(self) -> str:

@@ -154,7 +154,7 @@ class _Program:
     async def no_json(self) -> None:
         """Return from `once` what cannot be stored. The key has had its run, until it is forgotten."""
         host, scheduler, runs = self._host, self._host.environment.scheduler, list[object]()
-        once = self._hf.once(self.name, keep_s(host.plan), same_arguments=False, ttl_s=self._ttl_s)
+        once = self._hf.once(self.name, keep_s(host.plan), same_arguments=False, transaction=False, ttl_s=self._ttl_s)
         about = {"key": self.name, "since": scheduler.now}
         kept_until = scheduler.now + keep_s(host.plan) * (1 - DRIFT)
 

@@ -89,7 +89,7 @@ class OncePer(OnceWorkload):
         if abs(runtime.wall() - fires_at) > jitter_s / 10:  # the host was paused, or its clock was set
             return False
         once = SimulatedClient(host).once_per(
-            "x", period_s, tz=UTC, at_most_once=at_most_once(plan), ttl_s=host.ttl_s()
+            "x", period_s, tz=UTC, at_most_once=at_most_once(plan), same_arguments=False, ttl_s=host.ttl_s()
         )
         tick -= int(EPOCH_S / period_s)
         with Call(host, "once", "x", tick=tick) as call:
@@ -161,7 +161,10 @@ class Once(Marking):
     async def round(self, host: Host) -> bool:
         plan, key = host.plan, host.key()
         await host.runtime.sleep(host.random.choice((0.0, 0.0, 0.1, 0.6)) * keep_s(plan) * host.random.random())
-        once = SimulatedClient(host).once(key, keep_s(plan), at_most_once=at_most_once(plan), ttl_s=host.ttl_s())
+        # Without `transaction`, the steps of a long wait would depend on whether this process has imported SQLAlchemy.
+        once = SimulatedClient(host).once(
+            key, keep_s(plan), at_most_once=at_most_once(plan), transaction=False, ttl_s=host.ttl_s()
+        )
         with Call(host, "once", key) as call:
             try:
                 call.result["result"] = await once.call(work, host, call)

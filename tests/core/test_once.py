@@ -386,9 +386,8 @@ def test_a_period_inside_its_own_lock_is_refused(hf: Any, at_most_once: bool, ti
 @pytest.mark.parametrize("recipe", ["once", "once_per"])
 @pytest.mark.parametrize("missing", [None, "", b""])
 def test_a_missing_part_of_a_key_is_refused_unless_it_is_meant(hf: Any, recipe: str, missing: object) -> None:
-    options = {"same_arguments": False} if recipe == "once" else {}
     for name in "{user}:{key}", "{user}:{order.key}":
-        pay = getattr(hf, recipe)(name, DAY_S, **options)(lambda user, key, order: "paid")
+        pay = getattr(hf, recipe)(name, DAY_S, same_arguments=False)(lambda user, key, order: "paid")
         with pytest.raises(Misuse, match="would count as one"):
             pay("ada", missing, SimpleNamespace(key=missing))
         assert pay(name, 0, SimpleNamespace(key=0)) == "paid"

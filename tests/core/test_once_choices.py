@@ -2,6 +2,8 @@
 
 import asyncio
 import functools
+import io
+import time
 from collections import deque
 from dataclasses import dataclass
 from decimal import Decimal
@@ -10,13 +12,23 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
+import asyncpg
 import attrs
+import psycopg
+import pymysql
 import pytest
 from pydantic import BaseModel, SecretStr, computed_field
 from sqlalchemy import create_engine, text
-from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker
+from sqlalchemy.ext.asyncio import (
+    AsyncConnection,
+    AsyncSession,
+    async_scoped_session,
+    async_sessionmaker,
+    create_async_engine,
+)
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 from starlette.requests import Request
+from werkzeug.local import LocalProxy
 
 from holdfast import KeyReused, Misuse, NoResult, aio
 from holdfast.core.once import columns, limits
@@ -83,17 +95,50 @@ def test_all_data_that_is_passed_to_call_is_unnamed(hf, call):
 @pytest.mark.parametrize(
     "other", [object(), Request({"type": "http"}), SimpleNamespace(), mock.MagicMock(), Order, Card, print], ids=type
 )
-def test_what_is_not_data_does_not_count_and_true_skips_it(hf, other):
+def test_what_is_not_data_needs_no_choice_but_true_refuses_it(hf, other):
     assert hf.once("a").call(lambda context, optional=1: "ran", other) == "ran"
     assert hf.once("b:{order}")(lambda context, order: "ran")(other, 1) == "ran"
     once = hf.once("c", same_arguments=True)
 
-    def pay(context, cents, *more, **options):
+    def pay(cents, context=None, *more, **options):
         return cents
 
-    assert once.call(pay, other, 5, other, extra=other) == once.call(pay, object(), 5) == 5
-    with pytest.raises(KeyReused, match="'cents' differs"):
-        once.call(pay, other, 6)
+    for name, args, kwargs in [("context", [other], {}), ("more", [1, other], {}), ("self", [], {"self": other})]:
+        with pytest.raises(Misuse, match=rf"^the argument '{name}' cannot be compared.*list the names"):
+            once.call(pay, 5, *args, **kwargs)
+    assert hf.once("c", same_arguments=["cents"]).call(pay, 6, other) == 6
+
+
+def test_true_refuses_an_upload(hf):
+    with pytest.raises(Misuse, match="'upload' cannot be compared"):
+        hf.once("a", same_arguments=True).call(lambda name, upload: pytest.fail("ran"), "a.csv", io.BytesIO(b"1"))
+
+
+def test_true_skips_self_cls_defaults_sessions_connections_and_holdfasts_objects(hf, database):
+    once = hf.once("a", same_arguments=True, transaction=False)
+
+    class Shop:
+        @once
+        def pay(self, cents, *tools, clock=time.time):
+            return "first"
+
+        @classmethod
+        def pay_again(cls, cents, *tools, clock=time.time):
+            return "second"
+
+    with database.connect() as connection, hf.lock("x") as lease:
+        driver = connection.connection.driver_connection
+        tools = [hf, lease, hf.cell("x"), Session(), AsyncSession(), LocalProxy(Session), connection, driver]
+        assert Shop().pay(5, *tools) == Shop().pay(5) == once.call(Shop.pay_again, 5) == "first"
+        with pytest.raises(KeyReused, match="'cents' differs"):
+            Shop().pay(6, *tools)
+
+
+def test_true_compares_a_self_that_is_data(hf):
+    once = hf.once("a", same_arguments=True)
+    assert once.call(Order(1).pay) == "paid"
+    with pytest.raises(KeyReused, match="'self' differs"):
+        once.call(Order(2).pay)
 
 
 @pytest.mark.parametrize("value", [{"a": object()}, Order(1, object()), Fraction(1, 2), bytearray(1), deque([1])])
@@ -108,8 +153,52 @@ def test_a_record_without_a_digest_matches_any_arguments(hf):
         assert hf.once("a", same_arguments=choice).call(charge, 1, "bob", 99) == ["ann", 42]
 
 
-def test_a_periodic_job_is_asked_nothing(hf):
-    assert hf.once_per("a", 86400).call(charge, Session(), "ann", 42) == ["ann", 42]
+# -- data that the name of a periodic job lacks
+
+
+@pytest.mark.parametrize(
+    ("call", "lacking"),
+    [
+        (lambda job: job("report")(lambda customer: None)(1), "customer"),
+        (lambda job: job("report:{order}")(charge)(1, "ann", cents=2), "customer, cents"),
+        (lambda job: job("report")(lambda **options: None)(customer=1), "customer"),
+        (lambda job: job("report")(functools.partial(charge, 1, object()))(object()), "order"),
+        (lambda job: job("report").call(Order(1).pay), "self"),
+        (lambda job: job("report").call(lambda customer: None, 1), "customer"),
+        (lambda job: job(("report", 12)).call(charge, 12, 1, 2), "customer, cents"),
+    ],
+)
+def test_a_periodic_job_refuses_passed_data_that_its_name_lacks(hf, call, lacking):
+    with pytest.raises(Misuse, match=rf"its name lacks \({lacking}\).*same_arguments=False"):
+        call(lambda name: hf.once_per(name, 86400))
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda job: job("report")(lambda days=7: "ran")(),
+        lambda job: job("report")(lambda session, request: "ran")(Session(), object()),
+        lambda job: job("report:{order.id}")(lambda order: "ran")(Order(1)),
+        lambda job: job("report:{customers[0]}")(lambda *customers: "ran")(1),
+        lambda job: job(("report", 7, "a:b")).call(lambda team, customer: "ran", "a:b", 7),
+        lambda job: job("report:7").call(lambda customer: "ran", 7),
+    ],
+)
+def test_a_periodic_job_accepts_defaults_other_objects_and_named_data(hf, call):
+    assert call(lambda name: hf.once_per(name, 86400)) == "ran"
+
+
+def test_a_periodic_job_can_ignore_its_data_and_has_the_same_record(hf):
+    job = hf.once_per("report", 86400, same_arguments=False)
+    assert job.call(charge, 1, "ann", 42) == ["ann", 42]
+    assert job(charge)(2, "bob", 42) is None
+    assert hf.once_per("report", 86400).call(lambda: "ran") is None
+
+
+@pytest.mark.parametrize("choice", [True, ["customer"], 0])
+def test_a_periodic_job_cannot_compare_arguments(hf, choice):
+    with pytest.raises(Misuse, match="can only be False"):
+        hf.once_per("report", 60, same_arguments=choice)
 
 
 # -- which argument differs
@@ -176,6 +265,33 @@ def test_a_function_that_gets_a_session_must_say_when_it_is_recorded(hf, session
     with pytest.raises(Misuse, match=r"transaction=session .* transaction=False"):
         hf.once("order:1", same_arguments=False).call(functools.partial(place, session=session), 1)
     assert hf.once("order:1", transaction=False).call(lambda session: "ran", session) == "ran"
+
+
+@pytest.mark.parametrize("choice", [None, True])
+def test_a_function_that_gets_a_connection_must_commit_itself(hf, database, choice):
+    with database.connect() as connection:
+        driver = connection.connection.driver_connection
+        for given in (
+            connection,
+            connection.connection,
+            driver,
+            LocalProxy(lambda: driver),
+            AsyncConnection(create_async_engine("sqlite+aiosqlite://")),
+        ):
+            with pytest.raises(Misuse, match=r"connection as 'db'.*commit inside the function.*transaction=False"):
+                hf.once("a", transaction=choice).call(lambda db: pytest.fail("ran"), given)
+            assert hf.once("b", transaction=False).call(lambda db: "ran", given) == "ran"
+
+
+@pytest.mark.parametrize("kind", [psycopg.Connection, psycopg.AsyncConnection, asyncpg.Connection, pymysql.Connection])
+def test_the_connections_of_the_usual_drivers_are_recognised(hf, kind):
+    with pytest.raises(Misuse, match="gets a database connection"):
+        hf.once("a").call(lambda db: pytest.fail("ran"), mock.Mock(spec=kind))
+
+
+def test_true_is_no_choice_for_a_session(hf):
+    with pytest.raises(Misuse, match="transaction='session'"):
+        hf.once("order:{number}", transaction=True)(place)(1, Session())
 
 
 def test_a_decorator_follows_the_session_that_each_call_passes(hf, database):

@@ -303,7 +303,7 @@ def test_periods_begin_with_the_local_hour_day_and_week_when_the_clocks_change(z
 
 def test_failed_work_may_begin_again_but_not_under_a_released_lease(stage):
     lease = stage.hold()
-    assert key_run(stage).lock_timeout_s is None
+    assert key_run(stage, transaction=False).lock_timeout_s is None
     assert [stage.run(key_run(stage).begin(lease)) for _ in range(2)] == [True, True]
     stage.release(lease)
     assert stage.outcome(key_run(stage).begin(lease))[0] is LeaseLost

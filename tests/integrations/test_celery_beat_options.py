@@ -73,7 +73,7 @@ class Shop(Celery):
             self.runs.append((customer, full))
 
         function = locked(hf, "report:{customer}", on_busy="skip")(report) if "locked" in choices else report
-        base = queued_once(hf, "report:{customer}") if "queued_once" in choices else self.Task
+        base = queued_once(hf, "report:{customer}", same_arguments=False) if "queued_once" in choices else self.Task
         self.report = self.task(function, name="shop.report", base=base, shared=False)
 
         entry = merged(ENTRIES, choices)

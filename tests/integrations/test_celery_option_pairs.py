@@ -109,7 +109,8 @@ def test_no_task_is_dropped_repeated_or_done_too_early(
     if is_locked:
         function = locked(hf, "sync:{account}")(function)
     if is_queued_once:
-        task_options["base"] = queued_once(hf, "sync:{account.value}", base=task_options.get("base", app.Task))
+        base = task_options.get("base", app.Task)
+        task_options["base"] = queued_once(hf, "sync:{account.value}", same_arguments=False, base=base)
     task = app.task(function, shared=False, lazy=False, **task_options)
 
     results = [task.apply_async((account, 1), **call_options) for account in Account]

@@ -389,7 +389,7 @@ def test_once_and_a_block_of_the_same_name_share_the_transactions_lock(hf: Any, 
         with transaction.atomic():
             run_block(hf.lock("invoice:1"))
             for name in NAMES * 2:
-                hf.once(name, same_arguments=False).call(runs.append, name)
+                hf.once(name, same_arguments=False, transaction=True).call(runs.append, name)
                 run_block(hf.lock(name))
             assert taken() == [*NAMES]
         assert taken() == []

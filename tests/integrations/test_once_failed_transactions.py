@@ -71,7 +71,7 @@ def test_a_booking_exists_once_after_a_caught_error_and_retries(
 ) -> None:
     caplog = request.getfixturevalue("caplog")
     database: Database = request.getfixturevalue(f"with_{library}")
-    once = hf.once("event", same_arguments=False, transaction=database.session)
+    once = hf.once("event", same_arguments=False, transaction=database.session or True)
 
     def catch_error(place: str) -> None:
         if place == error_comes:

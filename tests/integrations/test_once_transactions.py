@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from django import db
 from django.db import transaction
 from django.test import TestCase
 from sqlalchemy import create_engine, event, make_url, text
@@ -37,7 +38,7 @@ class Shop:
         self.hf, self.session, self.runs = hf, session, itertools.count(1)
 
     def book(self, key: str = "a") -> int:
-        return self.hf.once(key, transaction=self.session).call(next, self.runs)
+        return self.hf.once(key, transaction=self.session or True).call(next, self.runs)
 
     def atomic(self) -> Any:
         if self.session is None:
@@ -189,6 +190,48 @@ def test_the_transaction_of_a_test_case_of_django_does_not_count(hf: Any) -> Non
         TestCase._rollback_atomics(atomics)
 
 
+@pytest.mark.parametrize("database", ["default", "other"])
+@pytest.mark.parametrize("is_in_test_case", [False, True])
+def test_a_call_inside_atomic_must_say_when_it_is_recorded(hf: Any, database: str, is_in_test_case: bool) -> None:
+    atomics = TestCase._enter_atomics() if is_in_test_case else None
+    try:
+        assert hf.once("done").call(lambda: "ran") == "ran"
+        with transaction.atomic(database):
+            for key in "new", "done":
+                with pytest.raises(Misuse, match=r"atomic\(\).*transaction=True .* transaction=False"):
+                    hf.once(key)(lambda: pytest.fail("ran"))()
+            assert hf.once("done").forget()
+            assert hf.once_per("report", 3600).call(lambda: "ran") == "ran"
+    finally:
+        if atomics is not None:
+            TestCase._rollback_atomics(atomics)
+
+
+def test_a_transaction_inside_the_function_or_before_a_callback_needs_no_option(hf: Any) -> None:
+    results = [hf.once("a").call(transaction.atomic(lambda: "ran"))]
+    with transaction.atomic():
+        transaction.on_commit(lambda: results.append(hf.once("b").call(lambda: "ran")))
+    assert results == ["ran", "ran"]
+
+
+def test_djangos_connection_is_neither_refused_nor_compared(hf: Any) -> None:
+    once = hf.once("a", transaction=True, same_arguments=True)
+    assert once.call(lambda database, cents: "ran", db.connection, 1) == "ran"
+    assert once.call(lambda database, cents: "again", db.connections["other"], 1) == "ran"
+
+
+@pytest.mark.parametrize("rolls_back", ["django", "sqlalchemy", ""])
+def test_djangos_transaction_and_a_session_that_was_found_must_both_commit(
+    hf: Any, session: Session, rolls_back: str
+) -> None:
+    session.execute(text("CREATE TABLE orders (id INT)"))
+    with transaction.atomic():
+        hf.once("a", transaction=True).call(lambda: session.execute(text("INSERT INTO orders VALUES (1)")).rowcount)
+        transaction.set_rollback(rolls_back == "django")
+    (session.rollback if rolls_back == "sqlalchemy" else session.commit)()
+    assert hf.once("a").call(lambda: "ran") == ("ran" if rolls_back else 1)
+
+
 @pytest.mark.parametrize(
     ("steps", "result"), [("commit", 1), ("rollback commit", 1), ("commit read", 1), ("rollback", "ran")]
 )
@@ -235,7 +278,7 @@ def test_an_asyncio_session_records_at_its_commit() -> None:
     assert asyncio.run(main()) == [1, 2, 2]
 
 
-@pytest.mark.parametrize("wrong", [True, "default", sessionmaker(), AsyncSession()], ids=lambda _: "")
+@pytest.mark.parametrize("wrong", [1, "default", sessionmaker(), AsyncSession()], ids=lambda _: "")
 def test_anything_else_is_refused_as_a_transaction(hf: Any, wrong: object) -> None:
     with pytest.raises(Misuse, match="has no 'default'" if wrong == "default" else "must be an SQLAlchemy Session"):
         hf.once("a", transaction=wrong).call(pytest.fail)
@@ -244,7 +287,7 @@ def test_anything_else_is_refused_as_a_transaction(hf: Any, wrong: object) -> No
 @pytest.mark.parametrize("result", [object(), "x" * 300_000], ids=["no JSON", "too large"])
 def test_a_result_that_cannot_be_stored_does_not_roll_the_record_back(shop: Shop, result: object) -> None:
     with shop.atomic():
-        assert shop.hf.once("a", transaction=shop.session).call(lambda: result) is result
+        assert shop.hf.once("a", transaction=shop.session or True).call(lambda: result) is result
     with pytest.raises(holdfast.NoResult):
         shop.duplicate()
 

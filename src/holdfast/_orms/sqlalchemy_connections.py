@@ -35,7 +35,7 @@ class SessionCommit:
         self._binds_left = len(binds)
         for bind in binds:
             is_open = isinstance(bind, sys.modules["sqlalchemy.engine"].Connection) and bind.in_transaction()
-            if is_open and not _has_autocommitted(session, bind):
+            if is_open and not has_autocommitted(session, bind):
                 follower = _followers.get(id(bind)) or _Follower(bind)
                 follower.add(self)
 
@@ -45,7 +45,7 @@ class SessionCommit:
         self.is_rolled_back = self._binds_left == 0
 
 
-def _has_autocommitted(session: Any, connection: Any) -> bool:
+def has_autocommitted(session: Any, connection: Any) -> bool:
     """Return whether the database has the session's writes for good, although SQLAlchemy shows a transaction."""
     if connection.invalidated:
         return False

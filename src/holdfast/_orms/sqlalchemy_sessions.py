@@ -8,6 +8,7 @@ from collections.abc import Hashable
 from typing import Any, Literal
 
 from .._insides.interruptions import raise_interruption
+from .._insides.modules import imported
 from .._runtime.threads import drive
 from .._util.wrappers import unwrapped
 from ..errors import Misuse, shown
@@ -25,8 +26,25 @@ def session_transaction(given: Any, *, blocks: bool) -> Transaction:
     is_blocking = session is outer
     if is_blocking != blocks or not hasattr(session, "identity_map"):
         kind = "Session" if blocks else "AsyncSession"
-        raise Misuse(f"transaction must be an SQLAlchemy {kind}, False or None, not {shown(given)}")
+        raise Misuse(f"transaction must be an SQLAlchemy {kind}, True, False or None, not {shown(given)}")
     return _SqlAlchemy(session, blocks)
+
+
+def is_blocking_session(session: Any) -> bool:
+    """Return whether a `Session` is used as it is, and not through an `AsyncSession`."""
+    extension = imported("sqlalchemy.ext.asyncio")
+    return extension is None or extension.async_session(session) is None
+
+
+def found_transaction(session: Any) -> Transaction:
+    """Return the transaction of a `Session` that the program has not named."""
+    return _SqlAlchemy(session, is_blocking_session(session))
+
+
+def waiters_of(session: Any) -> dict[Hashable, Waiter]:
+    """Return what waits for the transaction of a `Session`, without beginning to follow it."""
+    ends: _SessionEnds | None = session.info.get(_SessionEnds)
+    return {} if ends is None else ends.waiters
 
 
 class _SessionEnds:

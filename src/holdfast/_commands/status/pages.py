@@ -10,7 +10,7 @@ from .recovery_delay import is_delay_mark
 MOST_MARKS = 100
 """How many records of `once` a shortened listing reads, unless its prefix asks for them."""
 
-MARK_NAMES = ("done:", "begun:", "queued")
+MARK_NAMES = ("done:", "begun:", "queued", "uncommitted#")
 """How the names of the records begin."""
 
 

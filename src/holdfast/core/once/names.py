@@ -13,6 +13,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Sequence
+from datetime import date
 from typing import Any, NamedTuple
 from uuid import UUID
 from weakref import WeakKeyDictionary
@@ -61,6 +62,17 @@ def _escape(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
+def has_part(name: str, value: object) -> bool:
+    """Return whether a name has ``value`` as a whole part, between colons."""
+    if not isinstance(value, str | int | UUID | date):
+        return False
+    try:
+        text = format(value)
+    except ValueError:  # an integer with too many digits
+        return False
+    return any(f":{part}:" in f":{name}:" for part in (text, _escape(text)))
+
+
 def ends_note(key: FilledName) -> str:
     """Return the text by which a mark says where the parts of ``key`` end."""
     return BEFORE_ENDS + ",".join(map(str, key.ends)) if key.ends else ""
@@ -103,7 +115,7 @@ class _Definition(NamedTuple):
         return bool(self.file and other.file) and os.path.realpath(self.file) == os.path.realpath(other.file)
 
 
-def _definition_of(function: Any) -> _Definition:
+def definition_of(function: Any) -> _Definition:
     function = inspect.unwrap(function)
     while isinstance(function, functools.partial):
         function = inspect.unwrap(function.func)
@@ -119,7 +131,7 @@ def note_user(client: object, recipe: str, name: str, function: Callable[..., An
     """Note that the method ``recipe`` of ``client`` decorates ``function``. Raises `Misuse` if another has ``name``."""
     if is_dummy(function):
         return
-    definition = _definition_of(function)
+    definition = definition_of(function)
     users = _users.setdefault(client, {})
     key = (recipe, shape_of(name))
     earlier = users.get(key, definition)

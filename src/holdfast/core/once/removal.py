@@ -9,6 +9,7 @@ from typing import NamedTuple
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...model import DONE, Turnstile
 from ..session import CLEANUP_S, Session
+from .marks import remove_mark_soon
 from .run import PAUSE_S, log
 
 FIRST_TRY_S = 0.5
@@ -29,10 +30,22 @@ class RunRecords(NamedTuple):
     retry_s: float
     """How long to go on trying to remove them while the engine is down."""
     sent: list[SentRecord]
+    can_wait: bool = True
+    """Whether a rollback can wait for the client. That of a blocking session cannot wait for an async client."""
+
+    def remove_soon(self) -> None:
+        """Remove the records in the background."""
+        for record in self.sent:
+            remove_mark_soon(self.session, record.turnstile.name, record.claim_id, self.retry_s)
+            self.session.parts[_BackgroundRemovals].left_to_renewer.add(record)
 
     @classmethod
     async def remove(cls, runs: list[RunRecords]) -> None:
         """Remove records before the program can retry their keys. An interruption waits for that."""
+        for run in runs:
+            if not run.can_wait:
+                run.remove_soon()
+        runs = [run for run in runs if run.can_wait]
         for session in {run.session for run in runs}:
             own_runs = [run for run in runs if run.session is session]
             removal = _Removal(session, own_runs)
@@ -46,16 +59,26 @@ class RunRecords(NamedTuple):
 
 async def finish_removals(session: Session, name: str) -> None:
     """Remove the records called ``name`` that a rollback has left to the background, so that a retry finds none."""
-    for removal in [*session.parts[_BackgroundRemovals].running]:
-        for record in removal.records_left(name):
-            await session.query(record.turnstile.address, session.engine.leave(record.turnstile, record.claim_id, True))
+    for record in session.parts[_BackgroundRemovals].records_left(name):
+        await session.query(record.turnstile.address, session.engine.leave(record.turnstile, record.claim_id, True))
 
 
 class _BackgroundRemovals:
-    """The removals of one client whose first attempt has failed."""
+    """The removals of one client whose first attempt has failed, or for which the rollback could not wait."""
 
     def __init__(self, session: Session) -> None:
         self.running: set[_Removal] = set()
+        self._renewer = session.renewer
+        self.left_to_renewer: set[SentRecord] = set()
+
+    def records_left(self, name: str) -> list[SentRecord]:
+        records = [record for removal in [*self.running] for record in removal.records_left(name)]
+        for record in [*self.left_to_renewer]:
+            if record.turnstile.name == name:
+                records.append(record)
+            if record.claim_id not in self._renewer.unreleased:
+                self.left_to_renewer.discard(record)
+        return records
 
 
 class _Removal:
