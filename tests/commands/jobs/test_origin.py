@@ -73,6 +73,25 @@ def test_a_running_job_refuses_another_folder_before_an_item_is_done(
     assert first.result().done == 3
 
 
+@pytest.mark.parametrize("count", [0, 3], ids=["helper", "with items"])
+def test_a_running_job_refuses_another_command_before_an_item_is_done(fleet: Fleet, count: int) -> None:
+    gate = fleet.gate()
+    first = fleet.start(fleet.member(lines(3), fleet.logging(gate.line), accepts_changes=False))
+    until(lambda: bool(fleet.ran))
+    with ThreadPoolExecutor() as threads:
+        second = threads.submit(run, fleet, lines(count), OTHER)
+        try:
+            dry = fleet.member(lines(count), OTHER, accepts_changes=False)
+            with pytest.raises(Misuse, match="is running with another command"):
+                list(planned_commands(dry._records, dry._command, dry._settings, dry._given))
+            until(second.done)
+        finally:
+            gate.open()
+    with pytest.raises(Misuse, match=r"is running with another command.*another job name.*--continue"):
+        second.result()
+    assert first.result().done == 3
+
+
 def test_each_machine_has_its_own_folder(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     run(fleet, lines(1))
     monkeypatch.chdir(fleet.folder)

@@ -101,7 +101,7 @@ between the two steps prints that output twice. Long output waits in a file in T
 the process stops with an error, and the item runs again.
 
 Changed jobs: Once an item is done, the job refuses another CMD, and input from another working directory on the same
-host. A running job refuses another directory from the start. Choose another JOB, or pass --continue or --again.
+host. A running job refuses both from the start. Choose another JOB, or pass --continue or --again.
 
 Incomplete lists: If a process ends before it has uploaded its whole list, the others run the uploaded items, report the
 job as incomplete, and exit with 1. To complete the job, run it again on any machine. Always give the whole list,

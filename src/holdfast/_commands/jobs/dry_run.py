@@ -53,7 +53,9 @@ def _planned_items(
         return
     records.check_partitions(state, settings.partitions)
     if not settings.accepts_changes:
-        records.check_origin(state, RunOrigin.here(command.digest, has_input=bool(given)))
+        origin = RunOrigin.here(command.digest, has_input=bool(given))
+        records.check_origin(state, origin)
+        records.check_running(state, origin)
     for partition in range(state.partitions):
         yield _pending_items(records, state, job, given, partition=partition, retry_dead=settings.retry_dead)
 

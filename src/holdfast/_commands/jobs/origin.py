@@ -41,10 +41,14 @@ class RunOrigin(NamedTuple):
         except OSError:  # The folder was deleted, so no item is relative to it.
             return RunOrigin(command)
 
+    def differs_in_command(self, command: str) -> bool:
+        """Return whether this origin's command and a job's recorded ``command`` are both known, and differ."""
+        return bool(command and self.command) and command != self.command
+
     def difference(self, command: str, folders: Folders) -> str:
         """Say how a job's recorded ``command`` and ``folders`` differ from this origin; empty if they do not."""
         differences: list[str] = []
-        if command and self.command and command != self.command:
+        if self.differs_in_command(command):
             differences.append("by another command")
         folder = folders.get(self.machine, self.folder)
         if folder != self.folder:
