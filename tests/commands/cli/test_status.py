@@ -223,6 +223,16 @@ def test_status_is_a_table_for_people_and_json_for_programs(on: Commands, client
         assert (semaphore["capacity"], semaphore["holders"], semaphore["claims"][0]["weight"]) == (4, 1, 3)
 
 
+@pytest.mark.parametrize("arguments", [(), ("--exact", "order")])
+def test_json_leaves_out_the_results_of_once(
+    on: Commands, client: holdfast.sync.Client, arguments: tuple[str, ...]
+) -> None:
+    client.once("order").call(lambda: "card 4242")
+    (record,) = on.status(*arguments)
+    assert (record["name"], record["claims"][0]["payload"]) == ("done:order", "")
+    assert client.once("order").call(lambda: "another card") == "card 4242"
+
+
 def test_status_takes_the_start_of_a_name_or_of_its_address(on: Commands, client: holdfast.sync.Client) -> None:
     with client.lock("invoice:42"), client.lock("report"), client.semaphore("invoices", 2).acquire():
         assert {one["name"] for one in on.status("invoice")} == {"invoice:42", "invoices"}

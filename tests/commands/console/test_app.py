@@ -118,6 +118,14 @@ def test_the_owner_of_a_record_of_once_is_named_without_digests(ask: Open, clien
     assert "fields#" not in listed
 
 
+def test_the_stream_leaves_out_the_results_of_once(ask: Open, client: holdfast.sync.Client) -> None:
+    client.once("order").call(lambda: "card 4242")
+    console = ask()
+    with console.stream("GET", "/events", headers=KNOWN) as events:
+        listed = next(line for line in events.iter_lines() if "done:order" in line and '"owner"' in line)
+    assert "card 4242" not in listed
+
+
 def test_what_is_no_question_is_refused_in_words(ask: Open) -> None:
     console = ask()
     for body in ("", "[]", "null", '{"page": 1, "addresses": []}', "[" * 100_000, "x" * 200_000, "9" * 10_000):

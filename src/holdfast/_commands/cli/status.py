@@ -76,7 +76,8 @@ are Unix timestamps. All fields but the last are lists:
 A claim is {owner, token, weight, admitted, age_s, held_s, remaining_s, id}. age_s includes the wait, and held_s does
 not. The claims of locks also have payload and held_is_bound, which is true if held_s is only an upper bound. They also
 have end_is_known, which is false on ZooKeeper, where remaining_s is always a whole lease. holders counts the admitted
-claims, including records of `once` and claims that wait for the end of a recovery delay.
+claims, including records of `once` and claims that wait for the end of a recovery delay. The payload of a finished
+key of `once` is left empty, because it contains the function's result.
 
 A member of a group or election is a claim with a text payload, and a health of alive or suspect. On etcd and ZooKeeper
 its held_s is an upper bound, so use since_s for a leader. took_s is null after a crash, for a first leader, and until

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from ...model import ClaimView, Snapshot
+from ...model import DONE, MARK, ClaimView, Snapshot
 from .listing import is_end_known, may_include_wait
 from .members import MemberStatus
 from .overview import Overview
@@ -82,6 +82,8 @@ def _listed_lock(snapshot: Snapshot, view: Overview) -> dict[str, Any]:
 
 
 def lock_as_dict(snapshot: Snapshot, *, times_waits: bool = True, shows_renewals: bool = True) -> dict[str, Any]:
+    # A record of `once` has its function's result, which may be personal data or a secret.
+    has_results = snapshot.kind == MARK and snapshot.name.startswith(DONE)
     return {
         "kind": snapshot.kind,
         "name": snapshot.name,
@@ -93,7 +95,7 @@ def lock_as_dict(snapshot: Snapshot, *, times_waits: bool = True, shows_renewals
                 **claim_as_dict(claim),
                 "held_is_bound": may_include_wait(claim, times_waits=times_waits),
                 "end_is_known": is_end_known(snapshot, shows_renewals=shows_renewals),
-                "payload": text(claim.payload),
+                "payload": "" if has_results else text(claim.payload),
             }
             for claim in snapshot.claims
         ],
