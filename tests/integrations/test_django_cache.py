@@ -286,6 +286,18 @@ def test_a_value_that_is_set_during_the_computation_stays(cache: Any, is_async: 
 
 
 @pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("many", [False, True])
+def test_a_value_is_not_stored_if_its_key_is_deleted_meanwhile(cache: Any, is_async: bool, many: bool) -> None:
+    def compute() -> str:
+        cache.delete_many(["price"]) if many else cache.delete("price")
+        return "old"
+
+    assert _get_or_set(cache, "price", compute, is_async=is_async) == "old"
+    assert cache.get("price") is None
+    assert cache.get_or_set("price", lambda: "new") == cache.get("price") == "new"
+
+
+@pytest.mark.parametrize("is_async", [False, True])
 def test_a_caller_computes_the_value_itself_if_another_one_hangs(sqlite_url: str, is_async: bool) -> None:
     has_begun = threading.Event()
     may_end = threading.Event()
@@ -366,7 +378,7 @@ def test_an_ignored_outage_is_a_logged_miss(
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-@pytest.mark.parametrize("failing", ["get", "_add"])
+@pytest.mark.parametrize("failing", ["get", "_begin_fill", "_end_fill"])
 def test_an_ignored_outage_neither_repeats_a_function_nor_hides_its_error(
     tolerant: Any, failing: str, is_async: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

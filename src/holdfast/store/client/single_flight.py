@@ -12,7 +12,7 @@ import math
 import threading
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from ..._util.clock import monotonic
 from ..data.validation import Key, key_of
@@ -22,6 +22,13 @@ L = TypeVar("L")
 
 RECHECK_S = 10.0
 """How often waiters look whether a computation has failed. They then stop waiting, so as not to fail one by one."""
+
+
+class _UnstoredValue(NamedTuple):
+    """The result of a fill that was not stored, and how many callers had arrived when that fill began."""
+
+    value: bytes
+    arrivals: int
 
 
 class _Flight(Generic[L]):
@@ -35,6 +42,7 @@ class _Flight(Generic[L]):
         self.arrivals_at_write = 0
         self.failures = 0
         self.cancelled_fills = 0
+        self.unstored: _UnstoredValue | None = None
 
 
 class FlightCaller(Generic[L]):
@@ -43,9 +51,10 @@ class FlightCaller(Generic[L]):
     def __init__(self, flight: _Flight[L]) -> None:
         self.flight = flight
         self.has_lock = False
-        # The caller sets this, since a cancellation says nothing about the fill while the caller only waits.
+        # A cancellation says nothing about the fill while the caller only waits.
         self.is_filling = False
         self._number = flight.arrivals
+        self._arrivals_at_fill = 0
 
     @property
     def follows_write(self) -> bool:
@@ -56,6 +65,26 @@ class FlightCaller(Generic[L]):
     def skips_fill_lock(self) -> bool:
         """Whether fills keep being cancelled. Waiting for other processes would use up this caller's deadline too."""
         return self.flight.cancelled_fills > 1
+
+    @property
+    def unstored_value(self) -> bytes | None:
+        """The result of a fill that began after this caller had arrived, and was not stored. None if there is none.
+
+        It is as fresh as a fill of the caller's own. Without it, the callers of a key that is deleted during every fill
+        would each have to fill it in turn.
+        """
+        unstored = self.flight.unstored
+        return unstored.value if unstored is not None and self._number <= unstored.arrivals else None
+
+    def begin_fill(self) -> None:
+        """Note that this caller has stopped waiting, and is about to compute the value."""
+        self.is_filling = True
+        self._arrivals_at_fill = self.flight.arrivals
+
+    def finish_unstored(self, value: bytes) -> None:
+        """Tell the waiters that the key was deleted while this caller computed ``value``."""
+        self.flight.unstored = _UnstoredValue(value, self._arrivals_at_fill)
+        self.finish(has_value=False)
 
     def finish(self, *, has_value: bool) -> None:
         """Tell the waiters whether this caller has left a value."""
