@@ -11,6 +11,7 @@ Each workload's class says what its hosts do. Besides the common checks, these a
 - ``pauses``: a free lock is withheld only after a loss, and until one deadline for all; a forgotten holder stops first.
 - ``hangs``: soon after a hang of several TTLs, no abandoned request keeps a free lock busy.
 - ``services``: the manual's programs complete work again after the faults, which include lost writes to cells.
+- ``partition-loops``: the same for a loop over `Share.owned`, and no partition is released during its batch.
 - ``several``, ``both``: no deadlock; all or none.
 - ``rate``: no period has too many calls.
 - ``once``, ``once-per``, ``queued-once``: no second run while a record lasts; no tick is dropped; results are the
@@ -35,4 +36,5 @@ Each workload's class says what its hosts do. Besides the common checks, these a
 - ``store-edits``: 30 seconds after an edited list of a cache's servers is deployed, no replica has an outdated value.
 - ``store-cache``, ``store-counter``, ``strict-counter``: reads are at most five seconds old; each count is unique, and
   none is lost.
+- ``cache-refills``, ``strict-refills``: no fill stores a value from before a deletion.
 """

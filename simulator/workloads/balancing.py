@@ -100,7 +100,7 @@ class Member:
         """Wait for a while or for a change of the share, and then state a wish."""
         host, random = self.host, self.host.random
         await self.share.wait_change(STEP_S)
-        owned = self.share.owned
+        owned = dict(self.share.owned)
         wish = random.choice(("work", "work", "weight", "decline", "decline for a while", "release", "rebalance"))
         if wish == "release" and not _has_releases(host.plan):
             wish = "work"

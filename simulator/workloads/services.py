@@ -14,6 +14,7 @@ from typing import NamedTuple, TypeVar
 from holdfast.aio.election import Leadership
 from holdfast.aio.partitions import PartitionLease, Share
 from holdfast.contract import Capabilities
+from holdfast.core.partitions import readers
 from holdfast.errors import AcquireTimeout, HoldfastError, LeaseLost, OutcomeUnknown, StaleToken, Unavailable
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
@@ -84,6 +85,29 @@ class Service:
         async with await self._join(start, stop):
             while self._is_running():
                 await self._host.runtime.sleep(self._ttl_s)
+
+    async def partition_loop(self) -> None:
+        """Loop over `Share.owned`, or over a copy of it. Join anew now and then, so that partitions keep moving."""
+        random = self._host.random
+        while self._is_running():
+            leave_at = self._host.runtime.now() + self._ttl_s * random.uniform(2, 6)
+            async with await self._join() as share:
+                while self._is_running() and self._host.runtime.now() < leave_at:
+                    began_at = self._host.runtime.now()
+                    for lease in random.choice((iter, list))(share.owned.values()):
+                        await self._process_kept(lease, began_at)
+                    if random.random() < 0.5:
+                        await share.wait_change(self._step_s)
+                    await self._host.runtime.sleep(self._step_s / PARTITIONS)
+
+    async def _process_kept(self, lease: PartitionLease, round_began_at: float) -> None:
+        """Process a batch, and check that its partition was not released before the limit for readers."""
+        await self._host.runtime.sleep(self._step_s / PARTITIONS)
+        with suppress(*LOSSES, *OUTAGES):
+            await self._process_batch(lease)
+        is_released = lease._claim_state.ended == "released"
+        is_overdue = self._host.runtime.now() >= round_began_at + readers.KEEP_S
+        expect(self._host, not is_released or is_overdue, "a partition stays during its batch")
 
     async def leader_with_cell(self) -> None:
         """Write a cell in a leader's job: the example of ``election.run`` in ``docs/election.md``."""
@@ -269,16 +293,28 @@ class Services(Application):
     def patience_s(self, plan: Plan) -> float:
         return super().patience_s(plan) + resumes.watched_until(plan) - plan.calm_at
 
+    def writer(self, plan: Plan) -> Writer:
+        return writer_of(plan)
+
     def begin(self, host: Host) -> None:
         host.runtime.spawn(_run(host, CALLERS[host.plan.seed % len(CALLERS)]), "caller")
 
     async def round(self, host: Host) -> bool:
-        await _run(host, writer_of(host.plan).program)
+        await _run(host, self.writer(host.plan).program)
         return True
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        pieces = [*writer_of(plan).pieces, *(f"h{index}" for index in range(plan.hosts))]
+        pieces = [*self.writer(plan).pieces, *(f"h{index}" for index in range(plan.hosts))]
         return [*super().judge(plan, events), resumes.check(plan, events, pieces)]
+
+
+class PartitionLoops(Services):
+    """The same, with a loop over `Share.owned` as the writer."""
+
+    protocol = "partition-loops"
+
+    def writer(self, plan: Plan) -> Writer:
+        return Writer(Service.partition_loop, _CHECKPOINTS)
 
 
 async def _run(host: Host, program: Program) -> None:

@@ -847,7 +847,8 @@ def test_partitions_are_shared_among_the_living(api: Api) -> None:
         assigned, revoked = (lambda p, lease: calls.append(("+", p))), (lambda p: calls.append(("-", p)))
         async with held(await go(hf.partitions("p", 24).join(on_assigned=assigned, on_revoked=revoked))) as first:
             await go(hf.clock.advance(1))
-            assert set(first.owned) == set(range(24)) == {p for _, p in calls}
+            assert len(first.owned) == 24
+            assert {p for _, p in calls} == set(range(24))
             calls.clear()
             second = await go(hf.other().partitions("p", 24).join(b"second"))
             await go(hf.clock.advance(1))

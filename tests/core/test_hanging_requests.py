@@ -12,7 +12,7 @@ from holdfast import LeaseLost, aio
 from holdfast.core.partitions import callbacks
 from tests.support.apis import Api, go
 from tests.support.hanging import HangingEngine
-from tests.support.ledger import until
+from tests.support.ledger import listed, until
 
 TTL_S = 1.0
 
@@ -38,7 +38,7 @@ def run(api, scenario):
 async def hang_member(engine, share, count):
     """Let the loop of a member with ``count`` partitions hang in a request. Return the member's leases."""
     await until(lambda: len(share.owned) == count)
-    leases = dict(share.owned)
+    leases = listed(share)
     engine.answers.clear()
 
     def has_asked():

@@ -260,7 +260,7 @@ def test_close_frees_the_partitions_that_only_the_caller_and_ended_threads_have_
 def test_leave_does_not_wait_for_a_thread_that_has_polled(redis_url: str, observer: Callable[[str], Observer]) -> None:
     with holdfast.connect(redis_url) as hf:
         share = join_alone(hf)
-        with working(lambda step: list(share.owned) and step()):
+        with working(lambda step: share.owned[0] and step()):
             share.leave()
             assert observer(redis_url).claims("p/0", "partition") == ()
 

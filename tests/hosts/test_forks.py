@@ -158,7 +158,7 @@ def test_partitions_and_memberships_stay_with_the_parent(any_url: str, connect: 
     ends_s = member.remaining_s
     eventually(lambda: renew_now(client) and (member.remaining_s > ends_s or member.state != "HELD"))
     assert member.state == "HELD"
-    assert {lease.state for lease in share.owned.values()} == {"HELD"}
+    assert {share.owned[partition].state for partition in range(4)} == {"HELD"}
     assert len(share.owned) == 4
     share.leave()
     member.release()

@@ -10,6 +10,8 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from typing import Any
 
+from holdfast.core.partitions.readers import OwnedView
+
 
 class Ledger:
     """Every assignment and revocation of all members, checked as they are told."""
@@ -79,9 +81,15 @@ class Ledger:
         return not any("++" in told or "--" in told or told.startswith("-") for told in kinds.values())
 
 
+def listed(share: Any) -> dict[int, Any]:
+    """Return the leases that a share lists. An iteration over ``share.owned`` would keep them from moving."""
+    owned = share.owned
+    return dict(owned._leases if isinstance(owned, OwnedView) else owned)
+
+
 def owners_of(members: list[Any]) -> dict[int, str]:
     """Who owns what, as the members see it."""
-    owned = [(partition, member.member_id) for member in members for partition in member.owned]
+    owned = [(partition, member.member_id) for member in members for partition in listed(member)]
     assert len(owned) == len(dict(owned)), f"owned twice: {owned}"
     return dict(owned)
 

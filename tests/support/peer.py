@@ -15,6 +15,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -130,7 +131,8 @@ class Orders:
         self.partitions = self.client.partitions(name, count, ttl_s).join()
 
     def owned(self) -> list[int]:
-        return sorted(self.partitions.owned)
+        with ThreadPoolExecutor(1) as thread:  # an iteration keeps the partitions until its thread ends
+            return thread.submit(sorted, self.partitions.owned).result()
 
     def decline(self, partition: int) -> None:
         self.partitions.owned[partition].decline()
@@ -139,8 +141,10 @@ class Orders:
         self.partitions.change_weight(weight)
 
     def report_loads(self, loads: list[float]) -> None:
-        for partition, lease in self.partitions.owned.items():
-            lease.report_load(loads[partition])
+        owned = self.partitions.owned
+        for partition, load in enumerate(loads):
+            if partition in owned:
+                owned[partition].report_load(load)
 
     def leave(self) -> None:
         self.partitions.leave()

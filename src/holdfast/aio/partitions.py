@@ -57,7 +57,8 @@ class Partitions:
         """Become a member, and return a `Share`, which shows the partitions that this process owns.
 
         The share changes in the background as members come and go, until you call `Share.leave`. Work on the partitions
-        in only one of three ways: with `Share.run`, with callbacks, or with `Share.events`.
+        with `Share.run`, with callbacks, or with `Share.events`, but in only one of these ways. You can also write your
+        own loop over `Share.owned`.
 
         - ``payload`` is your own data, visible to anyone who lists the members.
         - ``weight`` sets this member's share: weight 2 gets twice as many partitions as weight 1.
@@ -289,8 +290,17 @@ class Share(StaysInProcess):
         The mapping is a read-only snapshot. Reading it again costs the same with any number of partitions, except for
         each caller's first read, after a change, and with ``renewer="process"``.
 
-        **Do not process partitions by looping over this mapping**, unless you have passed ``on_revoked``. A partition
-        could move in the middle of your batch, and two members would process the same records. Use `run` instead.
+        **Iterating keeps the partitions**, so that none moves in the middle of your batch. They stay with this member
+        until the same task iterates afresh, calls `wait_change`, `run` or `leave`, asks for an event, or ends. A
+        revoked partition is kept for at most ``revoke_timeout_s``, or else 30 seconds. It then moves **even if you
+        still work on it**, and a warning is logged. Work that you pass to another task must end within your round.
+
+        An iteration skips revoked partitions, except while their ``on_revoked`` or ``REVOKED`` event is pending. So it
+        may yield fewer than ``len`` counts.
+
+        ``list``, ``sorted`` and ``dict`` iterate too. So inside a loop over such a copy, do not iterate over `owned`
+        again. ``len``, ``in``, ``owned[partition]`` and printing the mapping keep nothing, and neither does an
+        iteration in a step of `run`.
         """
         return self._share.owned
 
@@ -366,7 +376,7 @@ class Share(StaysInProcess):
 
         This also ends `run`, and waits for the current step as for a callback. It returns at once if it is called from
         a step, from a ``Task`` that a step of ``holdfast.aio`` has started, or from a signal handler that has
-        interrupted `run`.
+        interrupted `run`. It also waits for other tasks that have iterated over `owned`.
         """
         await self._share.leave()
 

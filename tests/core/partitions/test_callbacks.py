@@ -22,7 +22,7 @@ from holdfast.engines.memory import MemoryEngine
 from holdfast.model import Claim, Signal
 from tests.support.apis import Api, go
 from tests.support.lease_lives import ended
-from tests.support.ledger import Ledger, is_even, moving, owners_of, until
+from tests.support.ledger import Ledger, is_even, listed, moving, owners_of, until
 from tests.support.scripted import Runtime, unavailable
 
 COUNT = 32
@@ -117,14 +117,14 @@ def test_an_on_revoked_that_takes_long_holds_up_no_other_partition(clients: Clie
         its = moving(first, second, COUNT)
         await until(lambda: set(gate.inside) == its)
         assert not second.owned, "it is handed over when on_revoked returns"
-        assert set(first.owned) == set(range(COUNT))
+        assert set(listed(first)) == set(range(COUNT))
         slow = min(its)
         gate.blocked = {slow}
-        await until(lambda: set(second.owned) == its - {slow})
+        await until(lambda: set(listed(second)) == its - {slow})
         assert slow in first.owned
         assert first.owned[slow].state == "HELD"
         gate.blocked.clear()
-        await until(lambda: set(second.owned) == its)
+        await until(lambda: set(listed(second)) == its)
         assert slow not in first.owned
 
     clients.run(scenario)
@@ -156,7 +156,7 @@ def test_a_partition_that_is_wanted_again_while_it_leaves_goes_and_comes_back(cl
         first = await go(hf.partitions("p", 8).join(**ledger.callbacks("first", gate.callback)))
         await until(lambda: len(first.owned) == 8)
         second = await go(other.partitions("p", 8).join())
-        leaving, tokens = moving(first, second, 8), {p: lease.token for p, lease in first.owned.items()}
+        leaving, tokens = moving(first, second, 8), {p: lease.token for p, lease in listed(first).items()}
         await until(lambda: set(gate.inside) == leaving)
         await until(lambda: all(clients.claims(p, other) for p in leaving))
         await go(second.leave())
@@ -166,8 +166,8 @@ def test_a_partition_that_is_wanted_again_while_it_leaves_goes_and_comes_back(cl
             assert all(len(clients.claims(p)) == 1 for p in range(8)), "nothing enters while it is on its way out"
         assert set(gate.inside) == leaving
         gate.blocked.clear()
-        await until(lambda: {p for p, lease in first.owned.items() if lease.token > tokens[p]} == leaving)
-        assert set(first.owned) == set(range(8))
+        await until(lambda: {p for p, lease in listed(first).items() if lease.token > tokens[p]} == leaving)
+        assert set(listed(first)) == set(range(8))
         assert ledger.alternates("first")
 
     clients.run(scenario)
@@ -179,7 +179,7 @@ def test_a_lost_partition_is_not_entered_again_before_its_callback_returned(clie
         gate = Gate(clients.api, *range(4))
         share = await go(hf.partitions("p", 4).join(**ledger.callbacks("first", gate.callback)))
         await until(lambda: len(share.owned) == 4)
-        before = dict(share.owned)
+        before = listed(share)
         lost = before[2]
         take_away(clients.engine, lost)
         await until(lambda: gate.inside == [2])
@@ -208,9 +208,9 @@ def test_a_partition_that_is_lost_while_it_is_handed_over_is_revoked_once(client
         await until(lambda: set(gate.inside) == leaving)
         for partition in leaving:
             take_away(clients.engine, first.owned[partition])
-        await until(lambda: set(second.owned) == leaving)  # the engine has it so: the first one's lease is over
+        await until(lambda: set(listed(second)) == leaving)  # the engine has it so: the first one's lease is over
         gate.blocked.clear()
-        await until(lambda: set(first.owned) == set(range(8)) - leaving)
+        await until(lambda: set(listed(first)) == set(range(8)) - leaving)
         assert ledger.alternates("first")
 
     clients.run(scenario)
@@ -233,18 +233,18 @@ def test_a_leaving_member_that_takes_long_holds_up_no_other_partition_and_others
         await until(lambda: len(first.owned) == 8)
         leaving = await clients.in_background(first.leave)
         await until(lambda: gate.inside == [5])
-        await until(lambda: set(first.owned) == {5})
+        await until(lambda: set(listed(first)) == {5})
         async with asyncio.timeout(30):  # it retires only after it has released the other partitions
             while await go(other.partitions("p", 8).members()):  # noqa: ASYNC110
                 await asyncio.sleep(0.005)
         with pytest.raises(Misuse, match="same count"):
             await go(other.partitions("p", 9).join())
         second = await go(other.partitions("p", 8).join(**ledger.callbacks("second")))
-        await until(lambda: set(second.owned) == set(range(8)) - {5})
+        await until(lambda: set(listed(second)) == set(range(8)) - {5})
         assert not leaving.done()
         gate.blocked.clear()
         await leaving
-        await until(lambda: set(second.owned) == set(range(8)))
+        await until(lambda: set(listed(second)) == set(range(8)))
         await go(second.leave())
         assert not clients.engine.queues
 
@@ -404,7 +404,7 @@ def test_a_callback_that_never_returns_keeps_its_partition_for_a_bounded_time(
         await until(lambda: len(first.owned) == 4)
         lease = first.owned[3]
         second = await go(other.partitions("p", 4).join())
-        await until(lambda: set(second.owned) == {2, 3})
+        await until(lambda: set(listed(second)) == {2, 3})
         assert gate.inside == [3]
         with pytest.raises((LeaseLost, StaleToken)):
             await go(lease.save(b"late"))
@@ -550,7 +550,7 @@ class Alone:
         self.runtime.close()
 
     def _end(self) -> None:
-        assert set(self.share.owned) == {0}
+        assert set(listed(self.share)) == {0}
         self.share._callbacks._on_revoked = None
         self.share._stopping = True
         self.share._mailbox.post(Signal("nudge"))

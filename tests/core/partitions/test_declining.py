@@ -9,13 +9,13 @@ import pytest
 from holdfast import LeaseLost, Misuse
 from tests.core.partitions.test_membership import COUNT, joined
 from tests.support.apis import Api, go
-from tests.support.ledger import Ledger
+from tests.support.ledger import Ledger, listed
 
 
 def test_a_partition_that_one_member_cannot_process_goes_to_another_and_stays_there(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         one, two = await joined(hf), await joined(hf.other())
-        bad = min(one.owned)
+        bad = min(listed(one))
         await go(one.owned[bad].decline(why="a broken message"))
         await go(hf.clock.advance(5))
         assert bad in two.owned
@@ -32,7 +32,7 @@ def test_a_partition_that_all_decline_is_reported_and_stops_moving(api: Api, cap
     async def scenario(hf: Any) -> None:
         ledger = Ledger()
         one, two = await joined(hf, **ledger.callbacks("one")), await joined(hf.other(), **ledger.callbacks("two"))
-        bad = min(one.owned)
+        bad = min(listed(one))
         await go(one.owned[bad].decline(for_s=60))
         await go(hf.clock.advance(5))
         await go(two.owned[bad].decline())
@@ -43,7 +43,7 @@ def test_a_partition_that_all_decline_is_reported_and_stops_moving(api: Api, cap
         assert len((await go(hf.partitions("p", COUNT).assignment())).declined()[bad]) == 2
         await go(hf.clock.advance(40))
         assert ledger.moved() == set()
-        assert len({**one.owned, **two.owned}) == COUNT - 1
+        assert len({**listed(one), **listed(two)}) == COUNT - 1
         await go(hf.clock.advance(30))
         assert bad in one.owned, "its time is over"
 
@@ -53,7 +53,7 @@ def test_a_partition_that_all_decline_is_reported_and_stops_moving(api: Api, cap
 def test_a_partition_whose_only_able_member_leaves_is_reported(api: Api, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario(hf: Any) -> None:
         one, two = await joined(hf), await joined(hf.other())
-        bad = min(one.owned)
+        bad = min(listed(one))
         await go(one.owned[bad].decline())
         await go(hf.clock.advance(5))
         assert "no owner" not in caplog.text
@@ -85,7 +85,7 @@ def test_a_member_that_was_cut_off_keeps_its_weight_and_what_it_declined(api: Ap
     async def scenario(hf: Any) -> None:
         ledger = Ledger()
         one, two = await joined(hf, **ledger.callbacks("one")), await joined(hf.other())
-        former_id, bad = one.member_id, min(one.owned)
+        former_id, bad = one.member_id, min(listed(one))
         await go(one.change_weight(4))
         await go(one.owned[bad].decline())
         await go(hf.clock.advance(5))
@@ -105,7 +105,7 @@ def test_a_member_that_was_cut_off_keeps_its_weight_and_what_it_declined(api: Ap
 def test_a_partition_whose_lease_is_released_goes_to_another_member(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         one, two = await joined(hf), await joined(hf.other())
-        bad = min(one.owned)
+        bad = min(listed(one))
         await go(one.owned[bad].release())
         await go(hf.clock.advance(5))
         assert bad in two.owned

@@ -12,6 +12,7 @@ import pytest
 
 from holdfast import Misuse, Unsupported
 from tests.support.apis import Api, go
+from tests.support.ledger import listed
 
 COUNT = 30
 
@@ -31,14 +32,14 @@ async def joined(hf: Any, members: int) -> list[Any]:
 
 async def report(hf: Any, shares: Sequence[Any], loads: Sequence[float | None], for_s: float) -> None:
     for share in shares:
-        for partition, lease in share.owned.items():
+        for partition, lease in listed(share).items():
             lease.report_load(loads[partition])
         await go(hf.clock.advance(1))
     await go(hf.clock.advance(for_s))
 
 
 def totals(shares: Sequence[Any], loads: Sequence[float]) -> list[float]:
-    return [sum(loads[partition] for partition in share.owned) for share in shares]
+    return [sum(loads[partition] for partition in listed(share)) for share in shares]
 
 
 async def assignment(hf: Any) -> Any:
@@ -48,10 +49,10 @@ async def assignment(hf: Any) -> Any:
 def test_hot_partitions_are_spread_and_their_loads_outlast_their_owners(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         shares = await joined(hf, 3)
-        hot = sorted(shares[0].owned)[:3]
+        hot = sorted(listed(shares[0]))[:3]
         loads = [50.0 if partition in hot else 1.0 for partition in range(COUNT)]
         await report(hf, shares, loads, 30)
-        assert [len(share.owned.keys() & hot) for share in shares] == [1, 1, 1]
+        assert [len(listed(share).keys() & hot) for share in shares] == [1, 1, 1]
         last = (await assignment(hf)).history[-1]
         assert (last.why, last.what.split(": ")[1]) == ("the load was uneven", "2 of 30 partitions move")
         for share in shares:
@@ -65,10 +66,10 @@ def test_hot_partitions_are_spread_and_their_loads_outlast_their_owners(api: Api
 def test_members_that_read_only_their_own_share_report_loads_too(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         shares = await joined(hf, 10)
-        hot = set(shares[-1].owned)
+        hot = set(listed(shares[-1]))
         await report(hf, shares, [50.0 if partition in hot else 1.0 for partition in range(COUNT)], 40)
-        assert max(len(share.owned.keys() & hot) for share in shares) == 1
-        assert sorted(partition for share in shares for partition in share.owned) == list(range(COUNT))
+        assert max(len(listed(share).keys() & hot) for share in shares) == 1
+        assert sorted(partition for share in shares for partition in listed(share)) == list(range(COUNT))
 
     api.run(scenario)
 
@@ -102,7 +103,7 @@ def test_forgetting_all_loads_brings_back_equal_numbers(api: Api) -> None:
 def test_the_report_of_a_former_owner_is_ignored(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         one, _ = await joined(hf, 2)
-        lease = one.owned[min(one.owned)]
+        lease = one.owned[min(listed(one))]
         await go(lease.decline())
         await go(hf.clock.advance(2))
         lease.report_load(5)

@@ -13,7 +13,7 @@ from holdfast import Misuse
 from holdfast.core.session import Session
 from holdfast.model import Snapshot
 from tests.support.apis import Api, go
-from tests.support.ledger import Ledger
+from tests.support.ledger import Ledger, listed
 
 COUNT = 30
 
@@ -38,13 +38,13 @@ def test_a_member_that_comes_back_within_its_grace_finds_its_partitions_unmoved(
         ledger = Ledger()
         stays = await joined(hf, **ledger.callbacks("stays"))
         goes = await joined(hf.other(), name="w", grace_s=60)
-        its = set(goes.owned)
+        its = set(listed(goes))
         await go(goes.leave())
         await go(hf.clock.advance(30))
         ledger.moved()
-        assert not its & set(stays.owned)
+        assert not its & set(listed(stays))
         back = await joined(hf.other(), name="w", grace_s=60)
-        assert set(back.owned) == its
+        assert set(listed(back)) == its
         assert ledger.moved() == set()
 
     api.run(scenario)
@@ -60,8 +60,8 @@ def test_a_member_that_leaves_during_a_look_takes_no_partition_of_an_absent_memb
         leaves = await joined(hf, **ledger.callbacks("leaves"))
         await go(goes.leave())
         await go(hf.clock.advance(10))
-        owned, share = set(leaves.owned), leaves._share
-        assert len(owned | set(stays.owned)) < COUNT
+        owned, share = set(listed(leaves)), leaves._share
+        assert len(owned | set(listed(stays))) < COUNT
         look = share._assigner.look
 
         async def look_meanwhile() -> None:
@@ -85,7 +85,7 @@ def test_a_member_that_comes_back_while_a_listing_is_late_keeps_its_partitions(
     async def scenario(hf: Any) -> None:
         stays = await joined(hf)
         goes = await joined(hf.other(), name="w", grace_s=60)
-        reserved = set(goes.owned)
+        reserved = set(listed(goes))
         await goes.leave()
         await hf.clock.advance(50)
 
@@ -111,7 +111,7 @@ def test_a_member_that_comes_back_while_a_listing_is_late_keeps_its_partitions(
         assert [change.why for change in history if "did not come back" in change.why] == []
         (why,) = [change.why for change in history if change.why.startswith("a test")]
         assert ("is back" in why) == notices_pause, "a member that notices its pause lists the members again"
-        assert set(back.owned) == reserved
+        assert set(listed(back)) == reserved
 
     Api("aio").run(scenario)
 
@@ -190,7 +190,7 @@ def test_a_second_member_with_one_name_is_refused_and_the_error_names_the_first(
         ):
             await go(hf.other().partitions("p", COUNT).join(name="w"))
         await go(hf.clock.advance(5))
-        assert set(first.owned) == set(range(COUNT))
+        assert set(listed(first)) == set(range(COUNT))
         assert ledger.moved() == set(), "nor does the second take anything while it is being refused"
         assert [member.name for member in await go(hf.partitions("p", COUNT).members())] == ["w"]
 
@@ -218,7 +218,7 @@ def test_a_restarted_member_is_not_refused_for_a_reply_that_it_reads_late(
         monkeypatch.setattr(Session, "call", call_and_read_late)
         restarted = await joined(hf, name="w")
         assert len(clashes) == 2
-        assert set(restarted.owned) == set(range(COUNT))
+        assert set(listed(restarted)) == set(range(COUNT))
 
     api.run(scenario)
 

@@ -29,7 +29,7 @@ def share(client):
 def test_a_snapshot_does_not_change(share):
     before = share.owned
     share.leave()
-    assert (sorted(before), sorted(share.owned)) == ([0, 1, 2, 3], [])
+    assert (len(before), 3 in before, len(share.owned)) == (4, True, 0)
 
 
 def test_no_caller_can_change_the_snapshot_of_the_others(share):

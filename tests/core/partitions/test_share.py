@@ -9,6 +9,7 @@ from holdfast.core.partitions import callbacks
 from holdfast.core.partitions import share as shares
 from holdfast.core.partitions.membership import MemberInfo, Membership, partition_turnstile
 from holdfast.model import Signal
+from tests.support.ledger import listed
 from tests.support.recipes import ASSIGN_LOCK, MEMBERS, evict, join, late, stored
 from tests.support.scripted import done
 from tests.support.stage import TTL_S, Cancelled, fails, named, since_start
@@ -137,7 +138,7 @@ def test_leaving_stops_waiting_after_30_s_and_keeps_unfinished_partitions(stage,
     assert stage.outcome(member.leave()) == (None, 31)
     assert "leave() has stopped waiting" in caplog.text
     stage.until(100)
-    assert member.owned.keys() == ALL
+    assert listed(member).keys() == ALL
     stage.until(102)
     assert stage.times("leave", FIRST) == [101]
     assert len(warnings_of_a_wait(caplog)) == (3 if is_awaited else 0)
@@ -159,7 +160,7 @@ def test_many_partitions_are_claimed_in_batches_without_a_pause(stage, monkeypat
 def test_an_idle_member_only_polls(stage):
     member = joined(stage)
     stage.until(9)
-    assert member.owned.keys() == ALL
+    assert listed(member).keys() == ALL
     assert stage.times("look", MEMBERS) == [0, 0, 5.01]
     assert stage.times("read") == [0, 0.0031, 4.3781, 4.5, 8.7531]  # at 4.5, its only report looks for old ones
     assert not stage.times("look", FIRST)
@@ -169,7 +170,7 @@ def test_an_idle_member_only_polls(stage):
 def test_an_admission_is_confirmed_only_if_its_signal_may_be_outdated(stage, pause_s, is_unknown, renews):
     stage.rival(FIRST)
     member = joined(stage)
-    assert member.owned.keys() == ALL - {0}
+    assert listed(member).keys() == ALL - {0}
     if is_unknown:
         stage.session.claim_states[stage.queue(FIRST)[1].id].unanswered()
     # The renewer sleeps on, so that any renewal is the loop's.
@@ -387,7 +388,7 @@ def test_only_the_reader_of_a_revoked_event_still_lists_its_lost_lease(stage):
     async def read_until_revoked():
         while (await member.read(None)).kind != "REVOKED":
             pass
-        return set(member.owned)
+        return set(listed(member))
 
     member = joined(stage, start_s=None, stop_s=None)
     member.start_stream()
@@ -395,7 +396,7 @@ def test_only_the_reader_of_a_revoked_event_still_lists_its_lost_lease(stage):
     stage.until(2)
     lose(stage, member.owned[0].claim.id)
     assert stage.finish(reading).result == ALL
-    assert member.owned.keys() == ALL - {0}
+    assert listed(member).keys() == ALL - {0}
 
 
 def test_a_partition_that_is_revoked_before_its_first_event_is_handled_waits_for_the_second(stage):

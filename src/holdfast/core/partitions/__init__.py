@@ -2,7 +2,7 @@
 
 `division` and `balance` decide who should own each partition, by counts and by loads; both try to keep it in its zone.
 `assigner` stores that decision, and `share` acquires and releases one member's partitions to match it.
-`callbacks` and `consumer` call the application.
+`callbacks` and `consumer` call the application, and `readers` serves an application that has its own loop.
 
 The assignment, in a cell, says who *should* own a partition. A turnstile for each partition says who *does*. The
 group's capacity is the count of partitions, so members that disagree on it are refused.

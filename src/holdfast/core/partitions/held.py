@@ -118,17 +118,21 @@ class OwnedLeases(dict[int, L]):
     def __init__(self, partitions: Iterable[HeldPartition[L]], now: float, revoking: HeldPartition[L] | None) -> None:
         super().__init__()
         self._ended: dict[int, L] = {}
+        self.partitions: dict[int, HeldPartition[L]] = {}
+        """The ownerships of the listed leases."""
         self.current_until = NEVER_S
         """Until when this is right unless a partition reports a change."""
         for held in partitions:
             if not held.claim_state.ended and not held.claim_state.is_over(now):
                 self[held.partition] = held.lease
+                self.partitions[held.partition] = held
                 self.current_until = min(self.current_until, held.unreported_end_at)
             elif not held.done():
                 self._ended[held.partition] = held.lease
                 self.current_until = -NEVER_S  # nothing reports that the application has handled the end
         if revoking is not None and self.get(revoking.partition) is not revoking.lease:
             self[revoking.partition] = revoking.lease
+            self.partitions[revoking.partition] = revoking
             self.current_until = -NEVER_S  # other callers must not see this lease
 
     def __missing__(self, partition: int) -> L:

@@ -1,0 +1,153 @@
+"""Keeps partitions for the threads and tasks that iterate over `Share.owned`, so that none moves during a batch.
+
+A *reader* keeps each partition that an iteration has given it. The end of the iteration says nothing about the work,
+since ``for lease in list(share.owned.values())`` has finished iterating before its first batch begins. So the reader
+keeps the partitions until it shows that its round is over: it iterates afresh, waits for the share, or ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Generic, TypeVar
+
+from ..._insides.strands import Strand
+from ..locks.lease import LeaseBase
+from .held import HeldPartition, OwnedLeases
+
+L = TypeVar("L", bound=LeaseBase)
+
+KEEP_S = 30.0
+"""How long readers keep a revoked partition, unless ``revoke_timeout_s`` is given. A reader may never come back."""
+
+POLL_S = 0.1
+"""How often a member checks whether the readers of a revoked partition have ended. No signal tells of that."""
+
+
+class _Reader(Generic[L]):
+    """The partitions that one thread or task keeps."""
+
+    def __init__(self) -> None:
+        self.kept: set[HeldPartition[L]] = set()
+        self.current: dict[object, HeldPartition[L]] = {}
+        """The partition at which each unfinished iteration stands."""
+
+
+class Readers(Generic[L]):
+    """The readers of one member. Any thread or signal handler may use this, so it takes no mutex.
+
+    ``may_begin`` says whether the application may begin a batch on a partition.
+    """
+
+    def __init__(
+        self,
+        strand: Callable[[], Strand],
+        may_begin: Callable[[HeldPartition[L]], bool],
+        wake_member: Callable[[], None],
+    ) -> None:
+        self._strand = strand
+        self._may_begin = may_begin
+        self._wake_member = wake_member
+        self._readers: dict[Strand, _Reader[L]] = {}
+        self.exempt: set[Strand] = set()
+        """The threads and tasks whose iterations keep nothing: the caller of `Share.run`, since a step keeps only its
+        own partition, and the member's loop, which calls hooks and must not wait for itself.
+        """
+
+    def iterate(self, partitions: Iterable[HeldPartition[L]]) -> Iterator[int]:
+        """Yield the numbers of the ``partitions`` on which a batch may begin, and keep them for the caller."""
+        strand = self._strand()
+        reader = _Reader[L]() if strand in self.exempt else self._reader_of(strand)
+        # An iteration inside a loop's body, as for a log line, must not hand over the partition of that loop's batch.
+        self._keep_only(reader, set(reader.current.values()))
+        iteration = object()
+        try:
+            for held in partitions:
+                if self._try_keep(reader, held):
+                    reader.current[iteration] = held
+                    yield held.partition
+        finally:
+            reader.current.pop(iteration, None)
+
+    def end_round(self) -> None:
+        """Let all partitions move that the calling thread or task has kept."""
+        reader = self._readers.get(self._strand())
+        if reader is not None:
+            reader.current.clear()
+            self._keep_only(reader, set())
+
+    def kept_among(self, partitions: Iterable[HeldPartition[L]]) -> set[HeldPartition[L]]:
+        """Return those of ``partitions`` that a reader keeps. A lease that has ended is not worth keeping."""
+        readers = [reader for strand, reader in list(self._readers.items()) if not strand.has_ended()]
+        return {
+            held for held in partitions if not held.claim_state.ended and any(held in reader.kept for reader in readers)
+        }
+
+    def _reader_of(self, strand: Strand) -> _Reader[L]:
+        if strand not in self._readers:  # a server may iterate in a new thread or task for each request
+            for other in list(self._readers):
+                if other.has_ended():
+                    self._readers.pop(other, None)
+            self._readers.setdefault(strand, _Reader())
+        return self._readers[strand]
+
+    def _try_keep(self, reader: _Reader[L], held: HeldPartition[L]) -> bool:
+        """Keep a partition and return True, unless no batch may begin on it."""
+        # Without this first check, a busy loop would keep a revoked partition for a moment in each of its rounds.
+        if not self._may_begin(held):
+            return False
+        # This keeps the partition, and then reads whether it is revoked. The member's loop revokes it, and then reads
+        # whether it is kept. So either the partition stays, or the iteration skips it.
+        reader.kept.add(held)
+        return self._may_begin(held)
+
+    def _keep_only(self, reader: _Reader[L], kept: set[HeldPartition[L]]) -> None:
+        before = reader.kept
+        reader.kept = kept
+        if any(held.is_revoked for held in before - kept):
+            self._wake_member()
+
+
+class OwnedView(Mapping[int, L]):
+    """The snapshot that `Share.owned` returns. Iterating makes the caller a reader, and nothing else does."""
+
+    __slots__ = ("_leases", "_readers")
+
+    def __init__(self, leases: OwnedLeases[L], readers: Readers[L]) -> None:
+        self._leases = leases
+        self._readers = readers
+
+    def __iter__(self) -> Iterator[int]:
+        return self._readers.iterate(self._leases.partitions.values())
+
+    def __reversed__(self) -> Iterator[int]:
+        return self._readers.iterate(reversed(self._leases.partitions.values()))
+
+    def __len__(self) -> int:
+        return len(self._leases)
+
+    def __getitem__(self, partition: int) -> L:
+        return self._leases[partition]
+
+    # `Mapping` would build these two on `__getitem__`, which also finds a lease that has ended.
+    def __contains__(self, partition: object) -> bool:
+        return partition in self._leases
+
+    def get(self, partition: int, default: Any = None, /) -> Any:
+        return self._leases.get(partition, default)
+
+    def __eq__(self, other: object) -> bool:
+        return self._leases == other
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __repr__(self) -> str:
+        return repr(self._leases)
+
+    def copy(self) -> dict[int, L]:
+        return dict(self)
+
+    def __or__(self, other: Mapping[int, L]) -> dict[int, L]:
+        return {**self, **other}
+
+    def __ror__(self, other: Mapping[int, L]) -> dict[int, L]:
+        return {**other, **self}
