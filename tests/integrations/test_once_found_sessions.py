@@ -78,7 +78,7 @@ WRITES: dict[str, Callable[[Session, Order], object]] = {
     "delete": lambda session, order: session.delete(order),
     "statement": lambda session, order: session.execute(update(Order).values(state="paid")),
     "many": lambda session, order: session.scalars(insert(Order).returning(Order.id), [{"id": 2}, {"id": 3}]).all(),
-    "text": lambda session, order: session.execute(text("/* select */ DELETE FROM orders")),
+    "text": lambda session, order: session.execute(text("/* select */ UPDATE orders SET state = 'paid'")),
     "connection": lambda session, order: session.connection().exec_driver_sql("UPDATE orders SET state = 'paid'"),
     "bulk": lambda session, order: session.bulk_insert_mappings(Order, [{"id": 2}]),
     "after a commit": lambda session, order: (session.commit(), order.pay()),

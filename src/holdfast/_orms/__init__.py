@@ -10,9 +10,26 @@ from __future__ import annotations
 import sys
 
 from .._insides.interruptions import raise_interruption
+from .django_blocks import refuse_atomic
 from .django_transactions import django_transaction
 from .interface import Transaction
-from .sqlalchemy_sessions import session_transaction
+from .sqlalchemy_sessions import found_transaction, is_blocking_session, session_transaction, waiters_of
+from .sqlalchemy_writes import SessionWrites, callers_sessions, note_callers_session, watch_sessions
+
+__all__ = [
+    "SessionWrites",
+    "callers_sessions",
+    "found_transaction",
+    "is_blocking_session",
+    "is_connection",
+    "is_session",
+    "is_session_or_connection",
+    "note_callers_session",
+    "refuse_atomic",
+    "transaction_of",
+    "waiters_of",
+    "watch_sessions",
+]
 
 _SESSION_CLASSES = {
     "sqlalchemy.orm": ("Session", "scoped_session"),

@@ -1,4 +1,4 @@
-"""What a run needs in order to follow a session of SQLAlchemy that it was not given.
+"""What a run needs in order to follow a database session that it was not given.
 
 A duplicate cannot know beforehand that the run will do so. The run therefore sets a mark, which is named after the
 claim of its lock. A duplicate that has waited for long looks for that mark, and gives up if it is there.
