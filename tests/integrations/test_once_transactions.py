@@ -162,6 +162,17 @@ def test_work_that_no_rollback_undoes_can_be_recorded_at_once(hf: Any) -> None:
     assert shop.duplicate() == "sent"
 
 
+def test_a_transaction_does_not_keep_the_lock_of_a_run_that_is_recorded_at_once(hf: Any) -> None:
+    def query() -> None:
+        with db.connection.cursor() as cursor:
+            cursor.execute("SELECT 1")
+
+    with transaction.atomic():
+        hf.once("a", transaction=False).call(query)
+        hf.once_per("b", 3600).call(query)
+        assert hf.lock("a").holders() == hf.lock("b").holders() == []
+
+
 def test_a_callback_of_django_that_raises_does_not_cost_the_record(hf: Any) -> None:
     shop = Shop(hf, None)
     with contextlib.suppress(ZeroDivisionError), transaction.atomic():
