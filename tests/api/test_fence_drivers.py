@@ -11,6 +11,8 @@ from typing import Any
 
 import aiosqlite
 import asyncpg
+import mysql.connector
+import pg8000.dbapi
 import psycopg
 import pymysql
 import pytest
@@ -124,18 +126,67 @@ def test_on_mysql_a_snapshot_with_the_own_token_admits_no_late_write(mysql_sessi
         cursor.execute("DROP TABLE snapshots")
 
 
-@pytest.mark.parametrize("driver", ["sqlite3", "psycopg", "pymysql"])
+class LikeMysqlclient(pymysql.Connection):
+    """Stands in for mysqlclient, which needs a compiler. That driver shows its setting, but not the server's status."""
+
+    __module__ = "MySQLdb.connections"
+    server_status = property(lambda self: None, lambda self, status: setattr(self, "hidden_status", status))
+
+    def get_autocommit(self) -> bool:
+        return bool(self.hidden_status & 2)
+
+    def escape(self, value: int, mapping: object = None) -> str:
+        return str(value)
+
+
+def connect(driver: str, request: pytest.FixtureRequest, *, autocommit: bool) -> Any:
+    if driver == "sqlite3":
+        return sqlite3.connect(":memory:", isolation_level=None if autocommit else "DEFERRED")
+    if driver == "psycopg":
+        return psycopg.connect(request.getfixturevalue("url"), autocommit=autocommit)
+    if driver == "pg8000":
+        port = request.getfixturevalue("postgres_session").port
+        connection = pg8000.dbapi.connect("postgres", host="127.0.0.1", port=port)
+        connection.autocommit = autocommit
+        return connection
+    address = sqlalchemy.make_url(request.getfixturevalue("mysql_session").url).translate_connect_args(username="user")
+    if driver.startswith("mysql-connector"):
+        return mysql.connector.connect(**address, autocommit=autocommit, use_pure="pure" in driver)
+    return (pymysql.connect if driver == "pymysql" else LikeMysqlclient)(**address, autocommit=autocommit)
+
+
+each_driver = pytest.mark.parametrize(
+    "driver",
+    [
+        "sqlite3",
+        "psycopg",
+        pytest.param("pg8000", marks=pytest.mark.filterwarnings("ignore:DB-API extension cursor.connection")),
+        "pymysql",
+        "like mysqlclient",
+        "mysql-connector",
+        "mysql-connector, pure and prepared",
+    ],
+)
+
+
+@each_driver
+def test_without_autocommit_a_check_begins_its_transaction(driver: str, request: pytest.FixtureRequest) -> None:
+    mark = "?" if driver == "sqlite3" else "%s"
+    with contextlib.closing(connect(driver, request, autocommit=False)) as connection:
+        cursor = connection.cursor(prepared=True) if "prepared" in driver else connection.cursor()
+        cursor.execute(CREATE)
+        cursor.execute(FILL)
+        connection.commit()
+        fence.row(cursor, "stock", {"id": 1}, 7, mark=mark)
+        with pytest.raises(StaleToken):
+            fence.row(cursor, "stock", {"id": 1}, 6, mark=mark)
+
+
+@each_driver
 def test_under_autocommit_a_check_needs_a_transaction_and_stores_nothing_without_one(
     driver: str, request: pytest.FixtureRequest
 ) -> None:
-    connection: Any
-    if driver == "sqlite3":
-        connection = sqlite3.connect(":memory:", isolation_level=None)
-    elif driver == "psycopg":
-        connection = psycopg.connect(request.getfixturevalue("url"), autocommit=True)
-    else:
-        mysql = sqlalchemy.make_url(request.getfixturevalue("mysql_session").url)
-        connection = pymysql.connect(**mysql.translate_connect_args(username="user"), autocommit=True)
+    connection = connect(driver, request, autocommit=True)
     mark = "?" if driver == "sqlite3" else "%s"
 
     def stored() -> int:
@@ -146,11 +197,15 @@ def test_under_autocommit_a_check_needs_a_transaction_and_stores_nothing_without
         cursor = connection.cursor()
         cursor.execute(CREATE)
         cursor.execute(FILL)
+        checking = connection.cursor(prepared=True) if "prepared" in driver else cursor
         with pytest.raises(Misuse, match=r"outside a transaction.*BEGIN"):
-            fence.row(cursor, "stock", {"id": 1}, 7, mark=mark)
+            fence.row(checking, "stock", {"id": 1}, 7, mark=mark)
         assert stored() == 5
         cursor.execute("BEGIN")
-        fence.row(cursor, "stock", {"id": 1}, 6, mark=mark)
+        fence.row(checking, "stock", {"id": 1}, 8, mark=mark)
+        cursor.execute("ROLLBACK")  # the detection has not ended the transaction
+        cursor.execute("BEGIN")
+        fence.row(checking, "stock", {"id": 1}, 6, mark=mark)
         cursor.execute("COMMIT")
         assert stored() == 6
 
