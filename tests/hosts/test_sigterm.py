@@ -308,6 +308,46 @@ with holdfast.connect("memory://", handle_sigterm=True).lock("x") as lease:
         assert (process.stdout.read(), process.wait(60)) == ("143 HELD\n", -signal.SIGTERM)
 
 
+CONNECTS = """
+import faulthandler, functools, signal, sys
+from concurrent.futures import ThreadPoolExecutor
+import holdfast
+def connect(): holdfast.connect("memory://", handle_sigterm=True)
+def in_a_thread(): ThreadPoolExecutor().submit(connect).result()
+def flush(signum, frame): pass
+"""
+
+
+def warnings_of(program: str) -> list[str]:
+    done = subprocess.run([sys.executable, "-c", CONNECTS + program], capture_output=True, text=True, check=True)
+    return done.stderr.splitlines()
+
+
+@pytest.mark.parametrize(
+    ("program", "told"),
+    [
+        ("in_a_thread(); in_a_thread()", "call connect() in the main thread"),
+        ("signal.signal(signal.SIGTERM, flush); connect(); connect()", "the handler __main__.flush: if that handler"),
+        ("signal.signal(signal.SIGTERM, functools.partial(flush)); in_a_thread()", "calls sys.exit(143)"),
+        ("signal.signal(signal.SIGTERM, signal.SIG_IGN); connect()", "ignores SIGTERM: call signal.signal"),
+        pytest.param(
+            "faulthandler.register(signal.SIGTERM); connect()",
+            "a handler in C code",
+            marks=pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's /proc"),
+        ),
+    ],
+    ids=["thread", "handler", "thread and handler", "ignored", "C"],
+)
+def test_an_option_without_effect_warns_once_and_says_what_to_do(program: str, told: str) -> None:
+    [warning] = warnings_of(program)
+    assert warning.startswith("handle_sigterm (or HOLDFAST_HANDLE_SIGTERM=1) has no effect, because ")
+    assert told in warning
+
+
+def test_nothing_is_logged_if_the_handler_is_installed_already() -> None:
+    assert warnings_of("connect(); connect(); in_a_thread()") == []
+
+
 def test_a_bad_switch_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(holdfast.Misuse, match="handle_sigterm must be True, False or None"):
         holdfast.connect("memory://", handle_sigterm="no")

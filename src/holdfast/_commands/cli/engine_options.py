@@ -78,7 +78,10 @@ def engine_options(
             guard_against_eviction(found, None)
         # The flag outranks HOLDFAST_FAIL_FAST_S, which may be exported for the services of the same machine.
         has_flag = click.get_current_context().get_parameter_source("patience") is ParameterSource.COMMANDLINE
-        with sync.Client(found, patience_s=patience, fail_fast_s=math.inf if has_flag else None) as client:
+        fail_fast_s = math.inf if has_flag else None
+        # Process 1 has the command's own handler, so HOLDFAST_HANDLE_SIGTERM could only cause a warning there.
+        handle_sigterm = False if os.getpid() == 1 else None
+        with sync.Client(found, patience_s=patience, fail_fast_s=fail_fast_s, handle_sigterm=handle_sigterm) as client:
             return command(*args, client=client, **options)
 
     return with_client

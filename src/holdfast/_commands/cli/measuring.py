@@ -35,7 +35,7 @@ def engine_to_measure(url: str | None) -> Generator[tuple[str, str]]:
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="holdfast-"))
             url = f"sqlite:///{Path(folder).as_posix().removeprefix('/')}/bench.db"
             say("using an SQLite file in a temporary folder for the locks; they work only on this machine")
-        with Client(resolve(url, "", "machine")) as client:
+        with Client(resolve(url, "", "machine"), handle_sigterm=False) as client:
             if not url.startswith("sqlite:"):
                 name_engine(url, client.capabilities.scope)
             client.ping()
