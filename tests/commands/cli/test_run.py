@@ -179,15 +179,15 @@ def test_shared_holders_run_together_and_never_beside_one_that_is_alone(on_sqlit
     assert on_sqlite.run("run", "x", *now).code == 0
 
 
-def test_the_lock_ends_with_cmd_and_what_it_leaves_running_is_told(on_sqlite: Commands) -> None:
+def test_with_no_wait_background_the_lock_ends_with_cmd_and_what_it_leaves_running_is_told(on_sqlite: Commands) -> None:
     leaving = "while [ -e gate ]; do sleep 0.02; done > left 2>&1 &"
-    done = on_sqlite.run("run", "x", "--", "sh", "-c", leaving)
+    done = on_sqlite.run("run", "x", "--no-wait-background", "--", "sh", "-c", leaving)
     assert done.code == 0
     assert (
         done.complaint == "holdfast: the command has ended and its lock is being released, "
         "but processes that it started are still running"
     )
-    done = on_sqlite.run("run", "x", "--timeout", "0", "--", "sh", "-c", "sh -c 'exit 0' & wait")
+    done = on_sqlite.run("run", "x", "-w", "0", "--no-wait-background", "--", "sh", "-c", "sh -c 'exit 0' & wait")
     assert (done.code, done.err.count("\n")) == (0, 1)
 
 

@@ -25,9 +25,13 @@ Run CMD while holding the lock NAME. However many machines start this, CMD runs 
   holdfast run reports -n 3 -- ./report.sh                   # on up to three machines at a time
   holdfast run deploy --ttl 20 -- sh -c 'deploy --fence $HOLDFAST_TOKEN'
 
-holdfast renews the lock while CMD runs, and forwards signals to CMD. Unlike flock, it releases the lock as soon as CMD
-exits, so make CMD wait for its background processes. If CMD exits after a forwarded signal, its remaining processes are
-stopped before the lock is released.
+holdfast renews the lock while CMD runs, and forwards signals to CMD. If CMD exits after a forwarded signal, its
+remaining processes are stopped before the lock is released.
+
+Otherwise holdfast keeps the lock until the background jobs of CMD have ended too. It does not wait for a process in a
+new session, so start a daemon with setsid. Outside Linux, it sees only the process group of CMD, and at a terminal no
+job at all. The exit code is still that of CMD. SIGINT, SIGTERM, SIGHUP or SIGQUIT during this wait stops the jobs, and
+holdfast exits with 128 + the signal's number.
 
 \b
 CMD inherits the terminal, open files and the environment, including HOLDFAST_URL. It also gets:
@@ -133,6 +137,11 @@ class RunVerb(Verb):
     ),
 )
 @flag_option("-x", "--exclusive", help="Hold the lock alone, also against --shared.  [default]")
+@flag_option(
+    "--no-wait-background",
+    help="Release the lock as soon as CMD exits, and leave its background jobs running, as for a script that starts a "
+    "service.",
+)
 @flag_option("-q", "--quiet", help="Print only errors. A busy lock is not an error.")
 @number_option(
     "-E",
@@ -156,6 +165,7 @@ def command(
     holders: int | None,
     shared: bool,
     exclusive: bool,
+    no_wait_background: bool,
     quiet: bool,
     busy_exit: int,
 ) -> None:
@@ -189,6 +199,7 @@ def command(
             grace_s=grace,
             once_per=rules,
             is_job=timeout == 0 or rules is not None or busy_exit == 0,
+            waits_for_background=not no_wait_background,
         )
     except AcquireTimeout as busy:
         tell(str(busy))

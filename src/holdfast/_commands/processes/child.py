@@ -74,12 +74,23 @@ class Child:
         self.since = tick()
         self.is_cut_off = False
         self.is_killed = False
+        self.has_background_jobs = False  # whether it has ended, and its lease is kept for what it has left running
+        self.is_pid_free = False  # whether it and its group have ended, so that another process may get its id
         self.deadline = math.inf  # by when it has to be gone, by the last that was known of its lease
         self.kill_at = math.inf
         self.family: Family | None = None  # set when its stop begins
         self.gone: threading.Event | None = None  # likewise
         self._short_since = math.inf
         self._was_asked = False
+
+    @property
+    def own_pid(self) -> int:
+        """The id by which the command and its group are known, or 0 if that id may be another process's."""
+        return 0 if self.is_pid_free else self.pid
+
+    def needs_lease(self) -> bool:
+        """Return whether the command has started, and it or its awaited background jobs still run."""
+        return self.has_background_jobs or (self.pid != 0 and not self.has_ended())
 
     def has_ended(self) -> bool:
         """Return whether the command itself has ended. Its exit code stays for the thread that waits for it."""

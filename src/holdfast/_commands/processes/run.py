@@ -7,6 +7,7 @@ import math
 import os
 import sys
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from ..._util.clock import monotonic
@@ -17,8 +18,9 @@ from ..core_access import claim_state_of, drive, ping, renew_as_leader
 from .cannot_start import CannotStart
 from .child import Child, Limits, shell_code
 from .environment import as_word, environment_for_command, inherited_files
+from .process_table import command_line
 from .run_lock import HeldLock, RunLock
-from .signals import handling, signals_named, terminal_group
+from .signals import SIGNALS, handling, signals_named, terminal_group
 from .supervisor import SUPERVISOR
 
 if TYPE_CHECKING:
@@ -43,11 +45,13 @@ def run(
     grace_s: float = 10.0,
     once_per: Periods | None = None,
     is_job: bool = False,
+    waits_for_background: bool = True,
 ) -> int:
     """Run ``command`` while holding the lock ``name``, and return the command's exit code.
 
     ``holders``, ``tell`` and ``is_job`` are as for `RunLock`. A signal during the wait ends this process with 128 + its
     number; later ones are forwarded to the command. With ``once_per``, return 0 if the period has had its run.
+    With ``waits_for_background``, the lock also covers the background jobs that the command leaves running.
 
     Raises `AcquireTimeout`, `LeaseLost` or `CannotStart`, and releases the lock in each case.
     """
@@ -83,12 +87,16 @@ def run(
             signals.queue_for_child()
             child = _start(command, _environment(name, held.token, once), Limits(lease, grace_s))
             signals.forward_to(child)
+            if waits_for_background:
+                SUPERVISOR.wait_for_background_jobs(child, partial(_report_job, tell, name))
             code = SUPERVISOR.wait(child, grace_s)
             _raise_if_cut_off(child, lease, name)
+            if child.has_background_jobs and (signum := SIGNALS.asked_to_end_by()):
+                code = -signum  # the command's own code would pass the stopped jobs off as a success
             ended_by_itself = child.gone is None
             if once is not None and code == 0 and ended_by_itself and lease.is_held:
                 drive(once.finish(None))
-            if ended_by_itself and SUPERVISOR.has_left_processes(child):
+            if ended_by_itself and not waits_for_background and SUPERVISOR.has_left_processes(child):
                 tell(
                     "the command has ended and its lock is being released, but processes that it started are "
                     "still running"
@@ -120,6 +128,16 @@ def _start(command: Sequence[str], environment: dict[str, str], limits: Limits) 
         return SUPERVISOR.start(command, environment, limits, inherited_files())
     except OSError as error:
         raise CannotStart(command[0], error) from error
+
+
+def _report_job(tell: Callable[[str], None], name: str, pid: int) -> None:
+    """Say which background job keeps the lock. Its arguments are left out, because they may contain a password."""
+    job = f"process group {-pid}" if pid < 0 else f"process {pid} ({os.path.basename(command_line(pid)[0])})"
+    with contextlib.suppress(OSError):  # a closed stderr must not end the wait
+        tell(
+            f"the command has ended, but lock:{name} is kept until its background jobs end: waiting for {job}. "
+            "To leave a daemon running, start it with setsid, or pass --no-wait-background"
+        )
 
 
 def _raise_if_cut_off(child: Child, lease: Lease, name: str) -> None:

@@ -128,6 +128,10 @@ class SignalLog:
         self.read()
         return not self.heard.isdisjoint(ASKING_TO_END)
 
+    def asked_to_end_by(self) -> int | None:
+        """Return a signal that `asks_to_end` has found."""
+        return next((signum for signum in ASKING_TO_END if signum in self.heard), None)
+
     def asks_to_suspend(self) -> bool:
         self.read()
         return self._last_of_job_control in SUSPENDING
