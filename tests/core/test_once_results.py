@@ -8,7 +8,7 @@ import json
 import sys
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from functools import partial
+from functools import partial, reduce
 from types import SimpleNamespace
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
@@ -23,6 +23,11 @@ from holdfast.core.once import KeyRun, set_mark, typed_json
 
 class Currency(enum.StrEnum):
     EURO = "EUR"
+
+
+class Access(enum.IntFlag):
+    READ = 1
+    WRITE = 2
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -95,6 +100,59 @@ def test_a_result_comes_back_as_it_was(hf, result):
     first, duplicate = hf.once("a").call(lambda: result), hf.once("a").call(pytest.fail)
     assert first == duplicate == result
     assert repr(duplicate) == repr(result)
+
+
+CHANGED_BY_JSON = [
+    {7: 2},
+    {7: "a number", "7": "a text"},
+    {None: 1, True: 2, 0.5: 3},
+    {"orders": [({7: 2},)]},
+    Currency.EURO,
+    {Currency.EURO: 1},
+    {"rights": [Access.READ | Access.WRITE]},
+]
+
+
+@pytest.mark.parametrize("result", CHANGED_BY_JSON, ids=repr)
+def test_enums_and_keys_that_are_no_strings_survive(hf, result, caplog):
+    assert hf.once("a").call(lambda: result) is result
+    assert repr(hf.once("a").call(pytest.fail)) == repr(result)
+    assert not caplog.records
+
+
+def test_a_result_without_enums_and_such_keys_is_stored_as_plain_json(hf):
+    assert hf.once("a").call(lambda: {"7": (1, None)}) == {"7": [1, None]}
+    assert drive(set_mark(hf.session, "done:a", 1)).payload == b'{"7":[1,null]}'
+
+
+def deeply_nested():
+    return reduce(lambda inner, _: [inner], range(sys.getrecursionlimit() // 2), {7: 2})
+
+
+ONLY_AS_JSON = {
+    "a local enum": lambda: enum.StrEnum("Local", "PAID").PAID,
+    "too large with its types": lambda: [Currency.EURO] * 20_000,
+    "nested too deeply": deeply_nested,
+}
+
+
+@pytest.mark.parametrize("case", ONLY_AS_JSON)
+def test_a_result_whose_types_cannot_be_stored_reaches_duplicates_as_json(hf, case, caplog):
+    result = ONLY_AS_JSON[case]()
+    assert hf.once("a").call(lambda: result) == hf.once("a").call(pytest.fail) == json.loads(json.dumps(result))
+    [warning] = caplog.messages
+    assert "is stored as plain JSON" in warning
+
+
+@pytest.mark.parametrize("deployed", [None, enum.StrEnum("Currency", {"POUND": "GBP"})], ids=["class", "member"])
+def test_a_duplicate_that_lacks_an_enum_gets_its_value_if_json_could_hold_the_result(hf, deployed, monkeypatch, caplog):
+    hf.once("a").call(lambda: {7: Currency.EURO, 8: Access.READ})
+    hf.once("with a date").call(lambda: [Currency.EURO, date.min])
+    monkeypatch.setattr(sys.modules[__name__], "Currency", deployed)
+    assert repr(hf.once("a").call(pytest.fail)) == repr({7: "EUR", 8: Access.READ})
+    assert "the result of 'a' has a plain value in place of an enum" in caplog.text
+    with pytest.raises(NoResult):
+        hf.once("with a date").call(pytest.fail)
 
 
 def test_a_dataclass_keeps_the_attributes_that_are_no_fields(hf):

@@ -116,6 +116,24 @@ def test_results_of_many_shapes_are_read_as_their_release_reads_them(release, tm
     assert run((), PROCESS, *orders, False) == theirs
 
 
+CHANGED_BY_JSON = {
+    "keys": "value = {7: 2, None: {0.5: 1}}",
+    "enum": "Status = enum.StrEnum('Status', 'PAID'); value = [Status.PAID]",
+    "enum with notes": "Level = enum.IntEnum('Level', 'LOW'); value = {'levels': {Level.LOW: Level.LOW}}",
+    "local enum": "value = [enum.StrEnum('Local', 'PAID').PAID]",
+}
+
+
+def test_the_previous_release_reads_integer_keys_and_enums_as_this_one_does(tmp_path):
+    cases = {key: (source, source) for key, source in CHANGED_BY_JSON.items()}
+    orders = (f"sqlite:///{tmp_path}/once.db", IMPORTS, cases)
+    ours = run((), PROCESS, *orders, True)
+    assert None not in ours.values()
+    assert "{7: 2" in ours["keys"]
+    assert "<Status.PAID" in ours["enum"]
+    assert run(launcher(PREVIOUS), PROCESS, *orders, False) == ours
+
+
 EXPIRED_ARGUMENT = """
 import json, sys
 import holdfast
