@@ -1,6 +1,8 @@
 """The imports that holdfast puts off until their first use, and the gate that keeps forks apart from them.
 
 Every ``import holdfast`` loads this module, since the gate could not guard its own import. So it imports little.
+
+Python 3.15 puts off no other import of holdfast: see `_keep_own_imports_eager`.
 """
 
 from __future__ import annotations
@@ -9,12 +11,40 @@ import _thread
 import contextlib
 import importlib
 import os
+import sys
 import time
 
 TYPE_CHECKING = False  # Type checkers take it for True. Importing `typing` would double the time of `import holdfast`.
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
     from typing import Any
+
+
+def _keep_own_imports_eager() -> None:
+    """Exempt holdfast's modules from Python 3.15's ``-X lazy_imports=all``. The program's filter decides the rest.
+
+    An import that Python puts off would bypass the gate, and could run in a signal handler or a finalizer. It would
+    also change the order of the hooks for forks and exits, and report a missing driver at some later call.
+    """
+    if sys.version_info >= (3, 15) and sys.get_lazy_imports() == "all":
+        present = sys.get_lazy_imports_filter()
+        if not isinstance(present, _EagerInHoldfast):
+            sys.set_lazy_imports_filter(_EagerInHoldfast(present))
+
+
+class _EagerInHoldfast:
+    """A filter for `sys.set_lazy_imports_filter`. It returns whether an import may be put off."""
+
+    def __init__(self, programs_filter: Callable[..., object] | None) -> None:
+        self._programs_filter = programs_filter
+
+    def __call__(self, importer: str | None, *imported: object) -> bool:
+        if importer is not None and importer.partition(".")[0] == "holdfast":
+            return False
+        return self._programs_filter is None or bool(self._programs_filter(importer, *imported))
+
+
+_keep_own_imports_eager()
 
 
 class _ImportGate:
@@ -44,6 +74,7 @@ class _ImportGate:
     @contextlib.contextmanager
     def importing(self) -> Generator[None]:
         """Make forks of other threads wait for the block, which imports something."""
+        _keep_own_imports_eager()  # the program may have replaced the filter since
         thread_id = _thread.get_ident()
         key = object()
         naps = self._naps()

@@ -13,6 +13,7 @@ import mmap
 import os
 import struct
 import zlib
+from importlib import import_module
 from typing import NamedTuple
 
 from .._util.descriptors import nameless_file
@@ -21,7 +22,7 @@ from ..model import Claim, Turnstile
 
 if not hasattr(os, "memfd_create"):
     # `nameless_file` then needs this at the first lease, which may be taken where an import can fail.
-    import tempfile  # noqa: F401  # pyright: ignore[reportUnusedImport]
+    import_module("tempfile")
 
 ROWS = 1 << 15
 """The most leases that a helper renews. Rows that were never written take no memory."""

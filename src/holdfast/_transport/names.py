@@ -10,10 +10,10 @@ engines tell `check_server` whom they have reached, and `follow` ends such a con
 from __future__ import annotations
 
 import contextlib
-import encodings.idna  # noqa: F401  # else the first look-up of a host imports it: see `Engine.blocking_link`  # pyright: ignore[reportUnusedImport]
 import itertools
 import socket
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from importlib import import_module
 
 from .._util import forks
 from .._util.clock import monotonic
@@ -22,6 +22,8 @@ from .._util.messages import NAME_UNANSWERED
 from .._util.thread_queue import ThreadQueue
 from ..errors import Unavailable
 from .socket_handle import SocketHandle
+
+import_module("encodings.idna")  # else the first look-up of a host imports it: see `Engine.blocking_link`
 
 FRESH_WAIT_S = 0.25
 """If a name has a last good answer, that serves once a look-up has taken this long."""

@@ -20,8 +20,11 @@ from ...errors import Unsupported
 if int(sqlalchemy.__version__.partition(".")[0]) < 2:
     raise Unsupported(f"this needs SQLAlchemy 2 or later, not {sqlalchemy.__version__}: pip install -U sqlalchemy")
 
-from . import tracking as tracking  # registers its listeners
+from . import late_writes, refusals, rows, tracking
 from .rows import Fenced
 from .statements import execute_fenced
+
+# Python 3.15 can put off an import until its name is used. This use makes the modules register their listeners now.
+_WITH_LISTENERS = (late_writes, rows, tracking, refusals)
 
 __all__ = ["Fenced", "execute_fenced"]
