@@ -23,7 +23,7 @@ POLL_S = 0.1
 """How often a member checks whether the readers of a revoked partition have ended. No signal tells of that."""
 
 
-class _Reader(Generic[L]):
+class _KeptPartitions(Generic[L]):
     """The partitions that one thread or task keeps."""
 
     def __init__(self) -> None:
@@ -47,7 +47,7 @@ class Readers(Generic[L]):
         self._strand = strand
         self._may_begin = may_begin
         self._wake_member = wake_member
-        self._readers: dict[Strand, _Reader[L]] = {}
+        self._readers: dict[Strand, _KeptPartitions[L]] = {}
         self.exempt: set[Strand] = set()
         """The threads and tasks whose iterations keep nothing: the caller of `Share.run`, since a step keeps only its
         own partition, and the member's loop, which calls hooks and must not wait for itself.
@@ -56,7 +56,7 @@ class Readers(Generic[L]):
     def iterate(self, partitions: Iterable[HeldPartition[L]]) -> Iterator[int]:
         """Yield the numbers of the ``partitions`` on which a batch may begin, and keep them for the caller."""
         strand = self._strand()
-        reader = _Reader[L]() if strand in self.exempt else self._reader_of(strand)
+        reader = _KeptPartitions[L]() if strand in self.exempt else self._reader_of(strand)
         # An iteration inside a loop's body, as for a log line, must not hand over the partition of that loop's batch.
         self._keep_only(reader, set(reader.current.values()))
         iteration = object()
@@ -82,15 +82,15 @@ class Readers(Generic[L]):
             held for held in partitions if not held.claim_state.ended and any(held in reader.kept for reader in readers)
         }
 
-    def _reader_of(self, strand: Strand) -> _Reader[L]:
+    def _reader_of(self, strand: Strand) -> _KeptPartitions[L]:
         if strand not in self._readers:  # a server may iterate in a new thread or task for each request
             for other in list(self._readers):
                 if other.has_ended():
                     self._readers.pop(other, None)
-            self._readers.setdefault(strand, _Reader())
+            self._readers.setdefault(strand, _KeptPartitions())
         return self._readers[strand]
 
-    def _try_keep(self, reader: _Reader[L], held: HeldPartition[L]) -> bool:
+    def _try_keep(self, reader: _KeptPartitions[L], held: HeldPartition[L]) -> bool:
         """Keep a partition and return True, unless no batch may begin on it."""
         # Without this first check, a busy loop would keep a revoked partition for a moment in each of its rounds.
         if not self._may_begin(held):
@@ -100,7 +100,7 @@ class Readers(Generic[L]):
         reader.kept.add(held)
         return self._may_begin(held)
 
-    def _keep_only(self, reader: _Reader[L], kept: set[HeldPartition[L]]) -> None:
+    def _keep_only(self, reader: _KeptPartitions[L], kept: set[HeldPartition[L]]) -> None:
         before = reader.kept
         reader.kept = kept
         if any(held.is_revoked for held in before - kept):
