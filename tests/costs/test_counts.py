@@ -41,6 +41,12 @@ PATHS = {
 }
 
 
+@pytest.fixture(autouse=True)
+def without_django(monkeypatch):
+    """The record is that of a program without Django, which other tests of this process import."""
+    monkeypatch.delitem(sys.modules, "django", raising=False)
+
+
 def expected(recorded):
     """Return what compares equal to the counts that ``recorded`` allows."""
     return {

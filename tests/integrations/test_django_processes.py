@@ -29,7 +29,8 @@ django.setup()
 from django.db import connection, transaction
 
 import holdfast
-from holdfast.integrations.django import hf, transactions
+from holdfast.core.locks import until_commit
+from holdfast.integrations.django import hf
 
 meet = hf.barrier("meet", 2).wait
 
@@ -74,11 +75,11 @@ for _ in range(10):
 
 def test_a_deadlock_of_a_lock_and_a_row_ends(postgres_session: PostgresServer, postgres_url: str) -> None:
     program = """
-transactions.DEADLOCK_S = 2.0 if me else 60.0
+until_commit.DEADLOCK_S = 2.0 if me else 60.0
 
 def lock():
     with hf.lock("account"):
-        pass
+        sql("SELECT 1")
 
 def write():
     sql("UPDATE account SET balance = balance + 1")

@@ -94,6 +94,7 @@ class HoldfastLock(PlainLock):
         self.lease = None
         with contextlib.suppress(AcquireTimeout):
             self.lease = await resolve(self.lock.acquire(timeout_s=timeout_s))
+            self.lease._follower = None  # no transaction keeps a lock of a pair
         return self.lease is not None
 
     async def renew(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any, Never, cast
@@ -10,6 +11,8 @@ from .._runtime.blocks import Block
 from .._util.clock import in_seconds
 from ..core.locks import extending, several
 from ..core.locks.foreign_calls import ForeignLeaseCalls, ForeignLockCalls
+from ..core.locks.names import TEMPLATES, refuse_template
+from ..core.locks.nesting import transaction_rule
 from ..core.locks.options import refuse_acquire_options
 from ..core.ownership import releasing
 from ..core.ownership.held_leases import Acquisition
@@ -34,6 +37,8 @@ class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
 
     async def release(self) -> None:
         """Release all leases. Raises `LeaseLost` afterwards if one was lost."""
+        if self._follower is not None:
+            self._follower.before_release(self)
         await self._gathering.release()
 
     def _cancel_task_on_lost(self) -> None:  # asyncio only
@@ -84,10 +89,23 @@ class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
     async def _acquire(self, timeout_s: float | None, block: Block | None = None, *, is_try: bool = False) -> Leases:
         session = self._client.session
         held = session.held_leases
+        in_block = block is not None
+        for spec in self._specs:
+            if spec.turnstile.name in TEMPLATES:
+                refuse_template(spec.turnstile.name)
+        rule = transaction_rule() if "django" in sys.modules and held.stops_thread else None
         gathering = several.Gathering(session, self._specs, Lease)
         try:
-            await gathering.run(timeout_s, in_block=block is not None, is_try=is_try)
+            if rule is not None and rule.is_in_transaction():
+                for spec in self._specs:
+                    rule.refuse_other_client(session, spec, timeout_s, in_block=in_block)
+                with rule.limited_wait(self._options, timeout_s) as limit_s:
+                    await gathering.run(limit_s, in_block=in_block, is_try=is_try)
+            else:
+                await gathering.run(timeout_s, in_block=in_block, is_try=is_try)
             leases = Leases(session, gathering)
+            if rule is not None:
+                leases._follower = rule.follow_set(gathering.leases, self._specs)  # pyright: ignore[reportPrivateUsage]
             # Each lock is recorded as if it were acquired alone, for reentrant locks and to find waits for oneself.
             for spec, lease in zip(self._specs, gathering.leases, strict=True):
                 held.push(spec.key, lease, block)

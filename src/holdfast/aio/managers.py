@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Coroutine
 from typing import Any, Generic, Self, TypeVar
 
 from .._runtime import blocks
+from ..core.locks.lease import Follower
 from ..errors import LeaseLost
 from .tasks import block_exit
 
@@ -56,6 +57,8 @@ class Released(ABC):
 
     __slots__ = ()
 
+    _follower: Follower | None
+
     async def __aenter__(self) -> Self:
         block = blocks.entering(self)
         self._begin(block)
@@ -69,6 +72,8 @@ class Released(ABC):
         await self._exit(self, error)
 
     async def _exit(self, _: object, error: BaseException | None) -> None:
+        if self._follower is not None and self._follower.takes_over(self):
+            return
         try:
             await self.release()
         except LeaseLost as lost:

@@ -51,13 +51,16 @@ class Lease(LeaseBase, Released):
         """Release the lease, so that the next waiter gets it. Any thread may call this.
 
         A second call does nothing. Raises `LeaseLost` if the lease was lost before. A reentrant lock becomes free
-        when the leases of all its acquisitions are released.
+        when the leases of all its acquisitions are released. A transaction of Django may keep a blocking client's lock
+        until its commit: see the option ``transaction`` of `LockOptions`.
 
         A release does not wait for a replica, so a failover can lose it. A client that notices a failover or data
         loss repeats its last 1,024 releases of leases with a ``ttl_s`` of up to 15 seconds, and as many of longer
         leases. An idle client checks for a failover once, 5 seconds after it has released a longer lease. If the
         client has ended or notices nothing, the lock stays taken until it expires or you evict it.
         """
+        if self._follower is not None:
+            self._follower.before_release(self)
         if self._let_go():
             drive(self._session.release(self._claim_state))
 
@@ -93,7 +96,14 @@ class Lease(LeaseBase, Released):
 
         Return False if the lease is released, or if ``timeout_s`` seconds pass first. By default there is no timeout.
         """
-        return drive(leases.wait_lost(self._session, self._claim_state, in_seconds(timeout_s)))
+        return drive(
+            leases.wait_lost(
+                self._session,
+                self._claim_state,
+                in_seconds(timeout_s),
+                is_released=lambda: bool(self._claim_state.ended),
+            )
+        )
 
     def _begin(self, block: Block) -> None:
         self._session.held_leases.begin_lease_block(self, block)
@@ -125,6 +135,8 @@ class StickyLease(StickyBase, Lease):  # pyright: ignore[reportIncompatibleVaria
         A second call does nothing. Raises `LeaseLost` if the lease had already been lost.
         """
         try:
+            if self._follower is not None:
+                self._follower.before_release(self)
             if not self._let_go():
                 return
             claim_state = self._end_use()

@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from typing import Generic, Self, TypeVar
 
 from .._runtime import blocks
+from ..core.locks.lease import Follower
 from ..errors import LeaseLost
 from .threads import block_exit
 
@@ -56,6 +57,8 @@ class Released(ABC):
 
     __slots__ = ()
 
+    _follower: Follower | None
+
     def __enter__(self) -> Self:
         block = blocks.entering(self)
         self._begin(block)
@@ -69,6 +72,8 @@ class Released(ABC):
         self._exit(self, error)
 
     def _exit(self, _: object, error: BaseException | None) -> None:
+        if self._follower is not None and self._follower.takes_over(self):
+            return
         try:
             self.release()
         except LeaseLost as lost:

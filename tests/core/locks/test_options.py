@@ -33,6 +33,7 @@ OTHER_VALUES: dict[str, Any] = {
     "batch_s": 0.5,
     "payload": b"other",
     "max_waiters": 3,
+    "transaction": False,
 }
 """For each option, a value that is not its default."""
 

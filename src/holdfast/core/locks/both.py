@@ -42,7 +42,9 @@ async def resolve(result: Awaitable[T] | T) -> T:
 async def release_unused(lease: LeaseBase) -> None:
     """Release a lease that was never given to the application."""
     claim_state = lease._claim_state
-    if type(claim_state) is ClaimState:
+    if len(lease._shares) > 1:  # the claim is borrowed, as from a transaction that keeps it
+        lease._give_up()
+    elif type(claim_state) is ClaimState:
         await lease._session.undo(claim_state, 0.0)  # this tries once, and then goes on in the background
     else:
         # The release of a sticky lease normally sends nothing.
@@ -161,6 +163,8 @@ async def acquire(
                 return None
             lease = await resolve(take_new(left_s()))
             if lease is not None:
+                # A transaction must not keep the second lock without the first, which would invert their order.
+                lease._follower = None
                 # The old lock may have expired during the wait for the new one.
                 has_old = await old.renew() or await old.acquire(0)
                 # And that request took time, in which the new lock may have ended.

@@ -22,15 +22,17 @@ async def extend(session: Session, leases: Iterable[LeaseBase], seconds: float) 
     session.refuse_fork()
     asked_at = session.runtime.now()
     # All ends move before the first wait, so that no lease of a set expires while another one is confirmed.
-    claim_states = [_move_end(session, lease, asked_at + seconds) for lease in leases]
+    claim_states = [move_end(session, lease, asked_at + seconds) for lease in leases]
     for claim_state in claim_states:
         await _confirm(session, claim_state, asked_at)
 
 
-def _move_end(session: Session, lease: LeaseBase, until: float) -> ClaimState:
+def move_end(session: Session, lease: LeaseBase, until: float) -> ClaimState:
+    """Have a lease renewed at least ``until`` then, and return its claim. Raises `LeaseLost`."""
     with session.mutex:  # otherwise a sticky lease could pass to its next user meanwhile
         claim_state = claim_state_of(session, lease)
         _refuse_ended(claim_state, session.runtime.now())
+        lease._extended_until = max(lease._extended_until, until)  # pyright: ignore[reportPrivateUsage]
         was_renewed = claim_state.is_renewed
         effects = claim_layers.extend(claim_state, session.runtime.now(), until)
     if (helper := session.renewer.helper_process) is not None:

@@ -49,7 +49,7 @@ _CHECKED_FOR_LOSS = 4
 """How many of its latest acquisitions of a lock are checked for an unreported loss when a thread acquires again."""
 
 Lender = Literal["once", "block"]
-"""What has left its lease to a transaction: a run of `once`, or the block of a lock that lasts until the commit."""
+"""What has left its lease to a transaction: a run of `once`, or a lock's block or release (see `until_commit`)."""
 
 
 class Holdable(Protocol):
@@ -391,9 +391,7 @@ class HeldLeases:
     def begin_lease_block(self, lease: HeldLease, block: Block) -> None:
         """Record that a ``with`` block begins on ``lease``, which from now on is that block's."""
         lease._note_user()
-        earlier = [
-            found for found in [*lease._claim_state.watchers] if type(found) is Acquisition and found.lease is lease
-        ]
+        earlier = _watching(lease)
         for found in earlier:
             found.has_lease_block = True
         if earlier:
@@ -401,12 +399,26 @@ class HeldLeases:
         elif type(lease._claim_state) is ClaimState:  # that of a sticky lease only stands for the claim
             self.supervised.add(lease._claim_state)
 
-    def lend(self, key: str, lease: Holdable, keeper: object, lender: Lender = "once") -> None:
+    def end_share(self, lease: HeldLease) -> None:
+        """End an acquisition whose claim a twin keeps. Unlike after a release, ``lease`` still reads as held."""
+        for found in _watching(lease):
+            self.drop_lease(found, lease)
+        with contextlib.suppress(ValueError):  # another thread has released it meanwhile
+            lease._shares.remove(id(lease))
+
+    def lend(
+        self, key: str, lease: Holdable, keeper: object, lender: Lender = "once", strand: Strand | None = None
+    ) -> None:
         """Record that the block of ``lender`` has ended, while its transaction, ``keeper``, still holds ``lease``.
 
         If the same work asks for the lock again before the transaction ends, it shares this lease: see `lent`.
+        ``strand`` is that of the transaction, if the caller is another.
         """
-        kept = self.push(key, lease)
+        try:
+            kept = self.push(key, lease, strand=strand)
+        except BaseException:  # after an interrupt, the record might never learn of the lease's end
+            self.forget(key, lambda found: found is lease)
+            raise
         kept.is_release_counted = True  # no call of `release()` is meant for it
         self._note_ended_or_lent(kept)
         kept.lent_by = lender
@@ -436,7 +448,7 @@ class HeldLeases:
         return None
 
     def left_by_block(self, key: str) -> Holdable | None:
-        """Return the lease that a block has left to the running thread's transaction, or None."""
+        """Return the lease that a block or a release has left to the running thread's transaction, or None."""
         for kept in self.acquisitions_by(key, self.strand()):
             if kept.lent_by == "block" and kept.is_held:
                 return kept.lease
@@ -487,6 +499,11 @@ class HeldLeases:
         with self._mutex:
             entry: Acquisition | None = block.end()
         return entry
+
+
+def _watching(lease: HeldLease) -> list[Acquisition]:
+    """Return the records of a lease that no block's end removes."""
+    return [found for found in [*lease._claim_state.watchers] if type(found) is Acquisition and found.lease is lease]
 
 
 def _warn_of_late_release(earlier: list[Acquisition], lease: HeldLease) -> None:
