@@ -271,13 +271,16 @@ class HeldLeases:
             block.begin(manager, new)
             if new.entrant is not None and new.entrant.route is not None:
                 self.by_route[new.entrant.route] = new
+        if manager is not None or not isinstance(lease, HeldLease):  # a pair of locks has no claim
+            self._add(new)
+            return new
+        # No block will remove this record, so it watches the lease. That comes first, or an interrupt could leave the
+        # record for ever. The claim's end is read last, so either this thread sees the end, or the thread that ends
+        # the claim sees the record.
+        lease._claim_state.watchers.append(new)
         self._add(new)
-        if manager is None and isinstance(lease, HeldLease):  # a pair of locks has no claim
-            # No block will remove this record, so it watches the lease. It is added before the claim's end is
-            # read, so either this thread sees the end, or the thread that ends the claim sees the record.
-            lease._claim_state.watchers.append(new)
-            if lease._claim_state.ended:
-                self.drop_lease(new, lease)
+        if lease._claim_state.ended:
+            self.drop_lease(new, lease)
         return new
 
     def _add(self, new: Acquisition) -> None:
@@ -416,7 +419,7 @@ class HeldLeases:
         """
         try:
             kept = self.push(key, lease, strand=strand)
-        except BaseException:  # after an interrupt, the record might never learn of the lease's end
+        except BaseException:  # after an interrupt, a later `release()` could take the record for its own
             self.forget(key, lambda found: found is lease)
             raise
         kept.is_release_counted = True  # no call of `release()` is meant for it
