@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import base64
 import pickle
 import subprocess
 import sys
 import threading
-import zlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -30,6 +28,7 @@ from holdfast.lab.servers import eventually
 from holdfast.sync.lock import JobLock
 from tests.support.django_live import clients
 from tests.support.interruption_points import SignalAt
+from tests.support.releases import launcher
 
 pytestmark = pytest.mark.live
 
@@ -572,25 +571,34 @@ def test_a_lock_outside_the_rule_waits_without_a_limit(
 
 # -- pickles
 
-PICKLE_OF_0_7_0 = """
-eNrlU01vEzEQTaLuJmmrVlRUqAKJa3LZM+oBooKERFEPLVVPaOV4ndjEsVe2txGHSuVQRKW54f4A/hy/g7HzQRIoUs/sZdezM+/NvHm+Tu5+JLX4dOAJ
-17IYEOuyvHJCZqWgIynU0EPTMOu0Yf67Pzpu1GrXyV2vMS2D9qBS1GktLeaVxDhBJOZBd4EmlGNDQ5zQymbFJ6KGOnOGKEtojHnYyalWilGXkyERCstv
-/Knv8IQ34PECx35WNKNSMOWQalaxyN2Eg7X+LaOGubwy0kP7LB7OTezt56v/4onK3Pgr34G2ImNmS0KZh5qHxFJdMn8CmyXuhSnKcounhGs9sr4LiZ4o
-ZjCCm1dsgp+wwRkaAFKO+8Pkt72XMwPsYKSQCCCGjpkxFm1LcYll1uaFCCBbAyJkHjYTWKoT5/uhq/DOptt7kFt232s6Ole44td6PBbBAt0v/iSM2cxn
-/uAJJLktGcXV5zgqAuowBCUyOuA+1z5d9EHR75lEJpvpcsbcCsxnAXXuuv3uFYK5yiiL/aA+OwuAsS5YcN6Hxc/Y50dscyPgeqgTf1y/hTScDolnfTuV
-5tRXX32ft2ZT8S28CNt8l+/x/d+sHX7An03x+HOo95eg+ggFbcNQCBTO+W/VCm4Ke3EOvA5/EzHQQSufD73Ou0LbtOwStZWRfDuSzyNL00AaV2Gx6J9o
-dbo0BF1GIA8TBFIzmUlc+Hdo0t4ttKahwyKIk06YGHI3/beiDlonhUenF/d6LMqT5OE+ITzz/MXVXNbNN9GuoXQ1/89ml+a+gPpgvcnBuhmcz34BGGsM
-/w==
+PICKLING = """
+import pickle, sys
+from django.conf import settings
+settings.configure(HOLDFAST={"URL": sys.argv[1]})
+from holdfast.integrations.django import hf, lock_until_commit
+locks = hf.lock("a"), lock_until_commit("b"), hf.locks(["c"]), hf.rwlock("d").write()
+sys.stdout.buffer.write(pickle.dumps((hf, locks, hf.rwlock("e"), hf.rwlock("f").read())))
 """
-"""Django's `hf`; its `lock`, `lock_until_commit`, `locks` and write lock; an `rwlock`; and a read lock."""
 
-BLANK_URL = b"?" * 230
+UNPICKLING = """
+import pickle, sys
+hf, lock = pickle.load(sys.stdin.buffer)
+print(type(hf).__name__, type(lock).__name__)
+"""
+
+
+def test_0_7_0_follows_transactions_with_a_pickle_of_hf_or_of_lock_until_commit(tmp_path: Path) -> None:
+    with clients({"URL": f"sqlite:///{tmp_path}/locks.db"}) as hf:
+        data = pickle.dumps((hf, lock_until_commit("x")))
+    command = [*launcher("0.7.0"), sys.executable, "-P", "-c", UNPICKLING]
+    assert subprocess.check_output(command, input=data).split() == [b"DjangoClient", b"LockUntilCommit"]
 
 
 def test_the_pickles_of_0_7_0_open_and_follow_transactions(tmp_path: Path) -> None:
-    data = zlib.decompress(base64.b64decode(PICKLE_OF_0_7_0))
-    url = f"sqlite:///{tmp_path}/".encode().ljust(len(BLANK_URL), b"x")
-    hf, locks, rwlock, reader = pickle.loads(data.replace(BLANK_URL, url))
+    command = [*launcher("0.7.0"), sys.executable, "-P", "-c", PICKLING, f"sqlite:///{tmp_path}/locks.db"]
+    data = subprocess.check_output(command)
+    assert b"RWLockUntilCommit" in data
+    hf, locks, rwlock, reader = pickle.loads(data)
     with hf, transaction.atomic():
         for lock in (*locks, rwlock.write(), hf.lock("g")):
             in_block(lock)
