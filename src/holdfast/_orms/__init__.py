@@ -8,6 +8,7 @@ the types in `interface`. `sqlalchemy_writes` finds the sessions that it was not
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 
 from .._insides.interruptions import raise_interruption
 from .django_blocks import refuse_atomic
@@ -49,7 +50,7 @@ _DJANGO_CLASSES = {
 _DB_API_METHODS = ("cursor", "commit", "rollback")
 
 
-def _is_among(kind: type, classes: dict[str, tuple[str, ...]]) -> bool:
+def _is_among(kind: type, classes: Mapping[str, tuple[str, ...]]) -> bool:
     # Another thread may still be importing a module. Until it has the class, there are no instances.
     found = (getattr(sys.modules.get(module), name, ()) for module, names in classes.items() for name in names)
     return issubclass(kind, tuple(found))
