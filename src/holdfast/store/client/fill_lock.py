@@ -91,7 +91,8 @@ async def _acquire(client: Client | AsyncClient, name: str, wait_s: float, *, is
         until = monotonic() + wait_s
         session = client.session
         # A computation that asks for its own key must not wait for itself.
-        lock: Any = client.lock(name, reentrant=True)
+        # A fill protects no rows, so the caller's transaction does not keep its lock.
+        lock: Any = client.lock(name, reentrant=True, transaction=False)
         while lease is None:
             recheck_at = monotonic() + timeout_s
             try:
