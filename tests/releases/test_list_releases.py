@@ -95,7 +95,7 @@ def test_the_folder_of_a_job_is_still_known_after_the_previous_release_has_worke
     assert previous.done() == ["a", "b", "c"]
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", RELEASES[: RELEASES.index("0.7.0")])  # 0.7.0 records the folder
 def test_a_job_without_a_recorded_folder_goes_on_in_any(
     release: str, redis_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
