@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from django.core.cache import caches
@@ -276,6 +277,12 @@ with transaction.atomic(), connection.cursor() as cursor:
 
 def test_the_rule_holds_from_the_first_lock_of_a_client_that_is_older_than_django() -> None:
     assert subprocess.check_output([sys.executable, "-c", FIRST_LOCK], text=True) == "['early', 'used']\n"
+
+
+def test_locks_work_in_a_test_that_forbids_queries(hf: Any) -> None:
+    with mock.patch("django.db.backends.utils.CursorWrapper", side_effect=RuntimeError("no queries")):
+        in_block(hf.lock("x"), nothing)
+    assert is_free(hf.lock("x"))
 
 
 def test_only_the_database_that_was_used_keeps_the_lock(hf: Any) -> None:

@@ -93,9 +93,11 @@ def _watch(connection_class: Any, cursor_class: Any) -> bool:
 
 def _is_watching() -> bool:
     """Return whether uses are reported from now on. Django loads these modules with its first connection."""
-    connections = imported("django.db.backends.base.base")
-    cursors = imported("django.db.backends.utils")
-    return bool(connections and cursors) and _watch(connections.BaseDatabaseWrapper, cursors.CursorWrapper)
+    connection_class = getattr(imported("django.db.backends.base.base"), "BaseDatabaseWrapper", None)
+    cursor_class = getattr(imported("django.db.backends.utils"), "CursorWrapper", None)
+    # A test may have replaced a class by a mock, to forbid queries.
+    are_classes = isinstance(connection_class, type) and isinstance(cursor_class, type)
+    return are_classes and _watch(connection_class, cursor_class)
 
 
 class _LockEnd(DjangoEnd):
