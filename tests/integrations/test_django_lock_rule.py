@@ -22,7 +22,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 import holdfast
 from holdfast import testing
-from holdfast.core.locks import until_commit
+from holdfast._clients import until_commit
 from holdfast.integrations.celery import locked
 from holdfast.integrations.django import lock_until_commit
 from holdfast.lab.servers import eventually
@@ -444,7 +444,7 @@ def test_an_interrupted_block_neither_frees_the_lock_before_the_commit_nor_leave
         is_used = True
 
     package = str(Path(holdfast.__file__).parent)
-    ours = tuple(f"{package}/{part}" for part in ("sync", "_orms", "core/locks/until_commit", "core/ownership/held"))
+    ours = tuple(f"{package}/{part}" for part in ("sync", "_orms", "_clients/until_commit", "core/ownership/held"))
     for place in range(1000):
         is_used = False
         with transaction.atomic():

@@ -29,7 +29,7 @@ django.setup()
 from django.db import connection, transaction
 
 import holdfast
-from holdfast.core.locks import until_commit
+from holdfast._clients import until_commit
 from holdfast.integrations.django import hf
 
 meet = hf.barrier("meet", 2).wait

@@ -48,7 +48,8 @@ def files_of_a_free_lock(client, name):
     return frozenset(file.relative_to(PACKAGE).as_posix() for file in map(Path, called) if file.is_relative_to(PACKAGE))
 
 
-def test_the_page_lists_the_files_that_a_free_lock_runs_through(redis_url):
+def test_the_page_lists_the_files_that_a_free_lock_runs_through(redis_url, monkeypatch):
+    monkeypatch.delitem(sys.modules, "django", raising=False)  # other tests of this process import it
     with holdfast.connect(redis_url) as client:
         traces = Counter(files_of_a_free_lock(client, f"invoice:{number}") for number in range(30))
     # The first lock also connects, and a later one may check a rested connection or collect garbage.

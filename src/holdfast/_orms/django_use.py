@@ -1,9 +1,9 @@
-"""Tells which transactions of Django have been used since a `Moment`, and when those end.
+"""Tells which transactions of Django have been used since a `StartingPoint`, and when those end.
 
 Django's own hook, ``execute_wrapper``, misses ``callproc``, ``copy`` and the fetches of a server-side cursor. But each
 use of a cursor reads its attribute ``cursor``, however old the cursor is, and each new cursor, also of the driver,
 comes from the connection's attribute ``connection``. So `_watch` makes Django's base classes report these reads, and
-calls of ``on_commit``. Only a driver's object that the program has kept from before the moment works unseen.
+calls of ``on_commit``. Only a driver's object that the program has kept from before that point works unseen.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .._insides.modules import imported
 from .django_transactions import Commit, DjangoEnd, End, EndListener, django_connections
 
 _clock = itertools.count(1)
-"""Orders the moments and uses of all threads."""
+"""Orders the starting points and uses of all threads."""
 
 _USED_AT = "holdfast_used_at"
 """The attribute of a connection that has the last use of its transaction, or 0."""
@@ -119,7 +119,7 @@ def _end_at_manual_commit(connection: Any) -> None:
 
 
 class OwnTransaction(NamedTuple):
-    """An open transaction of this thread, and the ``savepoints`` whose rollback would undo all uses since a moment."""
+    """An open transaction of this thread, and the ``savepoints`` whose rollback would undo all uses under a lock."""
 
     connection: Any
     savepoints: frozenset[str | None]
@@ -147,14 +147,14 @@ class OtherTransaction(NamedTuple):
 
 
 class _Seen(NamedTuple):
-    """A transaction that was open at a moment. Django drops its ``commit`` when it ends."""
+    """A transaction that was open at a starting point. Django drops its ``commit`` when it ends."""
 
     connection: Any
     commit: weakref.ref[Commit]
     savepoints: frozenset[str | None]
 
 
-class Moment:
+class StartingPoint:
     """A point in time, such as the acquisition of a lock, and the transactions that its thread had open then.
 
     With ``counts_all``, every transaction counts as used. So it does if uses could not be watched at that time.
@@ -170,7 +170,7 @@ class Moment:
         self._at = next(_clock) if _is_watching() and not counts_all else -1
 
     def used_since(self) -> tuple[list[OwnTransaction], list[OtherTransaction]]:
-        """Return the open transactions that were used since: this thread's, and those of the moment's thread."""
+        """Return the open transactions that were used since: this thread's, and those that were open at the start."""
         connections = django_connections()
         own = [OwnTransaction(found, self._savepoints_of(found)) for found in connections if self._is_used(found)]
         elsewhere = [seen for seen in self._seen if seen.connection not in connections and seen.commit() is not None]

@@ -7,12 +7,12 @@ from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any, Never, cast
 
+from .._clients.common_client import transaction_rule
 from .._runtime.blocks import Block
 from .._util.clock import in_seconds
 from ..core.locks import extending, several
 from ..core.locks.foreign_calls import ForeignLeaseCalls, ForeignLockCalls
 from ..core.locks.names import TEMPLATES, refuse_template
-from ..core.locks.nesting import transaction_rule
 from ..core.locks.options import refuse_acquire_options
 from ..core.ownership import releasing
 from ..core.ownership.held_leases import Acquisition

@@ -49,7 +49,7 @@ _CHECKED_FOR_LOSS = 4
 """How many of its latest acquisitions of a lock are checked for an unreported loss when a thread acquires again."""
 
 Lender = Literal["once", "block"]
-"""What has left its lease to a transaction: a run of `once`, or a lock's block or release (see `until_commit`)."""
+"""What has left its lease to a transaction: a run of `once`, or a lock's block or release."""
 
 
 class Holdable(Protocol):

@@ -18,18 +18,18 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Protocol, cast
 
-from ..._insides.strands import Strand
-from ..._orms.django_transactions import django_connections
-from ..._orms.django_use import Moment, OtherTransaction, OwnTransaction
-from ..._util.messages import get_logger
-from ...errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, TooManyWaiters, add_cause
-from ...model import NEVER_S, Turnstile
-from .. import claim_layers
-from ..patience import DEADLOCK_S, is_timeout_imposed
-from ..session import Session
-from . import extending
-from .lease import LeaseBase, _CertainTimeout
-from .options import LockSpec
+from .._insides.strands import Strand
+from .._orms.django_transactions import django_connections
+from .._orms.django_use import OtherTransaction, OwnTransaction, StartingPoint
+from .._util.messages import get_logger
+from ..core import claim_layers
+from ..core.locks import extending
+from ..core.locks.lease import LeaseBase, _CertainTimeout
+from ..core.locks.options import LockSpec
+from ..core.patience import DEADLOCK_S, is_timeout_imposed
+from ..core.session import Session
+from ..errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, TooManyWaiters, add_cause
+from ..model import NEVER_S, Turnstile
 
 log = get_logger("holdfast.django")
 
@@ -88,7 +88,7 @@ class TransactionRule:
             hold.lend_to(lease, spec)
         is_exclusive = spec.turnstile.kind != "semaphore" and spec.weight == spec.turnstile.capacity
         if is_exclusive and spec.transaction:
-            lease._follower = _LeaseFollower(spec.key, strand, Moment(counts_all=always))
+            lease._follower = _LeaseFollower(spec.key, strand, StartingPoint(counts_all=always))
 
     def follow_attached(self, lease: LeaseBase) -> None:
         """Put a lease from another process under the rule, if it is that of a mutex or a write lock."""
@@ -123,14 +123,14 @@ RULE = TransactionRule()
 
 
 class _LeaseFollower:
-    """The `Follower` of one lease, which ``strand`` has acquired at ``moment``."""
+    """The `Follower` of one lease, which ``strand`` has acquired at ``start``."""
 
-    __slots__ = ("_key", "_moment", "_strand")
+    __slots__ = ("_key", "_start", "_strand")
 
-    def __init__(self, key: str, strand: Strand, moment: Moment) -> None:
+    def __init__(self, key: str, strand: Strand, start: StartingPoint) -> None:
         self._key = key
         self._strand = strand
-        self._moment = moment
+        self._start = start
 
     def before_release(self, holder: LeaseBase) -> None:
         self._keep(holder)
@@ -147,7 +147,7 @@ class _LeaseFollower:
         # The release of a lost lease raises `LeaseLost`, which makes Django roll the transaction back.
         if id(lease) not in lease._shares or not lease._is_valid:
             return False
-        own, others = self._moment.used_since()
+        own, others = self._start.used_since()
         for other in others:
             # Each has a hold of its own, since one may end before the next is counted.
             _Hold(lease).begin([other], self._key, self._strand)
