@@ -85,7 +85,7 @@ PHRASES = {
     r"(?s)On asyncio and trio, a loss cancels the leadership's.*?next leader\.": (
         "Only in ``holdfast.aio``, a loss cancels the leadership's block, unless ``cancel_on_lost`` is False."
     ),
-    r"(?s)\s+A job that is cancelled in .*?``ttl_s``\.": "",
+    r"(?s)\s+A job that is cancelled in .*?next leader\.\*\*": "",
     "and the job is cancelled": "which the job has to check",
     r"await (?=cell\[key\])": "",
 }

@@ -7,6 +7,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from asgiref.sync import sync_to_async
 
 import holdfast
 from holdfast import aio
@@ -18,6 +19,8 @@ pytestmark = pytest.mark.live
 WAYS = {
     "to_thread": asyncio.to_thread,
     "run_in_executor": lambda step: asyncio.get_running_loop().run_in_executor(None, step),
+    "sync_to_async": lambda step: sync_to_async(step)(),
+    "gather": lambda step: asyncio.gather(asyncio.to_thread(step)),
 }
 
 

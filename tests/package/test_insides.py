@@ -48,8 +48,7 @@ def test_no_other_file_reads_the_interpreters_insides_and_only_one_walks_the_hea
         forbidden = HEAP if file.parent == HOME else f"{HEAP}|{INTERPRETER}"
         if names := names_like(forbidden, file.read_text("utf-8")):
             found[file.relative_to(SOURCE).as_posix()] = names
-    # `get_referents` looks into a single object.
-    assert found == {"_insides/call_stack.py": {"get_referrers"}, "_insides/executor_calls.py": {"get_referents"}}
+    assert found == {"_insides/call_stack.py": {"get_referrers"}}
 
 
 @pytest.mark.parametrize(

@@ -37,10 +37,10 @@ The interpreter:
 - `leaks` calls ``Py_IncRef`` through ctypes.
   Buys: an abandoned connection is never finalized, and so never closes a descriptor that has a new owner.
   Fallback: none. The function is part of CPython's stable ABI.
-- `executor_calls` reads the callbacks of the futures that a task awaits, and the variables of asyncio's own.
-  Buys: a leader's job, a partition's callback and a block that ``aclose`` cancels keep their lease during a step in
-  `asyncio.to_thread` or ``run_in_executor``.
-  Fallback: the lease is released at once. So it is if a child task awaits the step.
+- `executor_calls` wraps ``run_in_executor`` of an event loop on which a task holds a lease, reads the variables of the
+  callbacks that asyncio gives to such a call's future, and follows a cancelled task by its ``_fut_waiter``.
+  Buys: a cancelled block, job, step or callback keeps its lease until the threads that it awaited have ended.
+  Fallback: the lease is released at once.
 
 Other libraries:
 

@@ -14,11 +14,28 @@ meanwhile is still notified.
 
 A task may call `Lock.release` for a lock that its thread has acquired outside any task.
 
+### Threads under a lock
+
+A cancellation does not stop a thread. So if a block ends while a thread still works whose wait was cancelled, the lock
+stays held and renewed until that thread has ended. That holds for ``asyncio.to_thread``, ``run_in_executor`` and
+Django's ``sync_to_async``, also in the tasks that the block has started, and for every kind of lease.
+
+The block itself ends at once, and its lease reads as released. If the task asks for the lock again, it waits like any
+other caller. `Lease.release` also keeps the lock if the holder's task is being cancelled.
+
+- A thread that hangs keeps its lock, and a warning is logged after 10 seconds. Set ``max_hold_s`` to limit that, or
+  call `Lease.release` after your own timeout.
+- A leadership, partition or membership is not kept for a thread that the holder's own timeout has abandoned.
+- Once the event loop has ended or the client is closed, the lease is no longer renewed, and expires.
+- Nothing is kept for work that was not cancelled, such as a task behind ``asyncio.shield``, or for a thread that
+  you start in another way, such as trio's ``abandon_on_cancel``.
+
+To see these calls, holdfast wraps the method ``run_in_executor`` of each event loop on which a lease is acquired.
+
 ### Closing a client
 
-``aclose()`` cancels the ``async with lock`` blocks of other tasks. If such a block awaits ``asyncio.to_thread`` or
-``run_in_executor``, the lease is not released while that thread works. If the connection has to stay open for such a
-holder, ``asyncio.run`` waits until the connection is closed before it returns.
+``aclose()`` cancels the ``async with lock`` blocks of other tasks. If the connection has to stay open for a holder or
+its thread, ``asyncio.run`` waits until the connection is closed before it returns.
 
 Threads with their own event loops can share a client, and each can close it on its own loop. Other loops that are still
 working keep their leases, provided that the closing loop has used the client or is leaving ``async with client``. Each

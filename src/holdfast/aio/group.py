@@ -145,12 +145,15 @@ class MemberLease(MemberLeaseBase, Lease):
 
     __slots__ = ()
 
+    _outlasts_own_timeouts = False  # asyncio only
+
     async def release(self) -> None:
         """Leave the group for good. A second call does nothing.
 
         Raises `LeaseLost` if the lease is lost at the moment. The process does not join again then, either.
         """
-        await rejoining.leave(self)
+        if self._let_go():
+            await rejoining.leave(self)
 
     async def drain(self, wait_s: float | timedelta | None = None) -> None:
         """Take this member out of all rings, and wait for them to notice. Then finish your calls, and `release`.

@@ -102,10 +102,12 @@ class Lease(AsyncLeaseBase, Released):
 
     def _begin(self, block: Block) -> None:
         self._session.held_leases.begin_lease_block(self, block)
+        self._watch_threads()  # asyncio only
         if self._cancels:  # asyncio only
             self._cancel_task_on_lost()
 
     async def _exit(self, _: object, error: BaseException | None) -> None:  # asyncio only
+        self._end_block()
         if self._stop_cancelling(error):
             await self._end_cancelled(self.release(), error)
         await super()._exit(self, error)

@@ -162,7 +162,7 @@ class AsyncClientBase(CommonClient):
         runtime = runtime_of(session)
         closer = runtime.strand()
         session.renewer.closing = True  # a holder that is told to stop must not acquire anew
-        closing = last_release.Closing(session, closer, executor_calls.awaited_by)
+        closing = last_release.Closing(session, closer, executor_calls.cut_off_from)
         with anyio_shield():
             async with contextlib.AsyncExitStack() as afterwards:
                 # These run in reverse order, even if the wait is cancelled.

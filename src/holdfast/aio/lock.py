@@ -279,6 +279,7 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
         )
         acquisition.asker = asker or acquisition.strand
         session.renewer.resume()  # asyncio only
+        lease._watch_threads(acquisition.strand)  # asyncio only
         if block is not None and spec.cancel_on_lost:  # asyncio only
             lease._cancel_task_on_lost()
         return lease

@@ -1,5 +1,7 @@
 """Several locks that are acquired together, in the asyncio API."""
 
+# pyright: reportPrivateUsage=false
+
 from __future__ import annotations
 
 import sys
@@ -41,6 +43,11 @@ class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
             self._follower.before_release(self)
         await self._gathering.release()
 
+    def _begin(self, block: Block) -> None:  # asyncio only
+        super()._begin(block)
+        for lease in self.values():
+            lease._watch_threads()
+
     def _cancel_task_on_lost(self) -> None:  # asyncio only
         self._canceller = tasks.runtime_of(self._session).block_canceller()
         unfired = [self._canceller]
@@ -53,6 +60,8 @@ class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
             lease.on_lost(cancel_once)
 
     async def _exit(self, _: object, error: BaseException | None) -> None:  # asyncio only
+        for lease in self.values():
+            lease._end_block()
         is_cancelled = self._canceller is not None and self._canceller.disarm(error)
         await super()._exit(self, None if is_cancelled else error)
 
@@ -109,10 +118,11 @@ class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
             # Each lock is recorded as if it were acquired alone, for reentrant locks and to find waits for oneself.
             for spec, lease in zip(self._specs, gathering.leases, strict=True):
                 held.push(spec.key, lease, block)
+                lease._watch_threads()  # asyncio only
             if block is not None:
                 held.push(several.KEY, leases, block, self)  # the block's entry is the whole set
             if block is not None and self._options.cancel_on_lost:  # asyncio only
-                leases._cancel_task_on_lost()  # pyright: ignore[reportPrivateUsage]
+                leases._cancel_task_on_lost()
             return leases
         except BaseException:
             gathering.give_up()
@@ -122,11 +132,11 @@ class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
         return await self._acquire(self._options.timeout_s, block)
 
     def _entered_by_hand(self) -> Acquisition:
-        return releasing.entered_by_hand(self._client._held_leases, several.KEY, self, names_lock=False)  # pyright: ignore[reportPrivateUsage]
+        return releasing.entered_by_hand(self._client._held_leases, several.KEY, self, names_lock=False)
 
     async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
         lease = cast(Leases, releasing.end_block(entry, several.KEY))  # tools/unasync.py knows a lease by this name
-        await lease._exit(lease, error)  # pyright: ignore[reportPrivateUsage]
+        await lease._exit(lease, error)
 
     def __repr__(self) -> str:
         return f"<LockSet {[spec.turnstile.name for spec in self._specs]}>"

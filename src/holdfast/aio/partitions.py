@@ -155,6 +155,8 @@ class PartitionLease(Lease):
 
     __slots__ = ("_lock", "_opened", "_share", "partition")
 
+    _outlasts_own_timeouts = False  # asyncio only
+
     def __init__(self, share: ShareBase[PartitionLease], partition: int, claim_state: ClaimState) -> None:
         super().__init__(share.session, claim_state)
         self._share = share
@@ -269,9 +271,9 @@ class Share(StaysInProcess):
 
     With ``holdfast.aio``, remember that a cancellation stops no thread:
 
-    - A step or callback that is cancelled in ``to_thread`` or ``run_in_executor`` keeps its partition until that thread
-      has ended. holdfast does not see a thread behind ``gather`` or a child ``Task``, so **such a thread can keep
-      running beside the next owner**.
+    - A step or callback that is cancelled in ``to_thread``, ``run_in_executor`` or ``sync_to_async`` keeps its
+      partition until that thread has ended. If its own timeout has abandoned the thread, **the thread can keep running
+      beside the next owner**.
     - If ``on_revoked`` ends with a cancellation, the partition's lease is left to expire. If it returns, the partition
       moves at once. So catch ``CancelledError`` there only if the work has left no thread running.
     """

@@ -66,7 +66,7 @@ def release(session: Session, closer: Strand) -> None:
     renewer = session.renewer
     session.drop_finalizer()
     renewer.closing = True
-    closing = last_release.Closing(session, closer, executor_calls.awaited_by)
+    closing = last_release.Closing(session, closer, executor_calls.cut_off_from)
     closing.tell_holders()
     if runtime_of(session).is_over():  # otherwise the holders and their callbacks wait for the loop
         closing.wait()

@@ -152,7 +152,8 @@ class MemberLease(MemberLeaseBase, Lease):
 
         Raises `LeaseLost` if the lease is lost at the moment. The process does not join again then, either.
         """
-        drive(rejoining.leave(self))
+        if self._let_go():
+            drive(rejoining.leave(self))
 
     def drain(self, wait_s: float | timedelta | None = None) -> None:
         """Take this member out of all rings, and wait for them to notice. Then finish your calls, and `release`.

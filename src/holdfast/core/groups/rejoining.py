@@ -30,6 +30,17 @@ class MemberLeaseBase(LeaseBase):
         claim_state.users = self._claim_state.users
         self._claim_state = claim_state
 
+    def _let_go(self) -> bool:
+        rejoiner = self._claim_state.observer
+        if super()._let_go():
+            return True
+        # The claim is kept for a thread, and this object now has the state of a released lease.
+        assert isinstance(rejoiner, _Rejoiner)
+        rejoiner.stop()
+        rejoiner.has_left = True
+        self._claim_state.observer = rejoiner  # `drain` and `wait_lost` look for it there
+        return False
+
 
 class Rejoiners:
     """What keeps one client's members in their groups, by the group's address and the member's payload."""

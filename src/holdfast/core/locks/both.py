@@ -216,6 +216,9 @@ async def _release_old(pair: PairedLease[L], error: BaseException | None) -> Non
     # In a forked child, the old lock still belongs to the parent. And a second release could free the next holder's.
     if pair.session.abandoned or pair.is_released:
         return
+    if pair.lease._after_threads(partial(_release_old_late, pair)):
+        pair.is_released = True
+        return
     try:
         pair.is_released = True
         await pair.old.release()
@@ -228,6 +231,15 @@ async def _release_old(pair: PairedLease[L], error: BaseException | None) -> Non
     except BaseException:
         await _undo(pair.session, pair.old, None)
         raise
+
+
+async def _release_old_late(pair: PairedLease[L]) -> None:
+    """Release the old lock after the threads of a cancelled block. No caller is left to get an error."""
+    try:
+        await pair.old.release()
+    except Exception as trouble:
+        if not isinstance(trouble, LeaseLost):
+            _handle_failed_undo(pair.session, pair.old, trouble)
 
 
 async def _undo(session: Session, old: ForeignLease, lease: LeaseBase | None) -> None:

@@ -303,9 +303,9 @@ class PartitionCallbacks(Generic[L]):
     async def _call(self, held: HeldPartition[L], callback: Literal["on_assigned", "on_revoked"]) -> None:
         strand = self._runtime.strand()
         held.claim_state.users.add(strand)  # so a client that closes does not free the partition
-        abandoned: list[Future[Any]] = []
+        watch = executor_calls.watch()
         try:
-            await executor_calls.watched(self._invoke(held, callback), abandoned)
+            await self._invoke(held, callback)
         except Exception:
             log.exception(
                 "the callback %s for the partition set %s raised an error for partition %d",
@@ -323,8 +323,8 @@ class PartitionCallbacks(Generic[L]):
             if _revoking.get() is held:  # the simulator's tasks share one context
                 _revoking.set(None)
             # A callback that its own timeout has ended must give way, since the call that it has given up may hang.
-            if abandoned and self._are_all_tasks_cancelled():
-                await self._outwait_calls(held, abandoned)
+            if watch is not None and (calls := watch.cut_off(is_stopping=self._was_cancelled)):
+                await self._outwait_calls(held, calls)
             held.remove_user(strand)
             self._finished.append(held)
             self._wake()

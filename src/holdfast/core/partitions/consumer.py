@@ -12,7 +12,6 @@ from contextvars import ContextVar
 from typing import Generic, NamedTuple, TypeVar
 
 from ..._insides import executor_calls
-from ..._insides.strands import running_asyncio_task
 from ..._util.messages import get_logger
 from ..._util.pauses import GrowingPause
 from ..._util.wrappers import mismatch_with_api
@@ -193,6 +192,7 @@ class Consumer(Generic[L]):
         try:
             _enclosing_call.set(call)
             unrefused_tokens[call] = held.claim_state.token
+            watch = executor_calls.watch() if self._on_tasks else None
             result = self._step(held.lease)
             # Only its result shows whether a lambda is async.
             if inspect.isawaitable(result) != self._on_tasks:
@@ -201,11 +201,11 @@ class Consumer(Generic[L]):
                 raise _unsuitable(self._step, on_tasks=self._on_tasks)
             if inspect.isawaitable(result):
                 try:
-                    result = await executor_calls.watched(result, call.left_running)
+                    result = await result
                 finally:
                     # A call that the step's own timeout has given up may hang, and must not keep the partition.
-                    if call.left_running and not running_asyncio_task().cancelling():
-                        call.left_running.clear()
+                    if watch is not None:
+                        call.left_running = watch.cut_off()
             return bool(result)
         finally:
             if unrefused_tokens.pop(call, None) is None:  # the step may have caught the refusal
