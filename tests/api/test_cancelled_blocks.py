@@ -15,6 +15,7 @@ from asgiref.sync import sync_to_async
 
 import holdfast
 from holdfast import aio
+from holdfast.store.client.fill_lock import async_fill_lock
 from tests.support.ledger import until
 
 pytestmark = pytest.mark.live
@@ -230,6 +231,18 @@ def test_a_duplicate_of_once_runs_only_after_the_thread_of_the_cancelled_run(run
         await asyncio.sleep(0.1)
         step.may_end.set()
         assert await duplicate
+
+    run(main)
+
+
+def test_a_cancelled_fill_does_not_keep_its_lock(run, step):
+    async def main(hf):
+        async def fill():
+            async with async_fill_lock(hf, "store", "key", 600):
+                await asyncio.to_thread(step.run)
+
+        await cancel_amid(step, fill())
+        assert not hf.session.claim_states
 
     run(main)
 

@@ -46,6 +46,9 @@ class OutlastsThreads(LeaseBase):
     def _watch_threads(self, strand: Strand | None = None) -> None:
         self._watch = executor_calls.watch(strand)
 
+    def _ignore_threads(self) -> None:
+        self._watch = None
+
     def _end_block(self) -> None:
         """Keep the claim for the threads of a block that is ending. Call this before `_stop_cancelling`."""
         watch: executor_calls.Watch | None = getattr(self, "_watch", None)

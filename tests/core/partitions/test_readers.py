@@ -188,3 +188,37 @@ def test_each_task_is_a_reader_of_its_own():
             assert leases[0].state == "RELEASED"
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("then", ["ends", "leaves"])
+def test_a_cancelled_reader_keeps_its_partitions_until_its_thread_has_ended(then):
+    has_begun = threading.Event()
+    may_end = threading.Event()
+
+    async def work(share):
+        try:
+            for _ in share.owned:
+                await asyncio.to_thread(lambda: (has_begun.set(), may_end.wait(60)))
+        finally:
+            if then == "leaves":
+                await share.leave()
+
+    async def main():
+        async with aio.Client(MemoryEngine()) as client:
+            share = await client.partitions("p", 1).join(revoke_timeout_s=LONG_S)
+            await until(lambda: len(share.owned) == 1)
+            lease = share.owned[0]
+            task = asyncio.create_task(work(share))
+            try:
+                await until(has_begun.is_set)
+                task.cancel()
+                await lease.decline()
+                await until(lambda: not lease.is_held)
+                await asyncio.sleep(3 * readers.POLL_S)  # time for a wrong release
+                assert lease.state == "HELD"
+            finally:
+                may_end.set()
+            await until(lambda: lease.state == "RELEASED")
+            await asyncio.wait([task])
+
+    asyncio.run(main())

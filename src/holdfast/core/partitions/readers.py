@@ -3,6 +3,9 @@
 A *reader* keeps each partition that an iteration has given it. The end of the iteration says nothing about the work,
 since ``for lease in list(share.owned.values())`` has finished iterating before its first batch begins. So the reader
 keeps the partitions until it shows that its round is over: it iterates afresh, waits for the share, or ends.
+
+A task that is cancelled does so while a thread that it awaited may still work on its batch. It keeps the partitions
+until that thread has ended.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, TypeVar
 
+from ..._insides import executor_calls
 from ..._insides.strands import Strand
 from ..locks.lease import LeaseBase
 from .held import HeldPartition, OwnedLeases
@@ -30,6 +34,15 @@ class _KeptPartitions(Generic[L]):
         self.kept: set[HeldPartition[L]] = set()
         self.current: dict[object, HeldPartition[L]] = {}
         """The partition at which each unfinished iteration stands."""
+        self.watch: executor_calls.Watch | None = None
+        self.is_round_over = False
+        """Whether the partitions are kept only for the threads that a cancellation has left running."""
+
+    def has_running_threads(self) -> bool:
+        return self.watch is not None and bool(self.watch.cut_off())
+
+    def is_at_work(self, strand: Strand) -> bool:
+        return not (self.is_round_over or strand.has_ended()) or self.has_running_threads()
 
 
 class Readers(Generic[L]):
@@ -57,8 +70,11 @@ class Readers(Generic[L]):
         """Yield the numbers of the ``partitions`` on which a batch may begin, and keep them for the caller."""
         strand = self._strand()
         reader = _KeptPartitions[L]() if strand in self.exempt else self._reader_of(strand)
-        # An iteration inside a loop's body, as for a log line, must not hand over the partition of that loop's batch.
-        self._keep_only(reader, set(reader.current.values()))
+        reader.is_round_over = False
+        if not reader.has_running_threads():
+            # An iteration inside a loop's body, as for a log line, must not hand over the partition of its batch.
+            self._keep_only(reader, set(reader.current.values()))
+            reader.watch = executor_calls.watch(strand)
         iteration = object()
         try:
             for held in partitions:
@@ -73,19 +89,21 @@ class Readers(Generic[L]):
         reader = self._readers.get(self._strand())
         if reader is not None:
             reader.current.clear()
-            self._keep_only(reader, set())
+            reader.is_round_over = True
+            if not reader.has_running_threads():
+                self._keep_only(reader, set())
 
     def kept_among(self, partitions: Iterable[HeldPartition[L]]) -> set[HeldPartition[L]]:
         """Return those of ``partitions`` that a reader keeps. A lease that has ended is not worth keeping."""
-        readers = [reader for strand, reader in list(self._readers.items()) if not strand.has_ended()]
+        readers = [reader for strand, reader in list(self._readers.items()) if reader.is_at_work(strand)]
         return {
             held for held in partitions if not held.claim_state.ended and any(held in reader.kept for reader in readers)
         }
 
     def _reader_of(self, strand: Strand) -> _KeptPartitions[L]:
         if strand not in self._readers:  # a server may iterate in a new thread or task for each request
-            for other in list(self._readers):
-                if other.has_ended():
+            for other, reader in list(self._readers.items()):
+                if other.has_ended() and not reader.has_running_threads():
                     self._readers.pop(other, None)
             self._readers.setdefault(strand, _KeptPartitions())
         return self._readers[strand]

@@ -72,6 +72,8 @@ def fill_lock(client: Client | None, store: str, key: Key, wait_s: float) -> Gen
 async def async_fill_lock(client: AsyncClient | None, store: str, key: Key, wait_s: float) -> AsyncGenerator[None]:
     """Do the same as `fill_lock`, for asyncio."""
     lease = None if client is None else await _acquire(client, _lock_name(store, key), wait_s, is_async=True)
+    if lease is not None:
+        lease._ignore_threads()  # the value of a cancelled fill is dropped, so nobody has to wait for its thread
     try:
         yield
     finally:
