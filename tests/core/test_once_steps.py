@@ -276,9 +276,12 @@ def test_the_default_slack_is_a_quarter_of_the_period_up_to_half_a_minute(stage,
 
 
 def test_a_result_of_the_largest_size_is_stored_and_any_other_has_a_reason():
-    assert results.encode(123, b"", None, 3) == (b"123", "")
-    assert results.encode(1234, b"", None, 3) == (b"", "it has 4 bytes, and this engine keeps 3")
-    assert results.encode(1, b"", SimpleNamespace(dumps=fails(ValueError())), 3) == (b"", "ValueError()")
+    def encode(result, serializer=None):
+        return results.encode("key", result, digest=b"", serializer=serializer, most_bytes=3)
+
+    assert encode(123) == (b"123", "")
+    assert encode(1234) == (b"", "it has 4 bytes, and this engine keeps 3")
+    assert encode(1, serializer=SimpleNamespace(dumps=fails(ValueError()))) == (b"", "ValueError()")
 
 
 @pytest.mark.parametrize(

@@ -205,6 +205,32 @@ def test_once_with_transaction_false_frees_its_lock_at_once(hf: Any) -> None:
         assert is_free(hf.lock("once:x"))
 
 
+def test_the_lock_of_a_fill_ends_at_once(other: Any) -> None:
+    backend = {"BACKEND": "holdfast.integrations.django.cache.ShardedCache", "LOCATION": "memory://fill"}
+    with clients({"URL": URL}) as hf, override_settings(CACHES={"default": backend}), transaction.atomic():
+        cache = caches["default"]
+        names: list[str] = []
+
+        def compute() -> int:
+            sql()
+            names.extend(state.turnstile.name for state in hf.session.claim_states.values())
+            return 1
+
+        cache.get_or_set("price", compute)
+        cache.store.close()
+        (name,) = names
+        assert is_free(other.lock(name))
+
+
+@pytest.mark.parametrize(("work", "is_kept"), [(sql, True), (nothing, False)])
+def test_an_attached_lease_follows_the_rule(hf: Any, other: Any, work: Any, is_kept: bool) -> None:
+    text = other.lock("x").acquire().detach()
+    with transaction.atomic():
+        in_block(hf.attach(text), work)
+        assert is_free(other.lock("x")) is not is_kept
+    assert is_free(other.lock("x"))
+
+
 def test_a_celery_task_follows_the_rule_with_any_client(hf: Any) -> None:
     with transaction.atomic():
         locked(hf, "x")(sql)()
@@ -515,6 +541,8 @@ def test_a_transaction_takes_the_lock_of_the_cache_again(other: Any) -> None:
         cache = caches["default"]
         lock = other.lock(cache.lock("x").name)
         with transaction.atomic():
+            release_lock(cache.lock("x"), nothing)
+            assert is_free(lock)
             in_block(cache.lock("x"))
             release_lock(cache.lock("x", timeout=30))
             in_block(cache.lock("x", timeout=30, blocking_timeout=0))

@@ -20,9 +20,10 @@ from django.test import Client, override_settings
 from django.urls import path
 
 import holdfast
+from holdfast._clients import until_commit
 from holdfast.integrations import django as ours
 from holdfast.integrations.celery import locked
-from holdfast.integrations.django import lock_until_commit, transactions
+from holdfast.integrations.django import lock_until_commit
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.redis import RedisServer
 from tests.core.test_time_limits import TimeLimit, slow_operand
@@ -240,6 +241,8 @@ def is_free(lock: Any) -> bool:
 
 def run_block(manager: Any) -> Any:
     with manager as lease:
+        if connection.in_atomic_block:
+            connection.cursor().execute("SELECT 1")
         return lease
 
 
@@ -274,24 +277,6 @@ def test_a_block_of_hf_leaves_its_lock_to_the_transaction(
             with pytest.raises(holdfast.AcquireTimeout):
                 EXCLUSIVE[kind](other).acquire(timeout_s=0.02)
     assert is_released(kind, other)
-
-
-@pytest.mark.parametrize("kind", EXCLUSIVE)
-def test_an_explicit_release_frees_the_lock_at_once(hf: Any, other: Any, kind: str) -> None:
-    lock = EXCLUSIVE[kind](hf)
-    with transaction.atomic():
-        lock.acquire().release()
-        assert is_released(kind, other)
-        with lock as lease:
-            lease.release()
-            assert is_released(kind, other)
-        run_block(lock).release()
-        assert is_released(kind, other)
-        if kind != "set":
-            run_block(lock)
-            run_block(lock)
-            lock.release()
-            assert is_released(kind, other)
 
 
 def test_a_release_undoes_its_own_acquire_and_not_the_block_of_the_transaction(hf: Any, taken: Any) -> None:
@@ -406,7 +391,7 @@ def test_a_periodic_job_is_not_skipped_for_its_own_transactions_lock(hf: Any) ->
 def test_a_wait_in_a_transaction_ends_and_names_the_deadlock(
     hf: Any, other: Any, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(transactions, "DEADLOCK_S", 0.05)
+    monkeypatch.setattr(until_commit, "DEADLOCK_S", 0.05)
     lock = hf.rwlock("x").read() if kind == "read" else EXCLUSIVE[kind](hf)
     with other.lock("x"), other.rwlock("x").write():
         for wait in (lock.acquire, lambda: run_block(lock)):
@@ -434,7 +419,7 @@ def test_a_bounded_lock_lasts_until_the_commit_and_its_refusal_names_no_deadlock
 
 def test_the_default_timeout_does_not_prolong_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("holdfast.core.patience.PATIENCE_S", 0.5)
-    monkeypatch.setattr(transactions, "DEADLOCK_S", 86_400.0)
+    monkeypatch.setattr(until_commit, "DEADLOCK_S", 86_400.0)
     with RedisServer(tmp_path) as server, clients({"URL": server.url}) as hf, hf:
         eventually(lambda: is_free(hf.lock("x")))
         server.kill()
@@ -458,13 +443,14 @@ def test_a_lock_ends_with_its_block_if_the_connection_was_closed_in_it(
 ) -> None:
     with transaction.atomic(), monkeypatch.context() as patch:
         with hf.lock("invoice:1"):
+            connection.cursor().execute("SELECT 1")
             patch.setattr(connections["default"], "closed_in_transaction", True)  # SQLite in memory ignores close()
         assert taken() == []
 
 
 @pytest.mark.parametrize("on_busy", ["retry", "skip", "wait"])
 def test_a_celery_task_in_a_transaction_leaves_its_lock_to_it(hf: Any, taken: Any, on_busy: Any) -> None:
-    task = locked(hf, "invoice:1", on_busy=on_busy)(lambda: "ran")
+    task = locked(hf, "invoice:1", on_busy=on_busy)(lambda: connection.cursor().execute("SELECT 1") and "ran")
     with transaction.atomic():
         assert [task(), task()] == ["ran", "ran"]
         assert taken() == ["invoice:1"]
@@ -474,7 +460,7 @@ def test_a_celery_task_in_a_transaction_leaves_its_lock_to_it(hf: Any, taken: An
 def test_an_eager_task_in_a_transaction_does_not_wait_for_ever(
     hf: Any, other: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(transactions, "DEADLOCK_S", 0.05)
+    monkeypatch.setattr(until_commit, "DEADLOCK_S", 0.05)
 
     @Celery(set_as_current=False).task(shared=False)
     @locked(hf, "x")
@@ -494,19 +480,6 @@ def test_a_pickled_hf_and_its_locks_still_follow_transactions(tmp_path: Path) ->
             run_block(lock)
             assert not is_free(other.lock("x"))
             assert not is_free(other.lock("y"))
-
-
-@pytest.mark.parametrize("options", [{"renew": False}, {"max_hold_s": 600}])
-def test_a_transaction_does_not_wait_for_its_own_lock_to_get_a_lease_that_expires(taken: Any, options: Any) -> None:
-    from holdfast.integrations.django import hf
-
-    with transaction.atomic():
-        with hf.lock("invoice:1"):
-            pass
-        with pytest.raises(holdfast.Misuse, match="this transaction keeps lock:invoice:1"):
-            hf.lock("invoice:1", **options).acquire()
-        assert hf.lock("invoice:1", **options).try_acquire() is None
-    assert taken() == []
 
 
 @pytest.mark.parametrize("choice", [{}, {"same_arguments": True}])
