@@ -235,6 +235,17 @@ def test_a_duplicate_of_once_runs_only_after_the_thread_of_the_cancelled_run(run
     run(main)
 
 
+def test_a_recorded_run_of_once_keeps_no_duplicate_waiting_for_a_thread_that_it_gave_up(run, view, step):
+    async def main(hf):
+        async def work():
+            await cancel_amid(step, asyncio.to_thread(step.run))
+
+        await hf.once("order", **LONG).call(work)
+        assert not view.holders("order")
+
+    run(main)
+
+
 def test_a_cancelled_fill_does_not_keep_its_lock(run, step):
     async def main(hf):
         async def fill():
