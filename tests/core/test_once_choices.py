@@ -8,6 +8,7 @@ from collections import deque
 from dataclasses import dataclass
 from decimal import Decimal
 from fractions import Fraction
+from pathlib import PurePosixPath
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
@@ -182,6 +183,7 @@ def test_a_periodic_job_refuses_passed_data_that_its_name_lacks(hf, call, lackin
         lambda job: job("report:{customers[0]}")(lambda *customers: "ran")(1),
         lambda job: job(("report", 7, "a:b")).call(lambda team, customer: "ran", "a:b", 7),
         lambda job: job("report:7").call(lambda customer: "ran", 7),
+        lambda job: job("scan:/data:0.5").call(lambda folder, share: "ran", PurePosixPath("/data"), 0.5),
     ],
 )
 def test_a_periodic_job_accepts_defaults_other_objects_and_named_data(hf, call):

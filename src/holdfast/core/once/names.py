@@ -14,6 +14,9 @@ import re
 import sys
 from collections.abc import Callable, Sequence
 from datetime import date
+from enum import Enum
+from numbers import Number
+from pathlib import PurePath
 from typing import Any, NamedTuple
 from uuid import UUID
 from weakref import WeakKeyDictionary
@@ -64,7 +67,7 @@ def _escape(text: str) -> str:
 
 def has_part(name: str, value: object) -> bool:
     """Return whether a name has ``value`` as a whole part, between colons."""
-    if not isinstance(value, str | int | UUID | date):
+    if not isinstance(value, str | Number | UUID | date | Enum | PurePath):
         return False
     try:
         text = format(value)
