@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
+import sqlalchemy
 from sqlalchemy import Engine, create_engine, event, func, insert, make_url, select, text, update
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -17,10 +18,12 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 import holdfast
 from holdfast import AcquireTimeout, Unavailable, testing
+from holdfast._orms import sqlalchemy_writes
 from holdfast._orms.sqlalchemy_writes import _is_write
 from holdfast._runtime.threads import drive
 from holdfast.core.contention.shared_requests import look
 from holdfast.core.once import found_sessions, per_key
+from holdfast.core.once.duplicates import AT_LOCK
 from holdfast.core.once.marks import find_mark
 from holdfast.lab.servers import eventually
 from holdfast.model import Turnstile
@@ -140,6 +143,21 @@ def test_a_statement_counts_as_a_write_unless_it_is_known_not_to_be(sql: str, is
     assert _is_write(sql) is is_write
 
 
+def test_the_callers_rows_stay_the_callers_if_two_threads_have_added_the_listeners(hf: Any, session: Session) -> None:
+    event.listen(session, "before_flush", sqlalchemy_writes._on_flush)
+    session.add(Order(id=9))
+    run(hf, lambda: session.scalars(select(Order)).all())
+    assert duplicate(hf) == "first"
+
+
+@pytest.mark.parametrize("version", ["1.3.24", "1.4.54"])
+def test_the_sessions_of_sqlalchemy_1_are_left_alone(monkeypatch: pytest.MonkeyPatch, version: str) -> None:
+    monkeypatch.setattr(sqlalchemy, "__version__", version)
+    monkeypatch.setattr(event, "listen", pytest.fail)
+    monkeypatch.setattr(sqlalchemy_writes, "_listen", sqlalchemy_writes._listen.__wrapped__)
+    assert not sqlalchemy_writes.watch_sessions()
+
+
 def test_writes_that_the_database_has_committed_are_not_waited_for(hf: Any, engine: Engine) -> None:
     with Session(engine.execution_options(isolation_level="AUTOCOMMIT")) as session:
         run(hf, lambda: session.execute(text("DELETE FROM orders")))
@@ -234,6 +252,24 @@ def test_a_duplicate_waits_as_long_as_the_function_runs() -> None:
     assert asyncio.run(main()) == ["first"] * 12
 
 
+def test_many_duplicates_that_have_waited_over_a_minute_get_the_result_without_delay() -> None:
+    async def main() -> None:
+        async with testing.aio_client() as hf:
+            may_end = asyncio.Event()
+            first = asyncio.create_task(hf.other().once("a").call(may_end.wait))
+            await hf.clock.advance(1)
+            duplicates = [asyncio.create_task(hf.once("a").call(may_end.wait)) for _ in range(AT_LOCK + 4)]
+            await hf.clock.advance(70)
+            waiting = (await look(hf.session, Turnstile("lock", "a", 1))).claims[1:]
+            may_end.set()
+            await first
+            await hf.clock.advance(5)
+            assert all(duplicate.done() for duplicate in duplicates)
+            assert len(waiting) <= AT_LOCK
+
+    asyncio.run(main())
+
+
 def test_a_timeout_of_the_function_is_not_taken_for_that_of_a_duplicate(hf: Any) -> None:
     with hf.other().lock("b"), pytest.raises(AcquireTimeout):
         run(hf, lambda: hf.lock("b").acquire(timeout_s=1))
@@ -322,6 +358,21 @@ def test_async_code_runs_again_after_a_rollback_and_not_after_a_commit(
     asyncio.run(main("commit"))
     asyncio.run(main("commit"))
     assert runs == ["rollback", "rollback", "commit"]
+
+
+def test_a_rollback_after_the_async_client_has_closed_logs_that_the_record_stays(
+    session: Session, tmp_path: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def place() -> None:
+        session.add(Order())
+
+    async def main() -> None:
+        async with holdfast.aio.connect(f"sqlite:///{tmp_path}/locks.db") as hf:
+            await hf.once("a").call(place)
+
+    asyncio.run(main())
+    session.rollback()
+    assert "call forget() for each key that has not run again: ['a']" in caplog.text
 
 
 def test_a_task_does_not_follow_what_the_task_that_started_it_writes(session: Session) -> None:

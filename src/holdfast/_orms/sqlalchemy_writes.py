@@ -67,6 +67,9 @@ class _SessionUse:
 
     def begin_flush(self, session: Any) -> None:
         self.flushes_only_callers_rows = not self.has_pending_write(session)
+
+    def end_flush(self) -> None:
+        self.flushes_only_callers_rows = False
         self._callers_rows.clear()
         self._callers_deletions.clear()
 
@@ -163,16 +166,18 @@ def _sessions_of_rows(values: Iterable[object]) -> list[Any]:
 
 
 def watch_sessions() -> bool:
-    """Begin to listen to all sessions, if the program has imported SQLAlchemy's ORM. Return whether it has."""
+    """Begin to listen to all sessions, if the program has imported the ORM of SQLAlchemy 2. Return whether it has."""
     orm = imported("sqlalchemy.orm")
-    if orm is not None:
-        _listen(orm.Session)
-    return orm is not None
+    return orm is not None and _listen(orm.Session)
 
 
 @functools.cache  # The listeners stay, since none can be removed while another thread runs it.
-def _listen(session_class: type) -> None:
+def _listen(session_class: type) -> bool:
+    """Add the listeners, and return whether that was possible. Two threads may both add them, so each can run twice."""
     sqlalchemy = sys.modules["sqlalchemy"]
+    version = [int(number) for number in re.findall(r"\d+", sqlalchemy.__version__)]
+    if version < [2]:  # the listeners would raise errors in all its sessions
+        return False
     listen = sqlalchemy.event.listen
     listen(session_class, "after_transaction_create", _on_transaction)
     listen(session_class, "after_transaction_end", _on_transaction_end)
@@ -181,8 +186,9 @@ def _listen(session_class: type) -> None:
     listen(session_class, "before_flush", _on_flush, insert=True)  # another listener may add rows
     listen(sqlalchemy.engine.Engine, "after_cursor_execute", _on_statement)
     # In earlier versions, any listener of this event breaks the queries that combine `yield_per` and `selectinload`.
-    if [int(number) for number in re.findall(r"\d+", sqlalchemy.__version__)] >= [2, 0, 50]:
+    if version >= [2, 0, 50]:
         listen(session_class, "do_orm_execute", _on_execute, insert=True)  # another listener may run the statement
+    return True
 
 
 def _is_for_flush(transaction: Any) -> bool:
@@ -205,7 +211,7 @@ def _on_transaction_end(session: Any, transaction: Any) -> None:
             watch.uses.pop(session, None)
         elif _is_for_flush(transaction):
             watch.flushing = None
-            watch.use_of(session).flushes_only_callers_rows = False
+            watch.use_of(session).end_flush()
 
 
 def _on_connection(session: Any, transaction: object, connection: Any) -> None:

@@ -34,6 +34,7 @@ class Duplicates:
         # This lists the call and then counts the others, while `end` removes one of those and then reads the list.
         mailbox = calls.inside[call] = self._runtime.mailbox()
         try:
+            calls.at_lock.discard(call)  # a call that starts over has left the lock, and must not wait for itself
             is_forgotten = self._calls.get(key) is not calls  # then no `end` would wake this call
             if len(calls.at_lock) < AT_LOCK or is_forgotten or self._runtime.now() >= until:
                 calls.at_lock.add(call)

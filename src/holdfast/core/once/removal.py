@@ -35,6 +35,11 @@ class RunRecords(NamedTuple):
 
     def remove_soon(self) -> None:
         """Remove the records in the background."""
+        try:
+            _refuse_closed(self.session)
+        except HoldfastError as error:  # an error here would keep the transaction from rolling back
+            _Removal(self.session, [self]).give_up(error)
+            return
         for record in self.sent:
             remove_mark_soon(self.session, record.turnstile.name, record.claim_id, self.retry_s)
             self.session.parts[_BackgroundRemovals].left_to_renewer.add(record)
@@ -50,11 +55,15 @@ class RunRecords(NamedTuple):
             own_runs = [run for run in runs if run.session is session]
             removal = _Removal(session, own_runs)
             try:
-                if session.engine.capabilities.scope != "process":  # memory needs no connection
-                    session.refuse_closed()
+                _refuse_closed(session)
                 await session.runtime.shield(removal.begin(), CLEANUP_S * len(own_runs))
             except HoldfastError as error:  # an error here would keep the transaction from rolling back
                 removal.give_up(error)
+
+
+def _refuse_closed(session: Session) -> None:
+    if session.engine.capabilities.scope != "process":  # memory needs no connection
+        session.refuse_closed()
 
 
 async def finish_removals(session: Session, name: str) -> None:
