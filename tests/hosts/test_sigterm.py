@@ -328,6 +328,7 @@ def warnings_of(program: str) -> list[str]:
     [
         ("in_a_thread(); in_a_thread()", "call connect() in the main thread"),
         ("signal.signal(signal.SIGTERM, flush); connect(); connect()", "the handler __main__.flush: if that handler"),
+        ("signal.signal(signal.SIGTERM, sys.exit); connect()", "the handler sys.exit: "),
         ("signal.signal(signal.SIGTERM, functools.partial(flush)); in_a_thread()", "calls sys.exit(143)"),
         ("signal.signal(signal.SIGTERM, signal.SIG_IGN); connect()", "ignores SIGTERM: call signal.signal"),
         pytest.param(
@@ -336,7 +337,7 @@ def warnings_of(program: str) -> list[str]:
             marks=pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's /proc"),
         ),
     ],
-    ids=["thread", "handler", "thread and handler", "ignored", "C"],
+    ids=["thread", "handler", "built-in handler", "thread and handler", "ignored", "C"],
 )
 def test_an_option_without_effect_warns_once_and_says_what_to_do(program: str, told: str) -> None:
     [warning] = warnings_of(program)

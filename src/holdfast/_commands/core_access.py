@@ -11,10 +11,12 @@ import contextlib
 import importlib
 import itertools
 import math
+import os
 import threading
 from collections.abc import Callable, Container, Generator
 from typing import TYPE_CHECKING
 
+from .._clients import termination
 from .._runtime.threads import drive
 from .._util import forks
 from ..continuity import RecoveryDelay
@@ -247,3 +249,11 @@ def held_back_s(client: ClientBase, spec: LockSpec) -> float:
 def why_held_back(client: ClientBase, spec: LockSpec) -> str:
     """Return a clause that says why a lock is held back and for how long, or "" if it is not."""
     return held_back(client.session, spec.turnstile, spec.ttl_s)
+
+
+# -- this process
+
+
+def unset_sigterm_variable() -> None:
+    """Unset HOLDFAST_HANDLE_SIGTERM for a verb that handles SIGTERM itself. Its clients would only log a warning."""
+    os.environ.pop(termination.VARIABLE, None)

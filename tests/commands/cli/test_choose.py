@@ -219,6 +219,14 @@ def test_measured_on_the_embedded_engine_in_a_folder_that_goes_again(on: Command
 
 
 @pytest.mark.slow
+def test_measuring_does_not_warn_of_its_own_handler_for_sigterm(on: Commands) -> None:
+    on.environment["HOLDFAST_HANDLE_SIGTERM"] = "1"
+    done = on.run(*LOCK, "--measure")
+    assert done.code == 0, done.err
+    assert "handle_sigterm" not in done.err
+
+
+@pytest.mark.slow
 def test_measured_on_a_redis_that_runs_and_nothing_stays_there(on: Commands, redis_url: str) -> None:
     done = on.run("choose", "lock", "--machines", "many", "--double", "waste", "--measure", "--engine", redis_url)
     assert done.code == 0, done.err

@@ -200,6 +200,14 @@ def test_members_die_with_the_storm_also_those_that_are_stopped(on: Commands) ->
     eventually(lambda: marked(mark) == [], what="a member stayed")
 
 
+@pytest.mark.slow
+def test_a_storm_does_not_warn_of_its_own_handler_for_sigterm(on: Commands) -> None:
+    on.environment["HOLDFAST_HANDLE_SIGTERM"] = "1"
+    done = stormed(on, "--engine", "sqlite", "--for", "1s", "--members", "2", "--workload", "counter")
+    assert "the report: " in done.out, done.err
+    assert "handle_sigterm" not in done.err
+
+
 NO_FENCE_ON_OPEN = """
 from holdfast.engines.redis import cell_scripts
 from holdfast.engines.redis.scripts import Script

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from ...engines import resolve
 from ...sync import Client
+from ..core_access import unset_sigterm_variable
 from ..processes.signals import handling, signals_named
 from .engine_options import name_engine
 from .output import say
@@ -29,13 +30,14 @@ def engine_to_measure(url: str | None) -> Generator[tuple[str, str]]:
     def end(signum: int, frame: object) -> None:
         sys.exit(128 + signum)
 
+    unset_sigterm_variable()
     with contextlib.ExitStack() as stack:
         stack.enter_context(handling(signals_named("SIGTERM", "SIGHUP"), end))
         if url is None:
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="holdfast-"))
             url = f"sqlite:///{Path(folder).as_posix().removeprefix('/')}/bench.db"
             say("using an SQLite file in a temporary folder for the locks; they work only on this machine")
-        with Client(resolve(url, "", "machine"), handle_sigterm=False) as client:
+        with Client(resolve(url, "", "machine")) as client:
             if not url.startswith("sqlite:"):
                 name_engine(url, client.capabilities.scope)
             client.ping()

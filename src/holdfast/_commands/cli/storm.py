@@ -29,6 +29,7 @@ from ...lab.storm.plan import FAULTS, StormPlan
 from ...lab.storm.storm import StormOutcome, impossible_faults, run, unsupported_workloads
 from ...lab.storm.targets import SITES, TTL_S, StormTarget, existing_target, started_target
 from ...lab.storm.workloads import WORKLOADS
+from ..core_access import unset_sigterm_variable
 from ..processes.signals import ENDING, handling
 from .output import say, show_line
 from .parameters import URL, DurationType, flag_option, list_option, names_of, number_option, time_option
@@ -292,6 +293,7 @@ def delayed_interrupts() -> Generator[Callable[[], None]]:
         if received:
             raise Interrupted
 
+    unset_sigterm_variable()
     try:
         with handling(ENDING, receive):
             yield check
