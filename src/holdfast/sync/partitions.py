@@ -297,7 +297,7 @@ class Share(StaysInProcess):
         still work on it**, and a warning is logged. Work that you pass to another thread must end within your round.
 
         An iteration skips revoked partitions, except while their ``on_revoked`` or ``REVOKED`` event is pending. So it
-        may yield fewer than ``len`` counts.
+        may yield fewer than ``len`` counts, or none although ``if share.owned`` was true.
 
         ``list``, ``sorted`` and ``dict`` iterate too. So inside a loop over such a copy, do not iterate over `owned`
         again. ``len``, ``in``, ``owned[partition]`` and printing the mapping keep nothing, and neither does an
@@ -378,6 +378,9 @@ class Share(StaysInProcess):
         This also ends `run`, and waits for the current step as for a callback. It returns at once if it is called from
         a step, from a ``Task`` that a step of ``holdfast.aio`` has started, or from a signal handler that has
         interrupted `run`. It also waits for other threads that have iterated over `owned`.
+
+        It does not wait for the caller's own loop over `owned`. So **a signal handler that may interrupt such a loop
+        must call `stop` instead**, or the rest of the batch runs beside the next owner.
         """
         drive(self._share.leave())
 
