@@ -25,10 +25,11 @@ other caller. `Lease.release` also keeps the lock if the holder's task is being 
 
 - A thread that hangs keeps its lock, and a warning is logged after 10 seconds. Set ``max_hold_s`` to limit that, or
   call `Lease.release` after your own timeout.
-- A leadership, partition or membership is not kept for a thread that the holder's own timeout has abandoned.
+- A leadership, partition or membership is not kept for a thread that the holder's own timeout has abandoned. The same
+  goes for a task group of the holder, unless one of the group's tasks has failed and that error ends the holder's work.
 - Once the event loop has ended or the client is closed, the lease is no longer renewed, and expires.
 - Nothing is kept for work that was not cancelled, such as a task behind ``asyncio.shield``, or for a thread that
-  you start in another way, such as trio's ``abandon_on_cancel``.
+  you start in another way, such as behind ``asyncio.wrap_future`` or with trio's ``abandon_on_cancel``.
 
 To see these calls, holdfast wraps the method ``run_in_executor`` of each event loop on which a lease is acquired.
 

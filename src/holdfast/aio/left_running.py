@@ -58,8 +58,12 @@ class OutlastsThreads(LeaseBase):
     def _let_go(self) -> bool:
         # An explicit release keeps the claim only in a cancelled task. Anywhere else, the program has decided.
         watch: executor_calls.Watch | None = getattr(self, "_watch", None)
-        if watch is not None and watch.strand.executor_calls:
-            self._keep_for(watch.cut_off())
+        if watch is not None and (watch.strand.executor_calls or watch.ancestors):
+            calls = watch.cut_off()
+            # A task that has only acquired the lease, as under `gather` or `shield`, has left it to its parent.
+            if watch.ancestors and watch.strand.has_ended():
+                calls += watch.ancestors[0].cut_off()
+            self._keep_for(calls)
         return super()._let_go()
 
     def _keep_for(self, calls: list[Future[Any]]) -> None:

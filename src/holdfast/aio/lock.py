@@ -15,6 +15,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, ClassVar, Never, ParamSpec, TypeVar
 
 from .._clients.common_client import transaction_rule
+from .._insides import executor_calls  # asyncio only
 from .._insides.strands import Strand
 from .._runtime.blocks import Block
 from .._util.clock import in_seconds
@@ -114,7 +115,13 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
 
     def _begin_acquire(self, timeout_s: float | timedelta | None = None, **foreign: Never) -> _Attempt:  # asyncio only
         lock_options.refuse_acquire_options(foreign)
-        return self._acquire(in_seconds(timeout_s), asker=self._client._held_leases.strand())
+        return self._acquire(in_seconds(timeout_s), asker=self._watched_caller())
+
+    def _watched_caller(self) -> Strand:  # asyncio only
+        """Return the running task, and watch its threads, since another task may acquire the lease for it."""
+        caller = self._client._held_leases.strand()
+        executor_calls.watch(caller)
+        return caller
 
     @tasks.begins_at_call(_begin_acquire)
     async def acquire(self, timeout_s: float | timedelta | None = None, **foreign: Never) -> Lease:
@@ -368,7 +375,7 @@ class Lock(Acquired[Lease, Acquisition], ForeignLockCalls):
                 error.add_note(reason)
 
     def _begin_try(self) -> _Attempt:  # asyncio only
-        return self._acquire(None, asker=self._client._held_leases.strand(), waits=False)
+        return self._acquire(None, asker=self._watched_caller(), waits=False)
 
     @tasks.begins_at_call(_begin_try)
     async def try_acquire(self) -> Lease | None:
