@@ -409,6 +409,16 @@ def test_closing_the_client_does_not_free_a_kept_lock(other: Any, outcome: Any) 
     assert is_free(other.locks(["x", "y", "never released"]))
 
 
+def test_closing_the_client_leaves_an_unreleased_lock_to_the_transaction_that_used_it(other: Any) -> None:
+    with transaction.atomic():
+        with holdfast.connect(URL) as hf:
+            hf.lock("x").acquire()
+            hf.locks(["y"]).acquire()
+            sql()
+        assert [is_free(other.lock(name)) for name in "xy"] == [False, False]
+    assert is_free(other.locks(["x", "y"]))
+
+
 def test_a_released_lease_reads_as_released_and_a_second_release_frees_nothing(hf: Any) -> None:
     lock = hf.lock("x")
     with transaction.atomic(), ThreadPoolExecutor(1) as pool:
@@ -617,16 +627,40 @@ sys.stdout.buffer.write(pickle.dumps((hf, locks, hf.rwlock("e"), hf.rwlock("f").
 
 UNPICKLING = """
 import pickle, sys
-hf, lock = pickle.load(sys.stdin.buffer)
-print(type(hf).__name__, type(lock).__name__)
+from collections.abc import Mapping
+from django.conf import settings
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+from django.db import transaction
+hf, rwlock, locks = pickle.load(sys.stdin.buffer)
+for lock in (hf.lock("a"), rwlock.write(), *locks):
+    with transaction.atomic():
+        with lock as lease:
+            pass
+        single = lease["d"] if isinstance(lease, Mapping) else lease
+        print("kept" if single.is_held else "ended")
 """
 
 
-def test_0_7_0_follows_transactions_with_a_pickle_of_hf_or_of_lock_until_commit(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_passed_on", [False, True])
+def test_0_7_0_follows_transactions_with_the_pickles_of_hf_and_its_locks(tmp_path: Path, is_passed_on: bool) -> None:
     with clients({"URL": f"sqlite:///{tmp_path}/locks.db"}) as hf:
-        data = pickle.dumps((hf, lock_until_commit("x")))
+        kept = [lock_until_commit("b"), hf.lock("c"), hf.locks(["d"]), hf.rwlock("e").write()]
+        data = pickle.dumps((hf, hf.rwlock("f"), [*kept, hf.rwlock("g").read(), hf.semaphore("h", 1)]))
+    if is_passed_on:
+        loaded = pickle.loads(data)
+        with loaded[0]:
+            data = pickle.dumps(loaded)
     command = [*launcher("0.7.0"), sys.executable, "-P", "-c", UNPICKLING]
-    assert subprocess.check_output(command, input=data).split() == [b"DjangoClient", b"LockUntilCommit"]
+    assert subprocess.check_output(command, input=data).split() == [b"kept"] * 6 + [b"ended"] * 2
+
+
+def test_a_pickled_lock_of_hf_keeps_its_kind_and_options(tmp_path: Path) -> None:
+    with clients({"URL": f"sqlite:///{tmp_path}/locks.db"}) as hf:
+        lock = hf.rwlock("x", ttl_s=77, transaction=False).write()
+        loaded = pickle.loads(pickle.dumps(lock))
+    with loaded._client:
+        assert type(loaded) is holdfast.Lock
+        assert loaded._spec == lock._spec
 
 
 def test_the_pickles_of_0_7_0_open_and_follow_transactions(tmp_path: Path) -> None:

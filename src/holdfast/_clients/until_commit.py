@@ -86,8 +86,7 @@ class TransactionRule:
         strand = session.held_leases.strand()
         if len(lease._shares) > 1 and (hold := _hold_of(lease, strand)) is not None:
             hold.lend_to(lease, spec)
-        is_exclusive = spec.turnstile.kind != "semaphore" and spec.weight == spec.turnstile.capacity
-        if is_exclusive and spec.transaction:
+        if spec.is_exclusive and spec.transaction:
             lease._follower = _LeaseFollower(spec.key, strand, StartingPoint(counts_all=always))
 
     def follow_attached(self, lease: LeaseBase) -> None:
@@ -104,7 +103,13 @@ class TransactionRule:
 
     def put_off(self, session: Session, close: Callable[[], None]) -> bool:
         """Have ``close`` called once the caller's transactions keep no lock of ``session``. Return False if none do."""
-        strand = session.held_leases.strand()
+        held = session.held_leases
+        strand = held.strand()
+        # Closing also ends the leases that the caller has not released.
+        for key in [*held.by_key]:
+            for acquisition in held.acquisitions_by(key, strand):
+                if isinstance(lease := acquisition.lease, LeaseBase) and lease._follower is not None:
+                    lease._follower.before_release(lease)
         own = [hold for (holder, _, _), hold in [*_holds.items()] if holder is strand]
         keeping = [hold for hold in own if hold.keeper._session is session and hold.is_keeping]
         left = {id(hold) for hold in keeping}
