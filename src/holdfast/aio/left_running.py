@@ -30,7 +30,7 @@ class OutlastsThreads(LeaseBase):
     __slots__ = ("_threads", "_watch")
 
     # Both slots are unset at first, which saves each acquisition two assignments.
-    _watch: executor_calls.Watch | None
+    _watch: executor_calls.CallWatch | None
     _threads: list[Future[Any]]
     """The calls in an executor that the claim is kept for."""
 
@@ -51,13 +51,13 @@ class OutlastsThreads(LeaseBase):
 
     def _end_block(self) -> None:
         """Keep the claim for the threads of a block that is ending. Call this before `_stop_cancelling`."""
-        watch: executor_calls.Watch | None = getattr(self, "_watch", None)
+        watch: executor_calls.CallWatch | None = getattr(self, "_watch", None)
         if watch is not None and watch.strand.executor_calls:
             self._keep_for(watch.abandoned() if self._outlasts_own_timeouts else watch.cut_off())
 
     def _let_go(self) -> bool:
         # An explicit release keeps the claim only in a cancelled task. Anywhere else, the program has decided.
-        watch: executor_calls.Watch | None = getattr(self, "_watch", None)
+        watch: executor_calls.CallWatch | None = getattr(self, "_watch", None)
         if watch is not None and (watch.strand.executor_calls or watch.ancestors):
             calls = watch.cut_off()
             # A task that has only acquired the lease, as under `gather` or `shield`, has left it to its parent.

@@ -34,7 +34,7 @@ class _KeptPartitions(Generic[L]):
         self.kept: set[HeldPartition[L]] = set()
         self.current: dict[object, HeldPartition[L]] = {}
         """The partition at which each unfinished iteration stands."""
-        self.watch: executor_calls.Watch | None = None
+        self.watch: executor_calls.CallWatch | None = None
         self.is_round_over = False
         """Whether the partitions are kept only for the threads that a cancellation has left running."""
 
