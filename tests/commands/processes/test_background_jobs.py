@@ -49,8 +49,9 @@ def is_free(on: Commands) -> bool:
     return not on.look("x").claims
 
 
-def test_the_lock_lasts_until_the_job_ends_and_the_message_names_the_job(on: Commands) -> None:
-    run, message = waiting_run(on, script="sh job & exit 3")
+@pytest.mark.parametrize("options", [[], ["--quiet"]])
+def test_the_lock_lasts_until_the_job_ends_and_the_message_names_the_job(on: Commands, options: list[str]) -> None:
+    run, message = waiting_run(on, *options, script="sh job & exit 3")
     assert f"waiting for process {job_of(on)} (sh)" in message
     assert "start it with setsid, or pass --no-wait-background" in message
     assert not is_free(on)

@@ -142,7 +142,7 @@ class RunVerb(Verb):
     help="Release the lock as soon as CMD exits, and leave its background jobs running, as for a script that starts a "
     "service.",
 )
-@flag_option("-q", "--quiet", help="Print only errors. A busy lock is not an error.")
+@flag_option("-q", "--quiet", help="Print only errors, and a wait for a background job. A busy lock is not an error.")
 @number_option(
     "-E",
     "--busy-exit",
@@ -199,7 +199,8 @@ def command(
             grace_s=grace,
             once_per=rules,
             is_job=timeout == 0 or rules is not None or busy_exit == 0,
-            waits_for_background=not no_wait_background,
+            # Even a quiet run says this. A daemon that a cron job has started would otherwise keep the lock unnoticed.
+            tell_of_background=None if no_wait_background else say,
         )
     except AcquireTimeout as busy:
         tell(str(busy))

@@ -45,13 +45,14 @@ def run(
     grace_s: float = 10.0,
     once_per: Periods | None = None,
     is_job: bool = False,
-    waits_for_background: bool = True,
+    tell_of_background: Callable[[str], None] | None = None,
 ) -> int:
     """Run ``command`` while holding the lock ``name``, and return the command's exit code.
 
     ``holders``, ``tell`` and ``is_job`` are as for `RunLock`. A signal during the wait ends this process with 128 + its
     number; later ones are forwarded to the command. With ``once_per``, return 0 if the period has had its run.
-    With ``waits_for_background``, the lock also covers the background jobs that the command leaves running.
+    With ``tell_of_background``, the lock also covers the background jobs that the command leaves running, and that
+    function gets the message which names one.
 
     Raises `AcquireTimeout`, `LeaseLost` or `CannotStart`, and releases the lock in each case.
     """
@@ -87,8 +88,8 @@ def run(
             signals.queue_for_child()
             child = _start(command, _environment(name, held.token, once), Limits(lease, grace_s))
             signals.forward_to(child)
-            if waits_for_background:
-                SUPERVISOR.wait_for_background_jobs(child, partial(_report_job, tell, name))
+            if tell_of_background is not None:
+                SUPERVISOR.wait_for_background_jobs(child, partial(_report_job, tell_of_background, name))
             code = SUPERVISOR.wait(child, grace_s)
             _raise_if_cut_off(child, lease, name)
             if child.has_background_jobs and (signum := SIGNALS.asked_to_end_by()):
@@ -96,7 +97,7 @@ def run(
             ended_by_itself = child.gone is None
             if once is not None and code == 0 and ended_by_itself and lease.is_held:
                 drive(once.finish(None))
-            if ended_by_itself and not waits_for_background and SUPERVISOR.has_left_processes(child):
+            if ended_by_itself and tell_of_background is None and SUPERVISOR.has_left_processes(child):
                 tell(
                     "the command has ended and its lock is being released, but processes that it started are "
                     "still running"
