@@ -11,10 +11,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import redis.asyncio
-from asgiref.sync import sync_to_async
+from asgiref.sync import async_to_sync, sync_to_async
 
 import holdfast
 from holdfast import aio
+from holdfast._insides import executor_calls
 from holdfast.store.client.fill_lock import async_fill_lock
 from tests.support.ledger import until
 
@@ -347,6 +348,65 @@ def test_a_leaders_own_timeout_keeps_no_leadership(run, view, step, then):
     run(main)
 
 
+@pytest.mark.parametrize("form", ["job", "block"])
+def test_a_leader_keeps_its_lease_for_a_thread_that_its_failed_task_group_has_cancelled(run, view, step, form):
+    async def main(hf):
+        async def fail():
+            await until(step.has_begun.is_set)
+            raise KeyError
+
+        async def work(_=None):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(asyncio.to_thread(step.run))
+                group.create_task(fail())
+
+        async def lead():
+            election = hf.election("e", **LONG)
+            if form == "job":
+                await election.run(work)
+            async with await election.campaign():
+                await work()
+
+        task = asyncio.create_task(lead())
+        await until(step.has_begun.is_set)
+        await asyncio.wait([task], timeout=0.2)  # a job ends only with its thread
+        await assert_kept_until_end(step, lambda: view.holders("e", "election"))
+        with pytest.raises(ExceptionGroup):
+            await task
+
+    run(main)
+
+
+@pytest.mark.parametrize("method", ["acquire", "try_acquire"])
+def test_a_lease_that_another_task_has_acquired_for_the_holder_is_kept(run, view, step, method):
+    async def main(hf):
+        async def hold():
+            lease = await asyncio.shield(getattr(hf.lock("x", **LONG), method)())
+            try:
+                await asyncio.to_thread(step.run)
+            finally:
+                await lease.release()
+
+        await cancel_amid(step, hold())
+        await assert_kept_until_end(step, lambda: view.holders("x"))
+
+    run(main)
+
+
+def test_watches_do_not_pile_up_in_a_task_whose_threads_take_locks_on_its_loop(run):
+    async def main(hf):
+        async def inner():
+            async with hf.lock("inner"):
+                pass
+
+        for _ in range(3):
+            async with hf.lock("outer"):
+                await sync_to_async(async_to_sync(inner))()
+        assert not executor_calls.watch().ancestors
+
+    run(main)
+
+
 def test_a_task_that_cancels_itself_keeps_its_lock(run, view, step):
     """`asyncio.run` cancels its task from a signal handler, which may run in the middle of that task's step."""
 
@@ -464,8 +524,9 @@ def test_a_cancelled_task_that_closes_its_client_leaves_the_lease_to_expire(redi
     asyncio.run(main())
 
 
-def test_the_end_of_the_loop_does_not_release_the_lock_of_a_running_thread(redis_url, view, step, caplog):
-    hf = aio.connect(redis_url)
+def test_the_end_of_the_loop_does_not_release_the_lock_of_a_running_thread(sqlite_url, observer, step, caplog):
+    view = observer(sqlite_url)
+    hf = aio.connect(sqlite_url)  # a loop that ends without aclose() would leave the sockets of a server open
     holders = []
 
     async def hold():

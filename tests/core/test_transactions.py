@@ -76,7 +76,7 @@ def test_an_interrupt_in_one_waiter_frees_the_others():
     assert [listener.heard for listener in listeners] == [["commit"], ["abort"]]
 
 
-@pytest.mark.parametrize(("given", "blocks"), [(orm.sessionmaker(), True), (True, True), (orm.Session(), False)])
+@pytest.mark.parametrize(("given", "blocks"), [(orm.sessionmaker(), True), (1, True), (orm.Session(), False)])
 def test_only_a_session_of_the_clients_kind_is_a_transaction(given, blocks):
     with pytest.raises(Misuse, match="SQLAlchemy Session" if blocks else "SQLAlchemy AsyncSession"):
         transaction_of(given, blocks=blocks)

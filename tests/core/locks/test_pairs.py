@@ -84,7 +84,7 @@ def test_a_failed_release_of_the_old_lock_is_repeated_for_a_while_if_that_is_saf
     monkeypatch.setattr(both, "RELEASE_OLD_FOR_S", 5)
     old = OldLock(stage, release=[error("old")], undo=[OSError()] * 9)
     old.knows_its_holder = knows_its_holder
-    pair = both.PairedLease(stage.session, old, None)
+    pair = both.PairedLease(stage.session, old, leases.LeaseBase(stage.session, stage.claim()))
     task = stage.finish(stage.start(both.release(pair, Mock(side_effect=Misuse("new") if new_fails else None))))
     stage.run(both.release(pair, Mock()))
     stage.until(20)

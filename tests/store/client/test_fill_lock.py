@@ -38,8 +38,11 @@ class Engine:
     async def call(self, answer: Snapshot) -> Snapshot:
         return answer
 
-    def lock(self, name: str, reentrant: bool) -> Engine:
+    def lock(self, name: str, reentrant: bool, transaction: bool) -> Engine:
         return self
+
+    def _ignore_threads(self) -> None:
+        pass
 
     def acquire(self, timeout_s: float) -> Any:
         self.waits.append(timeout_s)
