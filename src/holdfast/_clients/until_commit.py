@@ -54,8 +54,8 @@ class TransactionRule:
         error = Misuse if in_block or timeout_s is None else _CertainTimeout
         raise error(
             f"this database transaction keeps {spec.turnstile.address} through another client until it ends, and would "
-            "wait for itself: acquire the lock through the same client, or with transaction=False if it protects no "
-            "rows"
+            "wait for itself: use one client for both acquisitions, or give the first one transaction=False if the "
+            "lock protects no rows"
         )
 
     @contextmanager
