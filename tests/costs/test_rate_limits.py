@@ -168,7 +168,8 @@ def test_postgres_reads_no_other_limit_while_it_lacks_the_index(server):
 @pytest.mark.parametrize(("pages", "is_built"), [(10, "t"), (2500, "f")])
 def test_an_upgrade_holds_up_no_call_to_index_a_large_table(server, pages, is_built):
     server.sql(f"""
-        DROP INDEX @.claim_ends; DROP FUNCTION @.revision_7; ALTER TABLE @.claim SET (fillfactor = 10);
+        DROP INDEX @.claim_ends; DROP FUNCTION @.revision_7, @.revision_8;
+        ALTER TABLE @.claim SET (fillfactor = 10);
         INSERT INTO @.claim SELECT -n, 1, '', 1, 1, 1, 1, '', false, '', repeat('x', 500)::bytea, 1
           FROM generate_series(1, {pages}) n""")
     server.sql(schema.extension(SCHEMA))

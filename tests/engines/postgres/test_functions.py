@@ -9,6 +9,8 @@ import psycopg
 import pytest
 
 import holdfast
+from holdfast.engines.postgres.names import SqlReply, SqlTurn
+from tests.support.postgres_functions import Session
 
 pytestmark = pytest.mark.live
 
@@ -89,12 +91,43 @@ def test_a_waiter_checks_again_when_the_lease_ahead_ends_and_not_when_a_released
 @PAYLOADS
 def test_taking_a_free_lock_writes_its_row_once(sql: Functions, payload: bytes) -> None:
     sql.leave(b"creates the row")
-    sql.connection.execute("UPDATE holdfast.turnstile SET buried = 0")
     updates = "SELECT pg_stat_get_xact_tuples_updated('holdfast.turnstile'::regclass)"
     with sql.connection.transaction():
         ((before,),) = sql.connection.execute(updates)
         assert sql.enter(b"a", payload=payload)[0] == 1
         assert sql.connection.execute(updates).fetchall() == [(before + 1,)]
+
+
+def test_the_tombstone_of_one_claim_leaves_the_fast_paths_to_the_others(sql: Functions) -> None:
+    sql.leave(b"cancelled")
+    sql.enter(b"holder")
+    assert sql.connection.execute("SELECT alone FROM holdfast.turnstile WHERE address = 'x'").fetchall() == [
+        (b"holder",)
+    ]
+    ahead = sql.enter(b"first")[1]
+    reply = sql.call("enter_in_turn", b"x", b"second", HOUR_US, "inbox", b"", b"")
+    assert int(reply.split()[SqlTurn.AHEAD_WORD - 1]) == ahead
+
+
+@pytest.mark.parametrize(("function", "claims_ahead"), [("enter", 0), ("enter", 2), ("enter_in_turn", 2)])
+@pytest.mark.parametrize("has_earlier_tombstone", [False, True])
+def test_a_fast_path_sees_a_tombstone_that_was_added_while_it_waited_for_the_row(
+    sql: Functions, postgres_url: str, function: str, claims_ahead: int, has_earlier_tombstone: bool
+) -> None:
+    sql.enter(b"creates the row")
+    sql.call("leave", b"x", b"creates the row", has_earlier_tombstone, HOUR_US)
+    for number in range(claims_ahead):
+        sql.enter(b"%d" % number)
+    arguments = {"enter": f"false, 1, {HOUR_US}, 1, '', 'inbox', false", "enter_in_turn": f"{HOUR_US}, 'inbox'"}
+    leaving = Session(postgres_url)
+    entering = Session(postgres_url)
+    with leaving.connection, entering.connection:
+        leaving.sql(f"BEGIN; SELECT holdfast.leave('x', 'late', true, {HOUR_US})")
+        entering.wire.send_query(f"SELECT holdfast.{function}('x', 'late', {arguments[function]}, '', '')".encode())
+        leaving.blocks(entering)
+        leaving.sql("COMMIT")
+        [reply] = [result.get_value(0, 0) for result in list(iter(entering.wire.get_result, None))]
+    assert reply.decode() == SqlReply.TOMBSTONED
 
 
 def test_a_new_name_is_looked_up_only_once_before_its_row_is_inserted(sql: Functions) -> None:

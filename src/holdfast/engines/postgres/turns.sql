@@ -211,7 +211,8 @@ BEGIN
   UPDATE @schema@.turnstile SET
     waiting = waiting + 1, last = greatest(last + 1, now), touched = greatest(touched, now), wanted = frontier,
     next_end = least(next_end, now + p_ttl), tail_end = now + p_ttl, since = tail_end, ttl = last
-  WHERE address = p_address AND waiting > 0 AND capacity = 1 AND buried <= now AND touched < now + Micros.CLOCK_LAG
+  WHERE address = p_address AND waiting > 0 AND capacity = 1 AND touched < now + Micros.CLOCK_LAG
+    AND (buried <= now OR NOT @schema@.is_buried(id, p_id, now))
     AND channel = '' AND NOT tied AND told >= frontier AND next_end > now
   RETURNING id, last, since, ttl INTO queue_id, new_token, check_at, token_ahead;
   IF FOUND THEN
@@ -336,3 +337,4 @@ CREATE OR REPLACE FUNCTION @schema@.revision_4() RETURNS void LANGUAGE sql AS ''
 CREATE OR REPLACE FUNCTION @schema@.revision_5() RETURNS void LANGUAGE sql AS '';
 CREATE OR REPLACE FUNCTION @schema@.revision_6() RETURNS void LANGUAGE sql AS '';
 CREATE OR REPLACE FUNCTION @schema@.revision_7() RETURNS void LANGUAGE sql AS '';
+CREATE OR REPLACE FUNCTION @schema@.revision_8() RETURNS void LANGUAGE sql AS '';
