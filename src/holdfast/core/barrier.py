@@ -85,6 +85,7 @@ class Arrival:
         self._missed_round = 0  # the last round that is known to have opened without this arrival
         self._was_away = False  # whether it has been out of the queue since then
         self._others: list[list[ClaimView]] = []  # the parties at the last listing, for the message of a timeout
+        self._give_up_at: float | None = None  # the deadline of the wait, if it has one
         self._tallying = as_tallying(session.engine)
         self._is_listed = True  # whether the last look has listed the queue
         self._list_at = NEVER_S  # when this party stops waiting for the newest one to open a round that seems full
@@ -97,9 +98,10 @@ class Arrival:
         session = self._session
         watch = self._watch
         until = deadline(session.runtime, timeout_s)
+        self._give_up_at = None if timeout_s is None else until
         self._missed_round = (await self._record.read(session))["round"]
         try:
-            await groups.join(session, self._claim_state)
+            await groups.join(session, self._claim_state, self._give_up_at)
             if (news := await watch.next_change(until)) is not None:
                 (own_round,) = news
                 return own_round
@@ -152,7 +154,7 @@ class Arrival:
                 break
             await self._leave()
             self._claim_state = self._new_claim_state()
-            await groups.join(session, self._claim_state)
+            await groups.join(session, self._claim_state, self._give_up_at)
         self._was_away = False
         self._others = _parties(claims, record)
         missing = self._turnstile.capacity - len(self._others)
