@@ -128,9 +128,9 @@ def test_a_slow_connection_is_not_blamed_for_a_short_lease(stage, way, limit_s):
 
 
 @each_way
-def test_an_outage_after_a_late_reply_ends_the_call(stage, way, limit_s):
+def test_an_outage_after_one_pause_is_not_blamed_on_the_lease(stage, way, limit_s):
     stage.answers["enter"] = [late(stage, LATE_S), *[unavailable] * 999]
-    with pytest.raises(Unavailable, match="request to memory failed"):
+    with pytest.raises(Unavailable, match=r"^the enter request to memory failed"):
         stage.run(way(stage))
 
 

@@ -61,8 +61,8 @@ def test_a_party_opens_a_full_round_at_its_timeout_if_the_newest_party_does_not(
             barrier = client.barrier("step", 2, TTL_S)
             join = groups.join
 
-            async def join_before_a_paused_party(_, claim_state):
-                await join(session, claim_state)
+            async def join_before_a_paused_party(_, claim_state, give_up_at):
+                await join(session, claim_state, give_up_at)
                 await join(session, groups.new_member(session, barrier._rules.turnstile, b"paused ", TTL_S))
 
             with mock.patch.object(groups, "join", join_before_a_paused_party):
