@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -130,7 +129,6 @@ class NodeServers(NodeGroup[str]):
             file.storage.close()
 
 
-@functools.lru_cache(maxsize=256)
 def run_id_of(identity: ServerIdentity) -> str:
     return SYNCED if identity.is_synced and not identity.was_replica else identity.run_id.decode()
 
