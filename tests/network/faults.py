@@ -133,6 +133,7 @@ def cut_off_command_stops_first(scene: Scene) -> None:
     if scene.api == "each":
         (scene.folder / "items").write_text("item\n")
         words += ["--input", str(scene.folder / "items"), "--partitions", "1"]
+        words.append("--continue")  # the command of each host names its own file
     host = scene.host()
     first = scene.command(host, *words)
     wait_for(first, "the first command")

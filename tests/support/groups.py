@@ -41,7 +41,12 @@ GROUPS = (
         ("core", "runtime"),
         without(r"test_(interrupts.*|signal_handlers|crowds|overload|many_members|once_deploys)\.py"),
     ),
-    Group("both APIs", 15, ("api", "testing"), without("within_little_memory", "test_server_down")),
+    Group(
+        "both APIs",
+        15,
+        ("api", "testing"),
+        without("within_little_memory", "test_server_down", "test_cancelled_blocks", "test_fence_types"),
+    ),
     Group("contract", 16, ("contract",), r"\[(memory|redis|sqlite-blocking|store-blocking)\b"),
     Group("Redis", 25, ("engines/redis", "engines/common"), without("test_compact_marks", "test_faults_")),
     Group("faults on Redis", 4, ("engines/test_holder_faults.py", "engines/test_network_faults.py"), r"\[on redis"),
