@@ -495,6 +495,29 @@ def test_an_interrupted_block_neither_frees_the_lock_before_the_commit_nor_leave
     pytest.fail("the places do not end, so each interrupt leaves something behind")
 
 
+@pytest.mark.parametrize("kind", ["lock", "sticky", "set"])
+@pytest.mark.parametrize(("work", "is_kept"), [(sql, True), (nothing, False)])
+def test_an_interrupted_release_neither_frees_the_lock_before_the_commit_nor_leaves_it_held(
+    hf: Any, kind: str, work: Any, is_kept: bool
+) -> None:
+    lock = KINDS[kind](hf)
+    used_since = until_commit.StartingPoint.used_since
+    interrupts = [Interrupt()]
+
+    def interrupt_once(start: Any) -> Any:
+        if interrupts:
+            raise interrupts.pop()
+        return used_since(start)
+
+    with transaction.atomic():
+        lease = lock.acquire()
+        work()
+        with mock.patch.object(until_commit.StartingPoint, "used_since", interrupt_once), pytest.raises(Interrupt):
+            lease.release()
+        eventually(lambda: is_free(lock) is not is_kept)
+    eventually(lambda: is_free(lock))
+
+
 # -- acquiring a kept lock again
 
 LIMITS = [{"max_hold_s": 10}, {"renew": False, "ttl_s": 10}]

@@ -138,7 +138,7 @@ class _LeaseFollower:
         self._start = start
 
     def before_release(self, holder: LeaseBase) -> None:
-        self._keep(holder)
+        _keep_before_release([holder])
 
     def takes_over(self, holder: LeaseBase) -> bool:
         if not self._keep(holder):
@@ -149,10 +149,12 @@ class _LeaseFollower:
 
     def _keep(self, lease: LeaseBase) -> bool:
         """Have the transactions that were used under ``lease`` keep its lock. Return whether there are any."""
+        own, others = self._start.used_since()
+        if not own and not others:
+            return False
         # The release of a lost lease raises `LeaseLost`, which makes Django roll the transaction back.
         if id(lease) not in lease._shares or not lease._is_valid:
             return False
-        own, others = self._start.used_since()
         for other in others:
             # Each has a hold of its own, since one may end before the next is counted.
             _Hold(lease).begin([other], self._key, self._strand)
@@ -162,16 +164,32 @@ class _LeaseFollower:
                 hold.wait_for(own)  # one keeper is enough, and a loop would pile them up
             else:
                 _Hold(lease).begin(own, self._key, strand)
-        return bool(own or others)
+        return True
+
+
+def _keep_before_release(leases: Sequence[LeaseBase]) -> None:
+    """Let transactions keep the locks of ``leases``. After an interrupt, also release them in the background."""
+    try:
+        _keep_all(leases)
+    except BaseException:
+        # The caller will not come to its release. If this is interrupted too, the locks stay held, which is safe.
+        _keep_all(leases)
+        for lease in leases:
+            lease._give_up()
+        raise
+
+
+def _keep_all(leases: Sequence[LeaseBase]) -> None:
+    for lease in leases:
+        if isinstance(lease._follower, _LeaseFollower):
+            lease._follower._keep(lease)
 
 
 class _SetFollower:
     """The `Follower` of the leases of a set, each of which has its own."""
 
     def before_release(self, holder: Mapping[str, LeaseBase]) -> None:
-        for lease in holder.values():
-            if lease._follower is not None:
-                lease._follower.before_release(lease)
+        _keep_before_release([*holder.values()])
 
     def takes_over(self, holder: Mapping[str, LeaseBase]) -> bool:
         # If one lease is lost, the others are still kept.
