@@ -22,6 +22,7 @@ from ..model import (
     Fence,
     Listed,
     Page,
+    SharedClaim,
     Signal,
     Snapshot,
     Turnstile,
@@ -132,6 +133,8 @@ class MemoryState:
             self.tombstones.pop(first[0], None)
 
     def _enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> ClaimStatus:
+        if type(claim) is SharedClaim:
+            return self._change(turnstile, lambda change: change.enter_shared(claim, nowait), claim.id)
         return self._change(turnstile, lambda change: change.enter(claim, nowait), claim.id)
 
     def _leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> bool:
