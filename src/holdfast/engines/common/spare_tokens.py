@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from ...contract import MOST_SPARE_TOKENS
 from ...model import ClaimStatus
+
+TOKEN_BEFORE = " >"
+"""In the reply of a server's script, this stands between a claim's status and the last token before the request."""
+
+_TOKEN_BEFORE = TOKEN_BEFORE.encode()
 
 
 def with_spare_tokens(status: ClaimStatus, token_before: int) -> ClaimStatus:
@@ -13,3 +20,10 @@ def with_spare_tokens(status: ClaimStatus, token_before: int) -> ClaimStatus:
     """
     spare = min(status.token - token_before - 1, MOST_SPARE_TOKENS)
     return status._replace(spare=spare) if spare > 0 else status
+
+
+def parse_shared(parse: Callable[[bytes], ClaimStatus], reply: bytes) -> ClaimStatus:
+    """Parse a reply that may end with `TOKEN_BEFORE` and a token. ``parse`` reads what comes before that."""
+    plain_reply, _, token_before = reply.partition(_TOKEN_BEFORE)
+    status = parse(plain_reply)
+    return with_spare_tokens(status, int(token_before)) if token_before else status

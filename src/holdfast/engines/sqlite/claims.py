@@ -2,6 +2,9 @@
 
 Claims are admitted in token order (see `core.turnstile`), so one number, ``frontier``, separates holders from waiters:
 a claim is admitted if its token is at most that number.
+
+Each token is above the file's ``last_token``, and replaces it. So the numbers between the two belong to nobody else.
+They are the *spare tokens* of a shared claim, and are not stored.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-_MODULES = ("seats", "turnstiles", "signals", "cells", "raced_queue", "cell_races", "turnstile_races")
+_MODULES = ("seats", "turnstiles", "signals", "cells", "raced_queue", "cell_races", "turnstile_races", "spare_tokens")
 pytest.register_assert_rewrite(*(f"{__name__}.{module}" for module in _MODULES))
 
 from ...engines.document.engine import DocumentEngine  # noqa: E402
@@ -25,6 +25,7 @@ from .cell_races import *  # noqa: E402, F403
 from .cells import *  # noqa: E402, F403
 from .seats import Loop, Seat  # noqa: E402
 from .signals import *  # noqa: E402, F403
+from .spare_tokens import *  # noqa: E402, F403
 from .turnstile_races import *  # noqa: E402, F403
 from .turnstiles import *  # noqa: E402, F403
 
