@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import statistics
 from collections.abc import Sequence
 
 
@@ -14,6 +15,11 @@ def table(head: Sequence[str], rows: Sequence[Sequence[object]], *, words: int =
     rule = ["---"] * words + ["---:"] * (len(head) - words)
     lines = [[*head], rule, *[[str(cell) for cell in row] for row in rows]]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines).replace("|  |", "| |") + "\n"
+
+
+def median_and_range(ratios: Sequence[float]) -> str:
+    """Format ratios as "1.00 (0.90–1.20)", or as a dash if there are none."""
+    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})" if ratios else "–"
 
 
 def brief(value: float) -> str:

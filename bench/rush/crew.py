@@ -48,7 +48,7 @@ def measure_with_recovery(url: str, load: Load) -> tuple[Outcome, Outcome | None
     with _crew(url, [load, calm], has_bystander=True) as pipes:
         crowd = _run(pipes, load, time.monotonic())
         try:
-            _answers(pipes, LEAVING_S)
+            answers(pipes, LEAVING_S)
         except TimeoutError:
             return crowd, None
         return crowd, _run(pipes, calm, time.monotonic() + RECOVERY_S - calm.warm_up_s)
@@ -71,7 +71,7 @@ def _crew(url: str, loads: Sequence[Load], has_bystander: bool) -> Iterator[list
                 process.start()
             stack.callback(process.join)
             stack.callback(process.kill)
-        _answers(pipes, PATIENCE_S)
+        answers(pipes, PATIENCE_S)
         yield pipes
 
 
@@ -86,10 +86,11 @@ def _serve(url: str, prefix: str, loads: Sequence[Load], pipe: Connection, has_b
 def _run(pipes: Sequence[Connection], load: Load, start: float) -> Outcome:
     for pipe in pipes:
         pipe.send(start)
-    return combine(load, start, _answers(pipes, load.warm_up_s + load.measured_s + PATIENCE_S))
+    return combine(load, start, answers(pipes, load.warm_up_s + load.measured_s + PATIENCE_S))
 
 
-def _answers(pipes: Sequence[Connection], timeout_s: float) -> list[Any]:
+def answers(pipes: Sequence[Connection], timeout_s: float) -> list[Any]:
+    """Return the next message of each process, or raise `TimeoutError`."""
     deadline = time.monotonic() + timeout_s
     if not all(pipe.poll(max(0.0, deadline - time.monotonic())) for pipe in pipes):
         raise TimeoutError(f"a process of the crowd has not answered within {timeout_s:g} s")

@@ -167,7 +167,7 @@ def _remaining_s(timeout_s: float | None, began: float) -> float | None:
 
 
 @contextlib.contextmanager
-def _kazoo_client(url: str) -> Iterator[kazoo.client.KazooClient]:
+def kazoo_client(url: str) -> Iterator[kazoo.client.KazooClient]:
     with contextlib.closing(kazoo.client.KazooClient(url.partition("://")[2], timeout=SESSION_S)) as client:
         client.start()
         yield client
@@ -186,7 +186,7 @@ def _kazoo(client: kazoo.client.KazooClient, name: str, timeout_s: float | None,
     lock.release()
 
 
-OF_THREADS = {"lock": Subject(holdfast.connect, _blocking_lock), "kazoo": Subject(_kazoo_client, _kazoo)}
+OF_THREADS = {"lock": Subject(holdfast.connect, _blocking_lock), "kazoo": Subject(kazoo_client, _kazoo)}
 OF_TASKS = {
     "lock": Subject(holdfast.aio.connect, _lock),
     "lock for production": Subject(_client_for_production, _lock),

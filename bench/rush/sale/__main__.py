@@ -5,15 +5,10 @@
 
 from __future__ import annotations
 
-import resource
 import sys
 
 from ...common import parts
 from . import page, plan
-from .shop import MOST_CONNECTIONS
-
-OPEN_FILES = MOST_CONNECTIONS + 4000
-"""Besides the orders' connections, redis-py has one for each of a worker's waiters."""
 
 
 def _publish(results: parts.Results, origin: parts.Origin) -> None:
@@ -35,8 +30,7 @@ BENCH = parts.Bench(
 
 
 def main() -> int:
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(OPEN_FILES, hard)), hard))
+    plan.allow_connections()
     return parts.run(BENCH, parts.parser(BENCH).parse_args())
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from ...common import aims, pages
 from ...common.aims import Aim
 from ...common.parts import Origin, Results
-from ...common.tables import table
+from ...common.tables import median_and_range, table
 from .plan import BOUNDED, BOUNDED_MUTEX, MULTIPLES, MUTEX, SHOPS, WITH_MAX_WAITERS, Record
 
 PART = "sale"
@@ -34,7 +34,7 @@ def judge_pairs(record: Record) -> Iterator[Aim]:
     for multiple in MULTIPLES:
         ratios = record.ratios(WITH_MAX_WAITERS, BOUNDED, multiple)
         is_kept = bool(ratios) and statistics.median(ratios) >= LEAST_PAIRED_SHARE
-        reached = _median_and_range(ratios) if ratios else None
+        reached = median_and_range(ratios) if ratios else None
         yield Aim(
             f"{WITH_MAX_WAITERS}: sales at {multiple} ×", f"≥ {LEAST_PAIRED_SHARE:g} × {BOUNDED}", reached, is_kept
         )
@@ -94,7 +94,7 @@ def _figures(record: Record) -> str:
 def _paired_figures(record: Record) -> str:
     head = ["sales with `max_waiters`, divided by those of", *(f"{multiple} ×" for multiple in MULTIPLES)]
     lines = [
-        [other, *(_median_and_range(record.ratios(WITH_MAX_WAITERS, other, multiple)) for multiple in MULTIPLES)]
+        [other, *(median_and_range(record.ratios(WITH_MAX_WAITERS, other, multiple)) for multiple in MULTIPLES)]
         for other in (BOUNDED, BOUNDED_MUTEX)
     ]
     rounds = len(record.trials[BOUNDED, MULTIPLES[0]])
@@ -102,10 +102,6 @@ def _paired_figures(record: Record) -> str:
         f"{table(head, lines)}\nEach cell has the median of {rounds} rounds, and their range. "
         f"The calm rate of these rounds is {record.calm_per_s:,.0f} orders a second.\n"
     )
-
-
-def _median_and_range(ratios: list[float]) -> str:
-    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f}–{max(ratios):.2f})" if ratios else "–"
 
 
 def _seconds(wait_s: float) -> str:

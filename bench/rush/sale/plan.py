@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import math
+import resource
 import secrets
 import statistics
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import redis
@@ -51,6 +52,8 @@ WARM_UP_S = 2.0
 MEASURED_S = 2.0
 POOL_S = 3.0
 """The pool has a connection for each order of so many seconds."""
+OPEN_FILES = MOST_CONNECTIONS + 4000
+"""Besides the orders' connections, redis-py has one for each of a worker's waiters."""
 
 Urls = Mapping[str, str]
 """The URL of each engine's server."""
@@ -99,24 +102,38 @@ def count(orders: Sequence[Order], start: float, end: float, recorded: int) -> T
     )
 
 
-def measure(shop: Shop, urls: Urls, per_s: float | None) -> Trial:
-    """Offer a rate of orders to new workers. With None, a few customers order as fast as they are served."""
-    sale = Sale(f"item-{secrets.token_hex(4)}", lock_url=urls[shop.engine], stock_url=urls["redis"])
+def allow_connections() -> None:
+    """Raise the limit of open files, for this process and those that it starts."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(OPEN_FILES, hard)), hard))
+
+
+def offer(ports: Sequence[int], per_s: float | None, measured_s: float, recorded: Callable[[], int]) -> Trial:
+    """Offer a rate of orders to a shop's workers. With None, a few customers order as fast as they are served.
+
+    ``recorded`` returns the shop's own count of its sales.
+    """
     connections = FEW if per_s is None else min(MOST_CONNECTIONS, FEW + round(per_s * POOL_S))
-    with (
-        # This connects at once, before a shop's waiters can take all of Redis's connections.
-        redis.Redis.from_url(sale.stock_url, single_connection_client=True) as stock,
-        opened(shop, sale) as ports,
-        customers.connected(ports, connections) as crowd,
-    ):
+    with customers.connected(ports, connections) as crowd:
         crowd.order_in_turn(FEW, time.monotonic() + FIRST_ORDERS_S)
         start = time.monotonic() + WARM_UP_S
-        end = start + MEASURED_S
+        end = start + measured_s
         if per_s is None:
             crowd.order_in_turn(FEW, end)
         else:
             crowd.order_at_random(per_s, end)
-        return count(crowd.orders, start, end, recorded=int(stock.get(sale.key) or 0))
+        return count(crowd.orders, start, end, recorded())
+
+
+def measure(shop: Shop, urls: Urls, per_s: float | None) -> Trial:
+    """Start new workers, and `offer` them a rate of orders."""
+    sale = Sale(f"item-{secrets.token_hex(4)}", lock_url=urls[shop.engine], stock_url=urls["redis"])
+    with (
+        # This connects at once, before a shop's waiters can take all of Redis's connections.
+        redis.Redis.from_url(sale.stock_url, single_connection_client=True) as stock,
+        opened(shop, sale) as ports,
+    ):
+        return offer(ports, per_s, MEASURED_S, lambda: int(stock.get(sale.key) or 0))
 
 
 @contextlib.contextmanager

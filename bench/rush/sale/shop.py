@@ -7,7 +7,8 @@ import contextlib
 import logging
 import multiprocessing
 import socket
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager
 from typing import NamedTuple
 
 import fastapi
@@ -24,6 +25,9 @@ WORKERS = 2
 TIMEOUT_S = 1.0
 BACKLOG = 4096
 MOST_CONNECTIONS = 15_000
+
+Buy = Callable[[], Awaitable[None]]
+"""Buys one item, or raises `Refused` or `holdfast.AcquireTimeout`."""
 
 
 class Shop(NamedTuple):
@@ -46,35 +50,43 @@ class Sale(NamedTuple):
         return f"sold:{self.item}"
 
 
-def application(shop: Shop, sale: Sale) -> fastapi.FastAPI:
+@contextlib.asynccontextmanager
+async def _selling(shop: Shop, sale: Sale) -> AsyncIterator[Buy]:
     subject = OF_TASKS[shop.subject]
-    stock = redis.asyncio.Redis.from_url(sale.stock_url)
     places = asyncio.Semaphore(shop.places) if shop.places else None
-
-    @contextlib.asynccontextmanager
-    async def lifespan(app: fastapi.FastAPI) -> AsyncIterator[None]:
-        async with stock, subject.connect(sale.lock_url) as app.state.client:
-            yield
-
-    app = fastapi.FastAPI(lifespan=lifespan)
 
     async def sell(name: str) -> None:
         # Two requests, so that a second holder would lose a sale from the count.
         sold = int(await stock.get(sale.key) or 0)
         await stock.set(sale.key, sold + 1)
 
+    async def buy() -> None:
+        if places is None:
+            await subject.use(client, sale.item, TIMEOUT_S, sell)
+        elif places.locked():
+            raise Refused
+        else:
+            async with places:
+                await subject.use(client, sale.item, TIMEOUT_S, sell)
+
+    async with redis.asyncio.Redis.from_url(sale.stock_url) as stock, subject.connect(sale.lock_url) as client:
+        yield buy
+
+
+def application(selling: AbstractAsyncContextManager[Buy]) -> fastapi.FastAPI:
+    @contextlib.asynccontextmanager
+    async def lifespan(app: fastapi.FastAPI) -> AsyncIterator[None]:
+        async with selling as app.state.buy:
+            yield
+
+    app = fastapi.FastAPI(lifespan=lifespan)
+
     @app.post("/orders")
     async def order() -> JSONResponse:
-        if places is not None and places.locked():
-            return _refusal()
         try:
-            if places is None:
-                await subject.use(app.state.client, sale.item, TIMEOUT_S, sell)
-            else:
-                async with places:
-                    await subject.use(app.state.client, sale.item, TIMEOUT_S, sell)
+            await app.state.buy()
         except holdfast.AcquireTimeout, Refused:
-            return _refusal()
+            return JSONResponse({"sold": False}, 503, {"Retry-After": "1"})
         except Exception as error:  # uvicorn would close the connection, and the customers' pool would shrink
             return JSONResponse({"error": type(error).__name__}, 500)
         return JSONResponse({"sold": True})
@@ -82,8 +94,19 @@ def application(shop: Shop, sale: Sale) -> fastapi.FastAPI:
     return app
 
 
-def _refusal() -> JSONResponse:
-    return JSONResponse({"sold": False}, 503, {"Retry-After": "1"})
+def listen() -> socket.socket:
+    """Return the listening socket of one worker. On a shared port, one worker would accept most connections."""
+    listener = socket.create_server(("127.0.0.1", 0), backlog=BACKLOG)
+    # asyncio sets this only on sockets whose protocol is given. Without it, each body waits for an ACK.
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return listener
+
+
+def serve(selling: AbstractAsyncContextManager[Buy], listener: socket.socket) -> None:
+    """Answer orders until the process is killed."""
+    logging.disable(logging.WARNING)
+    config = uvicorn.Config(application(selling), access_log=False, backlog=BACKLOG, timeout_keep_alive=60)
+    uvicorn.Server(config).run([listener])
 
 
 @contextlib.contextmanager
@@ -94,11 +117,8 @@ def opened(shop: Shop, sale: Sale) -> Iterator[list[int]]:
     ports = []
     with contextlib.ExitStack() as stack:
         for _ in range(WORKERS):
-            # On a shared port, one worker would accept most of the connections.
-            with socket.create_server(("127.0.0.1", 0), backlog=BACKLOG) as listener:
-                # asyncio sets this only on sockets whose protocol is given. Without it, each body waits for an ACK.
-                listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                worker = context.Process(target=_serve, args=(shop, sale, listener), daemon=True)
+            with listen() as listener:
+                worker = context.Process(target=_work, args=(shop, sale, listener), daemon=True)
                 worker.start()
                 ports.append(listener.getsockname()[1])
             stack.callback(worker.join)
@@ -106,7 +126,5 @@ def opened(shop: Shop, sale: Sale) -> Iterator[list[int]]:
         yield ports
 
 
-def _serve(shop: Shop, sale: Sale, listener: socket.socket) -> None:
-    logging.disable(logging.WARNING)
-    config = uvicorn.Config(application(shop, sale), access_log=False, backlog=BACKLOG, timeout_keep_alive=60)
-    uvicorn.Server(config).run([listener])
+def _work(shop: Shop, sale: Sale, listener: socket.socket) -> None:
+    serve(_selling(shop, sale), listener)
