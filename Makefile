@@ -46,7 +46,7 @@ PYTEST   = $(BIN)/python -m pytest $(PYTEST_OPTIONS)
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help help-more venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
+.PHONY: help help-more venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-busy-lock bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
 .NOTPARALLEL:
 
 # Prints the targets that have a description, under their headings. The argument is awk's condition on a heading.
@@ -206,6 +206,9 @@ bench-fleet: $(VENV)/.ready-bench ## benchmark leaders, partitions and a sale, 1
 
 bench-rush: $(VENV)/.ready-bench ## overload a lock with up to 10,000 callers, 13 minutes; writes bench/results/rush.md (ENGINE=redis, or BENCH_ARGS='--part trips')
 	@$(BIN)/python -m bench.rush $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
+
+bench-busy-lock: $(VENV)/.ready-bench ## compare one busy lock with its peers and with a bare mutex, 18 minutes; writes bench/results/busy_lock.md (ENGINE=redis, or BENCH_ARGS='--part loop')
+	@$(BIN)/python -m bench.busy_lock $(if $(ENGINE),--part '$(ENGINE)') $(BENCH_ARGS)
 
 bench-availability: $(VENV)/.ready-bench ## count the seconds without service under 20 faults, about 45 minutes; writes bench/results/availability.md (BENCH_ARGS='--part waiter')
 	@$(BIN)/python -m bench.availability $(BENCH_ARGS)

@@ -3,6 +3,7 @@
 - `locks`: free and contended locks, beside those of the libraries in `peers` and ``java``.
 - `hand_overs`: what a hand-over costs among many waiters.
 - `rush`: locks under more callers than they can serve.
+- `busy_lock`: one lock that many callers want, beside the peers, the limit and other source trees.
 - `availability`: the seconds in which a fault keeps a service from serving.
 - `server_cost`: what each operation costs a server.
 - `scale`: how much each engine carries.

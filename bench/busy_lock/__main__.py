@@ -1,0 +1,112 @@
+"""Compare one busy lock: ``python -m bench.busy_lock``, or `make bench-busy-lock`.
+
+A full run writes bench/results/busy_lock.md. A fault or an error of any subject fails its part, and thereby the run.
+`bench.common.parts` has the options that all benches share.
+"""
+
+from __future__ import annotations
+
+import argparse
+import dataclasses
+import functools
+import math
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import get_args
+
+from ..common import parts
+from ..rush.sale.plan import allow_connections
+from . import page, peers, plan
+from .job import Kind
+from .plan import Choice, Comparison
+
+QUICK = Choice(callers=(32,), multiples=(3.0,), rounds=1)
+
+
+def _measure(part: Callable[[Choice], Iterator[Comparison]], options: argparse.Namespace) -> list[Comparison]:
+    comparisons = []
+    for comparison in part(dataclasses.replace(QUICK if options.quick else Choice(), **_chosen(options))):
+        parts.say(f"  {comparison.condition}")
+        comparisons.append(comparison)
+        if any(comparison.faults(title) for title in comparison.rounds):
+            raise RuntimeError(f"there were faults or errors:\n\n{page.figures(comparisons)}")
+    return comparisons
+
+
+_PARTS = {
+    **{f"crowd-{engine}": functools.partial(plan.crowd, engine) for engine in peers.TITLES},
+    "loop-redis": plan.loop,
+    "http-redis": plan.http,
+}
+BENCH = parts.Bench(
+    "busy-lock",
+    "make bench-busy-lock",
+    {name: functools.partial(_measure, part) for name, part in _PARTS.items()},
+    page.report,
+    page.publish,
+    lambda: parts.versions("redis", "hiredis", "kazoo", "psycopg", "fastapi", "uvicorn", "uvloop", "httptools"),
+)
+
+
+def _chosen(options: argparse.Namespace) -> dict[str, object]:
+    """Return the fields of `Choice` that the command line sets."""
+    given = {field.name: getattr(options, field.name) for field in dataclasses.fields(Choice)}
+    given["trees"] = options.trees and dict(options.trees)
+    return {name: value for name, value in given.items() if value is not None}
+
+
+def _tree(text: str) -> tuple[str, Path]:
+    label, _, folder = text.partition("=")
+    # Without this check, the workers would import the installed package, and compare it with itself.
+    if not (folder and Path(folder, "holdfast", "__init__.py").is_file()):
+        raise argparse.ArgumentTypeError(f"{text!r} is not LABEL=FOLDER, with the package holdfast in FOLDER")
+    return label, Path(folder).resolve()
+
+
+def _positive(kind: Callable[[str], float]) -> Callable[[str], float]:
+    def number(text: str) -> float:
+        if not 0 < kind(text) < math.inf:
+            raise argparse.ArgumentTypeError(f"{text} is not a positive number")
+        return kind(text)
+
+    return number
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = parts.parser(BENCH)
+    count = _positive(int)
+    amount = _positive(float)
+    add = parser.add_argument_group("other measurements", "With any of these, results are only printed.").add_argument
+    add("--api", dest="apis", nargs="+", choices=Choice.apis, help="of a crowd")
+    add("--delay", dest="delays_ms", nargs="+", type=float, metavar="MS", help="added to a crowd's round trips: 0 0.5")
+    add("--callers", nargs="+", type=count, metavar="N", help="in each process of a crowd: 4 32 200")
+    add("--load", dest="multiples", nargs="+", type=amount, metavar="N", help="multiples of the calm rate: 1 3")
+    add("--calm", dest="calm_per_s", type=amount, metavar="PER_S", help="the calm rate, instead of this tree's")
+    add("--rounds", type=count, metavar="N", help="5 by default")
+    add("--seconds", type=amount, metavar="S", help="of a subject in a round: 0.5 to 2, by the part")
+    add("--subject", dest="kinds", nargs="+", choices=get_args(Kind), help="instead of a part's usual subjects")
+    add("--tree", dest="trees", action="append", type=_tree, metavar="LABEL=SRC", help="a further source tree")
+    add("--mixed", dest="mixes", action="store_true", default=None, help="also each --tree on one lock with this tree")
+    return parser
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = _parser()
+    options = parser.parse_args(arguments)
+    if options.mixes and not options.trees:
+        parser.error("--mixed needs a --tree")
+    allow_connections()
+    parts.say(", ".join(BENCH.libraries()))
+    if not _chosen(options):
+        return parts.run(BENCH, options)
+    if options.publish or options.resume:
+        parser.error("--publish and --resume are only for the usual measurements")
+    options.part = options.part or list(BENCH.parts)  # named parts write no page
+    with tempfile.TemporaryDirectory() as folder:  # or a later --resume would publish these results
+        return parts.run(BENCH, options, Path(folder))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
