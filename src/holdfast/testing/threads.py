@@ -275,6 +275,9 @@ class FakeThreads(ThreadRuntime):
         ends_by_time = deadline == NEVER_S and awaits_rate_limit(self.claim_states, mailbox)
         return self._clock.wait(mailbox, deadline, ends_by_time=ends_by_time)
 
+    async def wait_in_crowd(self, mailbox: Any, deadline: float) -> object:
+        return await self.wait_signal(mailbox, deadline)
+
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
         with self._clock.joining() as mailbox:
 

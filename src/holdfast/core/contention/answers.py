@@ -39,6 +39,11 @@ class Answers:
         self.note_request(sent)
         self.failure = error
 
+    def note_departure(self, claim_state: ClaimState, now: float) -> None:
+        """Take in that a caller with a turn has left. If it has polled, it keeps nobody out any longer."""
+        self.taken_at = min(self.taken_at, now)
+        self.read_renewal(claim_state)
+
     def read_renewal(self, claim_state: ClaimState | None) -> None:
         """Take in the last answer that has shown this claim waiting. The renewer tells nobody of such an answer."""
         if claim_state is not None and (waited_at := claim_state.footprint.waited_at) > self.taken_at:

@@ -8,8 +8,10 @@ from ..._runtime.interface import LEASE_LOST
 from ...errors import HoldfastError, Unavailable
 from ..claim_state import ClaimState
 from ..contention.local_queue import LocalQueue
-from ..contention.local_waiting import GRACE_S, POLL_S
+from ..contention.local_waiting import GRACE_S
 from ..session import Session
+
+POLL_S = 0.02
 
 QUICK_POLLS = 20
 """The first polls for leaves have no pause, so that a timeout is not late on an engine in memory."""
@@ -29,8 +31,8 @@ async def withdraw(session: Session, claim_state: ClaimState, error: BaseExcepti
         session.renewer.drop(claim_state)
     else:  # whatever has cancelled this caller may have cancelled the renewer too
         await session.undo_after(claim_state, error)
-    if not local_queue.callers:
-        await outwait_leaves(session, local_queue, error)
+    if not local_queue.callers and not isinstance(error, Unavailable | GeneratorExit):
+        await session.runtime.shield(_outwait_leaves(session, local_queue), GRACE_S)
 
 
 async def undo_after(session: Session, claim_state: ClaimState, error: BaseException) -> None:
@@ -42,13 +44,8 @@ async def undo_after(session: Session, claim_state: ClaimState, error: BaseExcep
         await session.undo_after(claim_state, error)
 
 
-async def outwait_leaves(session: Session, local_queue: LocalQueue, error: BaseException) -> None:
-    """Have the last caller of a crowd wait for the others' leaves. The program may end next, or expect a free lock."""
-    if not isinstance(error, Unavailable | GeneratorExit) and error.args != (LEASE_LOST,):
-        await session.runtime.shield(_outwait_leaves(session, local_queue), GRACE_S)
-
-
 async def _outwait_leaves(session: Session, local_queue: LocalQueue) -> None:
+    """Have the last caller of a crowd wait for the others' leaves. The program may end next, or expect a free lock."""
     until = session.runtime.now() + GRACE_S
     pauses = itertools.chain([0.0] * QUICK_POLLS, itertools.repeat(POLL_S))
     while not local_queue.callers and session.runtime.now() < until:

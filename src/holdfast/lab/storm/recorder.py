@@ -135,7 +135,7 @@ class Recorder:
                 at=min(at, claim_state.validity.deadline),
                 key=claim_state.turnstile.address,
                 id=id,
-                token=claim_state.token,
+                token=claim_state.holder_token,
                 why="deadline" if over else why,
             )
 

@@ -44,7 +44,7 @@ class Reporter:
             {
                 "key": claim_state.turnstile.address,
                 "id": claim_state.claim.id,
-                "token": claim_state.token,
+                "token": claim_state.holder_token,
                 "admitted": claim_state.admitted,
             }
             for claim_state in list(self._session.claim_states.values())

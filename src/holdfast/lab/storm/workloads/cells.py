@@ -103,7 +103,11 @@ class CellWorkload(Workload):
 
 
 def _opening_fields(claim_state: ClaimState) -> dict[str, Any]:
-    return {"token": claim_state.token, "claim": claim_state.claim.id, "opening": claim_state.footprint.openings + 1}
+    return {
+        "token": claim_state.holder_token,
+        "claim": claim_state.claim.id,
+        "opening": claim_state.footprint.openings + 1,
+    }
 
 
 def _text(value: bytes | None) -> str | None:
