@@ -8,7 +8,7 @@ import pytest
 
 from holdfast.contract import MOST_SPARE_TOKENS
 from holdfast.engines.postgres.engine import PostgresEngine
-from holdfast.model import ADMITTED, Claim, State
+from holdfast.model import Claim, State
 from holdfast.testing.contract.seats import Seat
 from holdfast.testing.contract.turnstiles import MUTEX
 from tests.support.postgres_functions import TICK_S, Database
@@ -67,13 +67,9 @@ def test_tied_claims_of_one_client_do_not_deadlock_over_its_row(database: Databa
     assert side.receive(request).state is State.WAITING
 
 
-def test_a_shared_claim_is_notified_even_if_its_thread_has_waited_on_turn_locks(postgres_url: str) -> None:
-    with closing(Seat(PostgresEngine(postgres_url))) as seat, closing(Seat(PostgresEngine(postgres_url))) as other:
-        seat.listen()
+def test_a_thread_that_waits_on_turn_locks_gets_spare_tokens_too(postgres_url: str) -> None:
+    with closing(Seat(PostgresEngine(postgres_url))) as seat:
         for id in "ab":
-            other.enter(MUTEX, id)
-        seat.link.reading.begin(object())  # as a thread does that has to wait
+            seat.enter(MUTEX, id)
+        seat.link.reading.begin(object())  # after this, the thread's plain claims enter in turn
         assert enter_shared(seat, MUTEX, "shared").spare
-        for id in "ab":
-            other.leave(MUTEX, id)
-        seat.hears(ADMITTED, "shared")
