@@ -119,8 +119,11 @@ class StickyLease(StickyBase, Lease):  # pyright: ignore[reportIncompatibleVaria
     Releasing the lease only puts the lock back into that cache. The process can then acquire it again without
     contacting the engine. The lock is released on the engine when another client wants it.
 
-    - All uses share one lease on the engine, so ``token`` and ``detach()`` raise `Misuse`. To reject late writes,
-      keep the data in a `Cell`.
+    - On Redis with or without Sentinel or Cluster, PostgreSQL, SQLite and in memory, a use gets its own fencing token
+      when it first reads ``token``. Read it while you hold the lock: a first read after the release raises `Misuse`.
+    - On other engines, ``token`` always raises `Misuse`. To reject late writes there, keep the data in a `Cell`.
+    - All uses share one lease on the engine, so ``detach()`` raises `Misuse`. After an eviction or data loss, further
+      uses can begin until the client's next renewal. Their tokens are below the next client's.
     - The lease is reused while ``ttl_s``, ``renew``, ``max_hold_s`` and ``payload`` stay the same. With
       ``renew=False``, reusing the lease renews it in the background.
     - The tasks of one client never overtake each other. While the first one waits, with any strategy, the lock is

@@ -37,8 +37,9 @@ class RateLimit:
         self._rules = rules
 
     async def wait(self, timeout_s: float | timedelta | None = None, *, weight: int = 1) -> None:
-        """Wait until the rate limit allows one more call, and count that call against the limit. Callers are
-        served in order of arrival.
+        """Wait until the rate limit allows one more call, and count that call against the limit.
+
+        A client's callers are served in order of arrival, and clients take turns.
 
         Raises `RateLimited` after ``timeout_s`` seconds; by default there is no timeout.
         """

@@ -54,8 +54,8 @@ def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None
     | ``holdfast_lease_wait_seconds`` | histogram of the time from the attempt to ``held`` or ``gave_up`` |
     | ``holdfast_lease_held_seconds`` | histogram of the time from ``held`` to the end of the lease |
     | ``holdfast_leases_held`` | leases that this process holds |
-    | ``holdfast_leases_waiting`` | this process's waiters in the engine's queue |
-    | ``holdfast_leases_waiting_inside`` | waiters that are queued within the process, and not yet in the engine |
+    | ``holdfast_leases_waiting`` | this process's waiters, in the engine's queue or inside their client |
+    | ``holdfast_leases_waiting_inside`` | waiters inside their client; above 0 under ordinary contention |
     | ``holdfast_oldest_lease_timestamp_seconds`` | when the oldest held lease was acquired, or 0 |
     | ``holdfast_held_back_until_timestamp_seconds`` | when the recovery delay ends; 0 or past if there is none |
     | ``holdfast_checkpoint_saved_timestamp_seconds`` | when a partition's checkpoint was last saved, or 0 |
@@ -108,7 +108,7 @@ def opentelemetry(
     | ``holdfast.lease.wait.duration`` | histogram of the time from the attempt to ``held`` or ``gave_up`` |
     | ``holdfast.lease.hold.duration`` | histogram of the time from ``held`` to the end of the lease |
     | ``holdfast.lease.count`` | this process's leases and waiters, by the attribute ``holdfast.state`` |
-    | ``holdfast.lease.waiting_inside`` | waiters that are queued within the process, and not yet in the engine |
+    | ``holdfast.lease.waiting_inside`` | waiters inside their client; above 0 under ordinary contention |
     | ``holdfast.lease.oldest.age`` | seconds since the oldest held lease was acquired, or 0 |
     | ``holdfast.lease.held_back.remaining`` | seconds until the recovery delay ends, or 0 |
     | ``holdfast.checkpoint.age`` | seconds since a partition's checkpoint was last saved |

@@ -97,7 +97,7 @@ class Prometheus(CountsInside, CountsSaves):
         try:
             self._events = add(Counter, "holdfast_lease_events", "Events in the lives of leases.", (*labels, "event"))
             self._unavailable = add(Counter, "holdfast_unavailable", "Attempts that an outage has ended.", ("engine",))
-            self._waiting = gauge("holdfast_leases_waiting", "Claims that wait in a queue.")
+            self._waiting = gauge("holdfast_leases_waiting", "Callers that wait for a lease.")
             self._inside = gauge("holdfast_leases_waiting_inside", "Callers that wait inside the process.")
             self._held = gauge("holdfast_leases_held", "Leases that are held.")
             self._wait_s = histogram(

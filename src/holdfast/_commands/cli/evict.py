@@ -66,7 +66,12 @@ def needs_name(context: click.Context, parameter: click.Parameter, name: str | N
     ),
 )
 @click.option(
-    "--token", type=int, help="Evict only the holder or waiter with this token, which `holdfast status` shows."
+    "--token",
+    type=int,
+    help=(
+        "Evict only the holder or waiter with exactly this token, which `holdfast status` shows. The token that a "
+        "holder logs or writes may be lower."
+    ),
 )
 @flag_option(
     "--all",

@@ -39,6 +39,9 @@ are left out. With PREFIX, up to 100 records are read. --all and --json read eve
 finished very many keys; --without-once avoids that. On Redis, a listing scans the whole database, unless you pass
 --exact.
 
+Only a few waiters of each client are shown, because its other threads or tasks wait inside the client. They may also
+share one holder's entry, so a holder's own fencing token may be lower than the one shown.
+
 Reading creates no records, but it may remove expired claims. Like any client, it sets up missing SQL tables, and
 Redis's marker for detecting data loss.
 

@@ -28,11 +28,12 @@ class Claimant:
     by as much as the machines' clocks differ.
 
     - ``owner``: the name of its client, ``host:pid`` by default.
-    - ``token``: its fencing token. A waiter's is 0 on a quorum.
+    - ``token``: its token on the engine, which `Client.evict` matches. The holder's `Lease.token` may be lower, because
+      a client's callers can share one entry: see `Queue`. A waiter's token is 0 on a quorum.
     - ``payload``: the option ``payload`` of its lock.
     - ``weight``: how many permits it takes. A writer of a read-write lock takes all.
     - ``waited_s``: how long it has waited, or had to wait.
-    - ``held_s``: how long it has held the lock since; 0 for a waiter.
+    - ``held_s``: how long it has held the lock since, with all callers that share the entry; 0 for a waiter.
     """
 
     owner: str
