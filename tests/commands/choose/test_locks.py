@@ -31,6 +31,7 @@ EQUAL = MeasuredLocks(dict.fromkeys(BY_KEY, ONE), FigureSource("a test", "no mac
 GOES_ON_WITHOUT_A_NODE = {"etcd", "zookeeper", "quorum", "postgres-standby", "sentinel", "cluster"}
 MAY_LOSE_A_NODE_AND_KEEP_ALL = GOES_ON_WITHOUT_A_NODE - {"sentinel", "cluster"}
 KEEPS_ALL_WITHOUT_POWER = MAY_LOSE_A_NODE_AND_KEEP_ALL | {"redis-synced", "postgres"}
+WITHOUT_STICKY_TOKENS = {"etcd", "zookeeper", "quorum"}
 """Told once more, by hand: the test does not ask the rules what they ask."""
 
 
@@ -92,7 +93,7 @@ def test_a_candidate_that_does_not_meet_a_requirement_is_never_recommended(
         )
         assert noticed is not None
         assert noticed <= answers.takeover_s
-        if answers.latency_ms and placed.candidate.pair_s is not None and not may_be_sticky(answers):
+        if answers.latency_ms and placed.candidate.pair_s is not None and not may_be_sticky(answers, one):
             assert placed.candidate.pair_s * 1e3 <= answers.latency_ms
     for refused in advice.choice.refused:
         assert refused.reasons
@@ -108,9 +109,10 @@ def test_there_is_a_way_to_take_it_and_it_meets_what_is_asked(answers: LockAnswe
         return
     assert advice.mode is not None
     assert advice.mode.ranked
+    lacks_tokens = answers.double == "token" and advice.choice.best.deployment.key in WITHOUT_STICKY_TOKENS
     for placed in advice.mode.ranked:
         way = placed.candidate.mode
-        if answers.recipe != "lock" or answers.double == "token":
+        if answers.recipe != "lock" or lacks_tokens:
             assert way is LockingMode.QUEUE
         if answers.fair == "yes":
             assert way is not LockingMode.BATCH
@@ -168,7 +170,8 @@ def test_each_deployment_is_the_best_for_somebody(key: str, figures: MeasuredLoc
     ("way", "answers"),
     [
         (LockingMode.QUEUE, answered("one", "waste", contenders=8)),
-        (LockingMode.QUEUE, answered("one", "token", contenders=1)),
+        (LockingMode.QUEUE, answered("many", "token", contenders=1, running=frozenset({"etcd"}))),
+        (LockingMode.STICKY, answered("one", "token", contenders=1)),
         (LockingMode.QUEUE, answered("one", "waste", recipe="semaphore", contenders=1)),
         (LockingMode.QUEUE, answered("one", "waste", contenders=8, hold_ms=1, fair="yes")),
         (LockingMode.STICKY, answered("one", "waste", contenders=1)),
@@ -182,6 +185,19 @@ def test_each_way_of_taking_is_the_best_for_somebody(way: LockingMode, answers: 
     assert found is not None
     assert found.best is not None
     assert found.best.mode is way
+
+
+@pytest.mark.parametrize("key", sorted(BY_KEY.keys() - {"sqlite"}))
+def test_a_sticky_lock_is_advised_for_fencing_only_where_it_has_tokens(key: str) -> None:
+    answers = answered("many", "token", contenders=1, survive=frozenset(), running=frozenset({key}))
+    advice = advise(answers, EQUAL)
+    assert advice.choice.best is not None
+    assert advice.choice.best.deployment.key == key
+    assert advice.mode is not None
+    assert advice.mode.best is not None
+    has_tokens = key not in WITHOUT_STICKY_TOKENS
+    assert (advice.mode.best.mode is LockingMode.STICKY) is has_tokens
+    assert any("read lease.token while you hold" in warning for warning in advice.warnings) is has_tokens
 
 
 def test_a_batch_is_for_what_is_held_for_less_than_it() -> None:

@@ -62,6 +62,8 @@ class Deployment:
     round_trips: int = 2
     """How many network round trips it takes to acquire and release a lock, including those between the servers."""
     fair: bool = True
+    has_sticky_tokens: bool = True
+    """Whether each use of a sticky lock can have a fencing token."""
     exclusive_only: bool = False
     thousands_wait: bool = True
     note: str = ""
@@ -191,6 +193,7 @@ DEPLOYMENTS = (
         claim_lasts_s=lambda ttl_s: max(1.0, math.ceil(1.25 * ttl_s)),
         shortest_ttl_s=2.0,
         round_trips=4,
+        has_sticky_tokens=False,
         thousands_wait=False,
         note="if all etcd members lose their data at the same time, fencing tokens start again from low numbers",
     ),
@@ -204,6 +207,7 @@ DEPLOYMENTS = (
         claim_lasts_s=lambda ttl_s: 1.5 * ttl_s + 1.5,
         shortest_ttl_s=1.75,
         round_trips=4,
+        has_sticky_tokens=False,
         thousands_wait=False,
         note=(
             "a client opens one ZooKeeper session for each lease length (ttl_s) that it uses. Also, if all "
@@ -218,6 +222,7 @@ DEPLOYMENTS = (
         _SYNCED_MAJORITY,
         engine="Five Redis",
         fair=False,
+        has_sticky_tokens=False,
         exclusive_only=True,
         note="use independent servers, and set appendonly yes and appendfsync always on each",
     ),

@@ -74,8 +74,8 @@ class LockAnswers:
     )
     hold_ms: float = ask("For how many milliseconds is the lock usually held?", default=100.0, most=1e8)
     fair: str = ask(
-        "Must programs get the lock in the order in which they requested it?",
-        {"yes": "first come, first served", "no": "any order is fine"},
+        "Must waiting programs take turns at the lock, in the order of their requests?",
+        {"yes": "yes; one turn may serve several waiting threads or tasks of a program", "no": "any order is fine"},
         "no",
     )
     again: str = ask(

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from ..._util.numbers import duration, number
 from . import shipped
 from .choice import SAME, Criterion, RankedChoice, choose
+from .deployments import Deployment
 from .lock_figures import LockFigures
 from .lock_questions import LockAnswers
 
@@ -44,12 +45,22 @@ class ModeOnDeployment(NamedTuple):
     longest_wait_s: float | None
 
 
-def may_be_sticky(answers: LockAnswers) -> bool:
-    return answers.recipe == "lock" and answers.double != "token" and (answers.again == "same" or not answers.contended)
+def may_be_sticky(answers: LockAnswers, deployment: Deployment) -> bool:
+    is_reused = answers.again == "same" or not answers.contended
+    return answers.recipe == "lock" and is_reused and not _lacks_sticky_tokens(answers, deployment)
+
+
+def _lacks_sticky_tokens(answers: LockAnswers, deployment: Deployment) -> bool:
+    return answers.double == "token" and not deployment.has_sticky_tokens
 
 
 def choose_mode(
-    answers: LockAnswers, pair_s: float | None, turns_per_s: float | None, figures: LockFigures | None
+    answers: LockAnswers,
+    deployment: Deployment,
+    *,
+    pair_s: float | None,
+    turns_per_s: float | None,
+    figures: LockFigures | None,
 ) -> RankedChoice[ModeOnDeployment]:
     """Rank the modes. ``pair_s`` is the time to acquire and release a free lock, and ``turns_per_s`` how often it can
     change hands. Both include the network.
@@ -68,24 +79,24 @@ def choose_mode(
                 figures.batched_longest_wait_s,
             ),
         ]
-    return choose(found, partial(objections, answers), criteria(answers))
+    return choose(found, partial(objections, answers, deployment), criteria(answers))
 
 
-def objections(answers: LockAnswers, candidate: ModeOnDeployment) -> Iterator[str]:
+def objections(answers: LockAnswers, deployment: Deployment, candidate: ModeOnDeployment) -> Iterator[str]:
     """Yield each reason for which the answers exclude a mode, such as a wish for fairness if it jumps the queue."""
     if candidate.mode is not LockingMode.QUEUE:
         if answers.recipe != "lock":
             yield "only lock() can be sticky"
-        if answers.double == "token":
+        if _lacks_sticky_tokens(answers, deployment):
             yield (
-                "a lock that is kept between uses (sticky) keeps the same token, so your storage could not "
-                "refuse late writes from an earlier use"
+                "on this engine, a lock that is kept between uses (sticky) has no fencing token, so your storage "
+                "could not refuse late writes"
             )
     if candidate.mode is LockingMode.STICKY and answers.again == "any" and answers.contended:
         yield "another process usually takes the lock next, so keeping it between uses gains nothing"
     if candidate.mode is LockingMode.BATCH:
         if answers.fair == "yes":
-            yield "a process may take the lock again while others wait"
+            yield "a thread or task may take the lock again while other programs wait"
         if not answers.contended:
             yield "nobody else wants the lock, so keeping it while others wait (batch_s=) gains nothing"
         elif answers.hold_ms >= BATCH_MS:

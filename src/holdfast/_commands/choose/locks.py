@@ -51,7 +51,7 @@ def candidates(answers: LockAnswers, measured: MeasuredLocks) -> list[LockCandid
         pair_s = quickest_s = turns = None
         if figures is not None:
             pair_s = figures.pair_s + deployment.round_trips * network_s
-            quickest_s = figures.kept_pair_s if may_be_sticky(answers) else pair_s
+            quickest_s = figures.kept_pair_s if may_be_sticky(answers, deployment) else pair_s
             turns = 1 / (1 / figures.turns_per_s(answers.hold_ms / 1e3) + deployment.round_trips / 2 * network_s)
         found.append(LockCandidate(deployment, pair_s, quickest_s, turns, _setup_steps(deployment, answers)))
     return found
@@ -71,7 +71,7 @@ def objections(answers: LockAnswers, candidate: LockCandidate) -> Iterator[str]:
     if answers.recipe != "lock" and deployment.exclusive_only:
         yield f"has only exclusive locks, no {answers.recipe}"
     if answers.fair == "yes" and not deployment.fair:
-        yield "does not always hand out the lock in the order of the requests"
+        yield "does not always let waiting programs take turns"
     for fault in FAULTS:
         if fault in answers.survive:
             yield from _harm(answers, deployment, fault)
@@ -149,7 +149,8 @@ def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
     best = choice.best
     if best is None:
         return LockAdvice(answers, measured, choice, None, None, tuple(_site_warnings(answers, None)))
-    mode = choose_mode(answers, best.pair_s, best.turns_per_s, measured.of(best.deployment.key))
+    figures = measured.of(best.deployment.key)
+    mode = choose_mode(answers, best.deployment, pair_s=best.pair_s, turns_per_s=best.turns_per_s, figures=figures)
     ttl_s = best.deployment.ttl_for(answers.takeover_s)
     warnings = (*_warnings(answers, best.deployment, mode.best), *_site_warnings(answers, best.deployment))
     return LockAdvice(answers, measured, choice, mode, ttl_s, warnings)
@@ -194,6 +195,8 @@ def _warnings(answers: LockAnswers, best: Deployment, mode: ModeOnDeployment | N
             "send lease.token with each write, and let the storage refuse tokens lower than the highest that it has "
             "seen"
         )
+        if mode is not None and mode.mode is not LockingMode.QUEUE:
+            yield "with sticky=True, read lease.token while you hold the lock, not after its release"
     if answers.double == "unguarded":
         yield (
             "no lock makes unchecked writes safe: a holder that was paused for longer than its lease still "
