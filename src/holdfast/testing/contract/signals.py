@@ -72,7 +72,8 @@ def test_who_is_admitted_by_a_reply_sees_there_whether_others_wait(seats: Callab
     assert successor.renew(MUTEX, "b").wanted
     last.leave(MUTEX, "c")
     successor.leave(MUTEX, "b")
-    assert last.enter(MUTEX, "d")[::2] == (State.ADMITTED, False)
+    alone = last.enter(MUTEX, "d")
+    assert (alone.state, alone.wanted) == (State.ADMITTED, False)
     assert not last.renew(MUTEX, "d").wanted
 
 
