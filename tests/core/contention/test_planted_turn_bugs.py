@@ -6,74 +6,74 @@ import itertools
 import pytest
 
 from holdfast.core import session
-from holdfast.core.contention import local_waiting, survey
+from holdfast.core.contention import local_waiting, sweeper
 from holdfast.core.contention.answers import Answers
 from holdfast.core.contention.local_queue import LocalQueue
 from holdfast.core.contention.overload import Overload
-from holdfast.core.locks import lease, queueing, turns, withdrawal
+from holdfast.core.locks import contended, lease, queueing, withdrawal
 from holdfast.errors import HoldfastError
 from tests.core.contention import test_turns
 from tests.support.planting import rewrite
 
 # By the beginning of a test's name: a function, a piece of its source, and what replaces that.
 BUGS = {
-    "waiters_are_served_in_order": (LocalQueue, "_has_turn_for", "len(self.turns) > min", "len(self.turns) >= min"),
+    "waiters_are_served_in_order": (LocalQueue, "_has_turn_for", "len(turns) > min", "len(turns) >= min"),
     "the_lease_and_the_renewals": (LocalQueue, "remove", "if caller in self.turns:", "if False:"),
-    "waiters_time_out_on_time": (withdrawal, "withdraw", "if not local_queue.callers:", "if False:"),
+    "waiters_time_out_on_time": (withdrawal, "withdraw", "if not local_queue.callers and", "if False and"),
     "the_last_waiter_waits": (withdrawal, "_outwait_leaves", "+ GRACE_S", "+ 3 * GRACE_S"),
-    "a_waiter_that_comes_in_an_outage": (LocalQueue, "counts_as_queued", " < self.answers.silent_since", " < NEVER_S"),
-    "a_waiter_learns_of_an_outage": (local_waiting, "_unanswered_since", " + caller.lasts_s", ""),
-    "a_waiter_whose_turn_comes": (turns, "_is_part_of_wait", "if not caller.was_inside:", "if True:"),
-    "newcomers_fail_fast": (survey, "_needs_look", "silent_since + SURVEY_EVERY_S", "silent_since + 99"),
-    "short_timeouts_fail_fast": (
-        survey,
-        "_needs_look",
-        "+ SURVEY_EVERY_S:",
-        "+ SURVEY_EVERY_S and not local_queue.asking:",
-    ),
-    "a_caller_that_leaves": (survey, "check_taken", " and not is_abandoned", ""),
+    "a_waiter_that_comes_in_an_outage": (LocalQueue, "counts_as_queued", "<= answers.answered_at", "< NEVER_S"),
+    "among_a_few_callers": (local_waiting, "_own_request_fails_at", "+ LEAST_TRY_S", "+ 99"),
+    "a_waiter_learns_of_an_outage": (local_waiting, "_unanswered_since", " + lasts_s", ""),
+    "a_waiter_whose_turn_comes": (contended, "_enter_and_wait", "caller.was_inside and await", "False and await"),
+    "newcomers_fail_fast": (sweeper, "_raise_alarm", "silent_since + REST_S", "silent_since + 99"),
+    "short_timeouts_fail_fast": (sweeper, "_raise_alarm", "if has_newcomer and", "if not local_queue.asking and"),
+    "a_caller_that_leaves": (sweeper, "check_taken", " and not is_abandoned", ""),
     "a_thread_that_stands_still": (local_waiting, "_wait_for_answer", "local_queue.give_turn(caller, now())", "pass"),
     "a_burst_that_would_take": (local_waiting, "_wait_for_answer", "first_began + BURST_S", "NEVER_S"),
-    "a_waiter_does_not_time_out": (turns, "_enter_until", "if answers.taken_at < caller.arrived_at:", "if False:"),
-    "a_waiter_times_out_only": (local_waiting, "_wait_for_answer", "raise _outage(session, local_queue)", "return"),
-    "waiters_that_came_after": (survey, "check_taken", "if is_coming or", "if True or"),
-    "a_failed_request_counts": (turns, "_others_found_taken", "now() < local_queue.surveyed_until", "True"),
+    "a_waiter_does_not_time_out": (contended, "_enter_until", "if answers.taken_at < caller.arrived_at:", "if False:"),
+    "a_waiter_times_out_only": (local_waiting, "_wait_for_answer", "answers.taken_at >= caller", "0 < caller"),
+    "waiters_that_came_after": (sweeper, "check_taken", "if is_coming or", "if True or"),
     "a_burst_that_a_slow_engine": (local_waiting, "_wait_for_answer", "crowd >= crowd_before", "True"),
     "a_stream_that_a_slow_engine": (local_waiting, "_wait_for_answer", "crowd >= crowd_before or ", ""),
-    "a_claim_that_others_must_see": (turns, "local_queue_of", "must_be_seen or may_be_queued", "must_be_seen"),
-    "after_an_overload": (LocalQueue, "_has_turn_for", "if has_met_overload", "if False"),
-    "a_burst_enters_a_few": (survey, "_is_needed", "has_newcomers and len", "len"),
-    "callers_of_a_first_burst": (turns, "_asks_singly", " or must_listen_first(session)", ""),
+    "a_claim_that_others_must_see": (contended, "local_queue_of", "must_be_seen or may_be_queued", "must_be_seen"),
+    "a_burst_for_a_large": (LocalQueue, "_has_turn_for", "if is_jammed", "if False"),
+    "callers_of_a_first_burst": (contended, "_asks_singly", " or must_listen_first(session)", ""),
     "a_newcomer_does_not_overtake": (LocalQueue, "_has_turn_for", "if not caller.was_inside and", "if False and"),
-    "the_survey_looks": (survey, "_needs_look", "depends_on_others and is_due", "is_due"),
     "one_slow_holder": (Overload, "note_turn", "began >= self._turn_grew_at and ", ""),
-    "a_writer_that_waits_for": (LocalQueue, "_next", "oldest_timely is self._next_heavy or ", ""),
-    "one_stalled_look": (Overload, "note_look", "min(took_s, self._last_look_s)", "took_s"),
-    "each_sign_of_an_overload": (Overload, "note_queue", "len(waiting)", "0"),
+    "a_writer_that_waits_for": (LocalQueue, "next_inside", "oldest_timely is self._next_heavy or ", ""),
     "the_first_two_callers": (withdrawal, "withdraw", "if isinstance(error, HoldfastError):", "if False:"),
-    "a_waiter_queues_by_itself": (survey, "start", "return False", "return True"),
-    "a_cancelled_survey": (survey, "_survey", "await session.undo(claim_state, 0.0)", "pass"),
-    "closing_ends_the_waits": (session.Session, "close", "local_queue.wake_all()", "pass"),
+    "a_waiter_queues_by_itself": (sweeper, "call", "\n    return False", "\n    return True"),
+    "a_cancelled_sweeper": (sweeper, "_run", "await session.undo(claim_state, 0.0)", "pass"),
+    "closing_ends_the_waits": (session.Session, "close", "self.local_queues.wake_all()", "pass"),
     "each_waiter_whose_claim": (LocalQueue, "remove", "self.asking.discard(caller)", "pass"),
-    "a_waiter_asks_again": (turns, "queue_in_turn", "has_lost_races_for_taken_lock(claim_state, error)", "False"),
-    "an_admission_is_checked": (queueing, "_wait_for_admission", "and trusts_signal", ""),
+    "a_waiter_asks_again": (contended, "_enter_and_wait", "has_lost_races_for_taken_lock(claim_state, error)", "False"),
+    "an_admission_is_checked": (queueing, "_wait_for_admission", "ADMITTED and trusts_signal", "ADMITTED"),
     "a_later_waiter_gets": (local_waiting, "leave", "local_queue.remove(caller, now)", "pass"),
-    "readers_get_their_turns": (LocalQueue, "remove", "caller.weight > 1", "False"),
+    "readers_get_their_turns": (LocalQueue, "remove", "elif caller.turn_at == NEVER_S:", "elif False:"),
     "only_under_overload": (Overload, "is_late", "left_s < LATE_TURNS * self._turn_s and ", ""),
-    "a_waiter_is_taken_to_have": (Overload, "note_cancellation", ">= CANCELLED_TURNS", ">= 1"),
+    "a_waiter_is_taken_to_have": (Overload, "is_late", ">= CANCELLED_TURNS", ">= 1"),
     "timeouts_do_not_overload": (local_waiting, "leave", "len(renewer.unreleased)", "len(renewer.claim_states)"),
     "a_timeout_shows_an_overload": (Overload, "note_timeout", "self.until = now + COOL_DOWN_S", "pass"),
     "the_metric_follows": (local_waiting, "_wait_inside", "local_queue.count_inside(-1)", "pass"),
     "the_turn_of_a_caller": (LocalQueue, "sweep", "self.remove(caller, now)", "pass"),
     "one_job_of_a_crowd": (lease, "acquire", "is_job and await outwait_recovery_delay(session, claim_state)", "False"),
-    "a_wait_for_an_own_lease": (local_waiting, "_wait_inside", "now + own_waits.WARN_AFTER_S", "NEVER_S"),
+    "a_wait_for_an_own_lease": (
+        local_waiting,
+        "_wait_inside",
+        "if now >= warn_at:",
+        "if now >= warn_at and (warn_at := NEVER_S) < 0:",
+    ),
     "a_claim_that_expires": (session.Session, "is_usable", "claim.id in self.claim_states and ", ""),
-    "callers_that_come_and_give_up": (LocalQueue, "remove", "self._late.pop(caller, None)", "self.wake_all()"),
+    "callers_that_come_and_give_up": (
+        LocalQueue,
+        "remove",
+        "self._late.pop(caller.claim_state, None)",
+        "self.wake_all()",
+    ),
     "a_claim_is_checked_if": (queueing, "wait_in_queue", "has_just_subscribed or not", "not"),
     "a_waiters_patience_counts": (local_waiting, "_unanswered_since", "if answers.has_lost_patience:", "if False:"),
     "a_waiter_that_sleeps_past": (local_waiting, "is_cut_off", "return is_outage and", "return False and"),
     "a_failed_request_ends": (Answers, "note_failure", "if not was_cut_short:", "if True:"),
-    "a_rate_limit_is_overloaded": (Overload, "set_most_waiters", ", held_s)", ", 0)"),
 }
 
 TESTS = [name.removeprefix("test_") for name in vars(test_turns) if name.startswith("test_")]
@@ -93,11 +93,11 @@ def test_a_planted_bug_is_found(name, new_stage, caplog, monkeypatch):
     (bug,) = [bug for beginning, bug in BUGS.items() if name.startswith(beginning)]
     test = getattr(test_turns, f"test_{name}")
     rewrite(monkeypatch, *bug)
-    monkeypatch.setattr(turns, "wait_in_queue", queueing.wait_in_queue)  # it is imported by name
+    monkeypatch.setattr(contended, "wait_in_queue", queueing.wait_in_queue)  # it is imported by name
 
     def fails(case):
         caplog.clear()
-        offered = {"stage": new_stage(), "new_stage": new_stage, "caplog": caplog, **case}
+        offered = {"stage": new_stage(spare_tokens=""), "new_stage": new_stage, "caplog": caplog, **case}
         try:
             test(**{parameter: offered[parameter] for parameter in inspect.signature(test).parameters})
         except AssertionError, HoldfastError:

@@ -197,12 +197,9 @@ def test_a_spent_lease_is_not_kept(stage, lock, trouble):
     assert not lock.kept._kept
 
 
-def test_the_renewer_may_release_only_the_kept_claim_while_it_is_unused_and_due(stage, lock):
+def test_the_renewer_may_release_the_kept_claim_only_while_it_is_unused_and_due(stage, lock):
     use = lock.use(batch_s=2)
     kept = use.kept_lease
-    former = stage.claim()
-    kept.on_wanted(former)
-    kept.on_ended(former)
     stage.until(1)
     stage.rival()
     lock.end(use)
@@ -210,11 +207,12 @@ def test_the_renewer_may_release_only_the_kept_claim_while_it_is_unused_and_due(
     assert not stage.sent("renew"), "it has asked whether a wanted lease is wanted"
     assert not kept.may_release(use.claim_state)
     use = lock.use(batch_s=2)
+    stage.time += 0.25
+    lock.end(use)
+    use = lock.use(batch_s=2)
     stage.time += 1
     assert not kept.may_release(use.claim_state)
-    kept.cancel_use(use)
-    assert use.ended == "given up"
-    assert not kept.may_release(former)
+    kept.user = None
     assert kept.may_release(use.claim_state)
 
 

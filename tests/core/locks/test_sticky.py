@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import inspect
 import threading
 from typing import Any
@@ -79,8 +80,6 @@ def test_what_a_sticky_lease_does_not_support_raises_misuse(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         async with held(hf.lock("x", sticky=True)) as lease:
             with pytest.raises(Misuse, match="sticky=False"):
-                _ = lease.token
-            with pytest.raises(Misuse, match="sticky=False"):
                 await go(lease.detach())
             assert "token=" in repr(lease), "for people"
         with pytest.raises(Misuse, match="sticky is for lock"):
@@ -111,6 +110,51 @@ def test_acquiring_a_sticky_lock_inside_its_own_block_raises_misuse(api: Api) ->
                 async with held(again):
                     pass
                 assert outer.is_held
+
+    api.run(scenario)
+
+
+# -- fencing tokens
+
+
+def test_uses_that_read_their_tokens_get_rising_ones_and_ask_for_more_when_none_is_left(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        lock, tokens, claims = hf.lock("x", sticky=True), [], set()
+        for number in range(2500):
+            await go(hf.clock.advance(0.01 if number < 2 else 0))
+            async with held(hf.other().lock("x") if number == 2000 else lock) as lease:
+                tokens.append(lease.token)
+                assert lease.token == tokens[-1]
+                claims.add(lease._claim_state.claim.id)
+            assert lease.token == tokens[-1]
+        assert tokens == sorted(set(tokens))
+        assert 4 <= len(claims) <= 7
+
+    api.run(scenario)
+
+
+def test_a_use_that_does_not_read_its_token_takes_none(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        lock = hf.lock("x", sticky=True)
+        await take(lock)
+        await go(hf.clock.advance(0))
+        with hf.engine.unavailable():
+            for _ in range(1500):
+                async with held(lock) as lease:
+                    pass
+        with pytest.raises(Misuse, match="while you hold the lock"):
+            _ = lease.token
+        assert "token" not in dir(lease)
+
+    api.run(scenario)
+
+
+def test_without_free_spare_tokens_a_sticky_lease_has_no_token(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        hf.engine.capabilities = dataclasses.replace(hf.engine.capabilities, spare_tokens="written")
+        async with held(hf.lock("x", sticky=True)) as lease:
+            with pytest.raises(Misuse, match="sticky=False"):
+                _ = lease.token
 
     api.run(scenario)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import threading
 from typing import Any
 from unittest import mock
@@ -11,11 +10,11 @@ from unittest import mock
 import pytest
 
 from holdfast import AcquireTimeout, LeaseLost, sync
-from holdfast.core.locks import sticky
+from holdfast.core.contention import local_waiting
 from holdfast.core.locks.kept_lease import KeptLease
-from holdfast.core.locks.sticky import StickyLeases
 from holdfast.model import WANTED
 from tests.support.apis import Api
+from tests.support.stage import Cancelled
 from tests.support.sticky import holders, take, take_from_engine
 
 
@@ -80,7 +79,7 @@ def test_a_local_waiter_that_gives_up_holds_up_nobody() -> None:
         first = await lock.acquire()
         timed, cancelled, patient = (asyncio.ensure_future(lock.acquire(timeout_s=s)) for s in (1, 30, 40))
         await hf.clock.advance(2)
-        with pytest.raises(AcquireTimeout, match="another thread or task of this client"):
+        with pytest.raises(AcquireTimeout):
             await timed
         cancelled.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -93,19 +92,11 @@ def test_a_local_waiter_that_gives_up_holds_up_nobody() -> None:
 
 
 @pytest.mark.parametrize("waiters", [1, 3])
-@pytest.mark.parametrize("when", ["before it wakes", "after it has woken"])
-def test_a_waiter_keeps_its_turn_if_the_lease_is_lost_before_it_takes_it(
-    monkeypatch: pytest.MonkeyPatch, when: str, waiters: int
-) -> None:
+def test_a_waiter_keeps_its_turn_if_the_lease_is_lost_before_it_takes_it(waiters: int) -> None:
     async def scenario(hf: Any) -> None:
         lock, steps = hf.lock("x", sticky=True), []
         first = await lock.acquire()
         (kept,) = hf.session.claim_states.values()
-        take_kept = hf.session.parts[StickyLeases]._take_kept
-
-        async def lose_and_take(*arguments: Any) -> bool:
-            hf.session.renewer.lose(kept, "as another thread may find out at this moment")
-            return await take_kept(*arguments)
 
         async def turn(number: int) -> None:
             async with lock:
@@ -118,10 +109,7 @@ def test_a_waiter_keeps_its_turn_if_the_lease_is_lost_before_it_takes_it(
         await hf.clock.advance(0)
         await first.release()
         take_from_engine(hf, kept)
-        if when == "before it wakes":
-            hf.session.renewer.lose(kept, "a renewal was refused")
-        else:
-            monkeypatch.setattr(hf.session.parts[StickyLeases], "_take_kept", lose_and_take)
+        hf.session.renewer.lose(kept, "a renewal was refused")
         await asyncio.wait_for(turns, 30)
         assert steps == sorted(2 * [*range(waiters)])
 
@@ -130,18 +118,18 @@ def test_a_waiter_keeps_its_turn_if_the_lease_is_lost_before_it_takes_it(
 
 def test_a_lease_that_is_lost_just_after_a_late_renewal_holds_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(hf: Any) -> None:
-        lock, keep = hf.lock("x", sticky=True, cancel_on_lost=False), KeptLease.keep
+        lock, mark_held = hf.lock("x", sticky=True, cancel_on_lost=False), hf.session.mark_held
         await take(lock)
         with hf.engine.unavailable(op="renew"):
             await hf.clock.advance(11)
 
-        def lose_and_keep(kept_lease: KeptLease, claim_state: Any) -> None:
+        def lose_and_hold(claim_state: Any) -> None:
             monkeypatch.undo()
             take_from_engine(hf, claim_state)
             hf.session.renewer.lose(claim_state, "as another thread may find out at this moment")
-            keep(kept_lease, claim_state)
+            mark_held(claim_state)
 
-        monkeypatch.setattr(KeptLease, "keep", lose_and_keep)
+        monkeypatch.setattr(hf.session, "mark_held", lose_and_hold)
         with pytest.raises(LeaseLost):
             await take(lock)
         assert await lock.try_acquire() is not None
@@ -153,16 +141,16 @@ def test_a_signal_handler_keeps_the_lock_that_it_takes_while_a_lost_lease_is_for
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scenario(hf: Any) -> None:
-        lock, drop, taken = hf.lock("x", sticky=True), KeptLease.drop, []
+        lock, forget, taken = hf.lock("x", sticky=True), KeptLease.forget, []
         await take(lock)
         (kept,) = hf.session.claim_states.values()
 
-        def drop_and_handle(kept_lease: KeptLease) -> None:
+        def forget_and_handle(kept_lease: KeptLease) -> None:
             monkeypatch.undo()
-            drop(kept_lease)
+            forget(kept_lease)
             taken.append(lock.acquire())
 
-        monkeypatch.setattr(KeptLease, "drop", drop_and_handle)
+        monkeypatch.setattr(KeptLease, "forget", forget_and_handle)
         take_from_engine(hf, kept)
         hf.session.renewer.lose(kept, "a renewal was refused")
         (lease,), theirs = taken, hf.other().lock("x")
@@ -173,27 +161,6 @@ def test_a_signal_handler_keeps_the_lock_that_it_takes_while_a_lost_lease_is_for
         assert theirs.acquire(timeout_s=10).is_held
 
     Api("sync").run(scenario)
-
-
-def test_an_interrupted_failed_attempt_leaves_the_lease_to_the_next_local_waiter() -> None:
-    async def scenario(hf: Any) -> None:
-        lock, pass_on = hf.lock("x", sticky=True), KeptLease._pass_on
-        first = await lock.acquire()
-        use, second = first._claim_state, asyncio.ensure_future(lock.acquire())
-        await hf.clock.advance(0)
-
-        def pass_on_and_interrupt(*arguments: Any) -> None:
-            pass_on(*arguments)
-            raise KeyboardInterrupt
-
-        with mock.patch.object(KeptLease, "_pass_on", pass_on_and_interrupt), pytest.raises(KeyboardInterrupt):
-            use.kept_lease.cancel_use(use)
-        lease = await second
-        await first.release()
-        assert lease.is_held
-        await lease.release()
-
-    Api("aio").run(scenario)
 
 
 @pytest.mark.filterwarnings("ignore:a lease on:ResourceWarning")
@@ -230,18 +197,13 @@ def test_the_next_local_waiter_asks_the_engine_if_the_first_gives_up() -> None:
     Api("aio").run(scenario)
 
 
-def test_a_local_waiter_that_is_garbage_collected_holds_up_nobody() -> None:
-    """As two interrupts in a row leave it."""
-
+def test_a_local_waiter_whose_clean_up_is_interrupted_holds_up_nobody() -> None:
     async def scenario(hf: Any) -> None:
-        lock, sticky_leases = hf.lock("x", sticky=True), hf.session.parts[StickyLeases]
+        lock = hf.lock("x", sticky=True)
         first = lock.acquire()
-        turn = sticky.StickyUse()
-        handle = sync.StickyLease(hf.session, turn)
-        assert not sticky_leases._join(turn, lock._spec, True)
-        del handle
-        gc.collect()
-        hf.clock.advance(0)
+        interrupted = mock.Mock(side_effect=Cancelled)
+        with mock.patch.multiple(local_waiting, wait_inside=interrupted, leave=interrupted), pytest.raises(Cancelled):
+            lock.acquire()
         first.release()
         with lock as lease:
             assert lease.is_held
@@ -273,8 +235,7 @@ def test_a_client_closes_while_a_thread_waits_for_its_turn_in_another_client(sql
         waiter = threading.Thread(target=use)
         with lock:
             waiter.start()
-            (kept,) = client.session.parts[StickyLeases]._kept.values()
-            while not kept.queue:
+            while not client.session.local_queues:
                 waiter.join(0.01)
             lease = closing.lock("y").acquire()
             lease.on_lost(lambda: None)  # this makes `close` look at the leases of all threads

@@ -48,7 +48,7 @@ class Cohort(ClaimObserver):
     def begin(cls, registry: ClaimRegistry, local_queue: LocalQueue, first: LocalCaller, now: float) -> bool:
         """Let the callers inside follow ``first``, whose claim has just been admitted. Return False if none can."""
         claim_state = first.claim_state
-        follower = local_queue.next_inside(now, is_lock_free=True)
+        follower = local_queue.next_inside(now, is_lock_ready=True)
         is_next = follower is not None and follower.options == first.options and len(local_queue.turns) == 1
         if not is_next or not claim_state.spare_tokens:
             return False
@@ -66,7 +66,7 @@ class Cohort(ClaimObserver):
         local_queue = self._local_queue
         now = self._registry.runtime.now()
         if claim_state.phase is HELD and not local_queue.turns:
-            heir = local_queue.next_inside(now, is_lock_free=True)
+            heir = local_queue.next_inside(now, is_lock_ready=True)
             is_next = heir is not None and self.will_serve(heir, now)
             if heir is not None and is_next and self._registry.pass_on(claim_state, heir.claim_state, now):
                 return True
