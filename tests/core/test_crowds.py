@@ -9,6 +9,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 import trio
@@ -21,6 +22,7 @@ from holdfast.contract import Request
 from holdfast.core import engine_client
 from holdfast.core.claim_parts import Terms
 from holdfast.core.claim_state import ClaimState
+from holdfast.core.locks import waiting
 from holdfast.core.renewal import pacer, queue
 from holdfast.core.renewal.due import DueRenewals
 from holdfast.engines import engine_for
@@ -39,11 +41,15 @@ TTL_S = 3.0
 
 
 async def gather_crowd(client: aio.Client, size: int) -> list[asyncio.Task[aio.Lease]]:
-    """Start tasks that wait for the lock "x" all at once, and return when all are in its queue."""
-    waits = [asyncio.create_task(client.lock("x", ttl_s=600).acquire()) for _ in range(size)]
-    while sum(one.token > 0 and not one.admitted for one in client.session.claim_states.values()) < size:
-        assert not any(wait.done() for wait in waits)
-        await asyncio.sleep(0.5)
+    """Start tasks that wait for the lock "x" all at once, and return when all are in its queue.
+
+    Each has a claim of its own, as if they waited for as many names.
+    """
+    with mock.patch.object(waiting, "local_queue_of", return_value=None):
+        waits = [asyncio.create_task(client.lock("x", ttl_s=600).acquire()) for _ in range(size)]
+        while sum(one.token > 0 and not one.admitted for one in client.session.claim_states.values()) < size:
+            assert not any(wait.done() for wait in waits)
+            await asyncio.sleep(0.5)
     return waits
 
 

@@ -19,10 +19,12 @@ from click.testing import CliRunner
 import holdfast
 import holdfast.aio
 from holdfast._commands.cli.engine_options import engine_options
+from holdfast._insides.strands import Strand
 from holdfast._runtime.threads import drive
 from holdfast.contract import LostRacesUnwritten
 from holdfast.core import cell
-from holdfast.core.locks import lease
+from holdfast.core.contention.local_queue import LocalCaller
+from holdfast.core.locks import contended, lease
 from holdfast.core.locks.kept_lease import StickyUse
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.core.locks.several import Gathering
@@ -32,7 +34,7 @@ from holdfast.core.once import marks
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import Turnstile
 from holdfast.store.client.fill_lock import fill_lock
-from tests.support.scripted import LOCK, Runtime
+from tests.support.scripted import LOCK, Box, Runtime
 
 
 class Client(Runtime):
@@ -344,7 +346,10 @@ def test_callers_of_a_sticky_lock_queue_behind_its_holder_but_not_behind_a_probe
     if is_held:
         drive(sticky.acquire(StickyUse(), spec, 5))
     else:
-        sticky._join(StickyUse(), spec, waits=True)
+        probe = LocalCaller(
+            client.session.new_claim_state(LOCK, 1, 600.0), Strand(sticky), Box(), client.time, math.inf
+        )
+        contended.local_queue_of(client.session, probe.claim_state).add(probe)
     client.fail(client.be_full)
     with pytest.raises(holdfast.HoldfastError, match="not free in time" if is_held else "fail_fast_s"):
         drive(sticky.acquire(StickyUse(), spec, 5))

@@ -145,8 +145,9 @@ def test_only_a_few_duplicates_of_a_crowd_ask_for_the_lock_and_all_get_the_resul
     async def scenario(hf):
         async with hf.other().lock("k"):
             tasks = await crowd(hf)
-            assert len(await hf.lock("k").waiters()) == AT_LOCK
-            assert inside.waiting == 3
+            queued = len(await hf.lock("k").waiters())
+            assert len(hf.session.local_queues["lock:k"].callers) == AT_LOCK - 1  # the first has found none
+            assert (queued, inside.waiting) == (2, len(tasks) - 2)
         await hf.clock.advance(0)
         assert [task.result() for task in tasks] == [7] * len(tasks)
         assert inside.waiting == 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import itertools
 import os
 import threading
@@ -94,11 +95,9 @@ def test_a_further_caller_is_refused_without_a_request(run, kind, bound_of_waite
     run(scenario)
 
 
-@pytest.mark.parametrize("long_queue", [8192, 2], ids=["calm", "overloaded"])
 @pytest.mark.parametrize("kind", KINDS)
-def test_of_a_burst_for_a_taken_lock_only_the_bound_is_left_waiting(run, kind, long_queue):
+def test_of_a_burst_for_a_taken_lock_only_the_bound_is_left_waiting(run, kind):
     async def scenario(hf, other):
-        hf.session.long_queue = long_queue
         async with filler(other, kind):
             calls = [asyncio.create_task(use(KINDS[kind](hf, max_waiters=3))) for _ in range(300)]
             await until(lambda: sum(call.done() for call in calls) >= 297)
@@ -107,11 +106,9 @@ def test_of_a_burst_for_a_taken_lock_only_the_bound_is_left_waiting(run, kind, l
     run(scenario)
 
 
-@pytest.mark.parametrize("long_queue", [8192, 2], ids=["calm", "overloaded"])
 @pytest.mark.parametrize(("kind", "room"), [("lock", 1), ("sticky", 1), ("semaphore", 3), ("reader", 300)])
-def test_a_burst_for_a_free_lock_fills_its_room_and_then_the_bound(run, kind, room, long_queue):
+def test_a_burst_for_a_free_lock_fills_its_room_and_then_the_bound(run, kind, room):
     async def scenario(hf, other):
-        hf.session.long_queue = long_queue
         outcomes = await asyncio.gather(*(use(KINDS[kind](hf, max_waiters=2)) for _ in range(300)))
         assert outcomes.count("served") == min(300, room + 2)
 
@@ -369,7 +366,7 @@ def test_light_callers_that_take_turns_to_ask_are_not_refused_for_heavy_ones_tha
     async def scenario(hf, other):
         heavy = hf.semaphore("x", 200, weight=200, strategy=Poll(0.01))
         light = hf.semaphore("x", 200, max_waiters=2)
-        hf.session.long_queue = 2
+        hf.session.engine.capabilities = dataclasses.replace(hf.capabilities, long_queue=2)
         async with other.semaphore("x", 200):
             waiting = [asyncio.create_task(use(heavy)) for _ in range(2)]
             await until(lambda: blocked(hf) == 2)

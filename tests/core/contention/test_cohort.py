@@ -86,10 +86,12 @@ def test_a_claim_has_a_limited_number_of_spare_tokens(stage):
     assert tasks[0].claim_state.tokens_left == MOST_SPARE_TOKENS
 
 
-@pytest.mark.parametrize(("latency_s", "lasts_s"), [(0, 0.01), (0.002, 0.032), (0.125, 0.1)])
-def test_a_claim_is_passed_on_for_some_round_trips_although_nobody_else_waits(stage, latency_s, lasts_s):
+@pytest.mark.parametrize(
+    ("size", "latency_s", "lasts_s"), [(9, 0, 0.01), (20, 0.002, 0.032), (60, 0, 0.059), (60, 0.125, 0.1)]
+)
+def test_a_claim_is_passed_on_for_a_limited_time_although_nobody_else_waits(stage, size, latency_s, lasts_s):
     stage.latency_s = latency_s
-    tasks = admitted(stage, 60)
+    tasks = admitted(stage, size)
     stage.latency_s = 0
     serve(stage, tasks, work_s=0.003)
     assert lasts_s <= stage.times("leave")[0] - 1 < lasts_s + 0.003 + 1e-6

@@ -61,7 +61,7 @@ BUGS = {
         local_waiting,
         "_wait_inside",
         "if now >= warn_at:",
-        "if now >= warn_at and (warn_at := NEVER_S) < 0:",
+        "if now >= warn_at and not (warn_at := NEVER_S):",
     ),
     "a_claim_that_expires": (session.Session, "is_usable", "claim.id in self.claim_states and ", ""),
     "callers_that_come_and_give_up": (

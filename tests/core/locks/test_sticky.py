@@ -121,7 +121,7 @@ def test_uses_that_read_their_tokens_get_rising_ones_and_ask_for_more_when_none_
     async def scenario(hf: Any) -> None:
         lock, tokens, claims = hf.lock("x", sticky=True), [], set()
         for number in range(2500):
-            await go(hf.clock.advance(0.01 if number < 2 else 0))
+            await go(hf.clock.advance(0.001))
             async with held(hf.other().lock("x") if number == 2000 else lock) as lease:
                 tokens.append(lease.token)
                 assert lease.token == tokens[-1]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest import mock
 
@@ -200,7 +201,8 @@ def test_the_next_local_waiter_asks_the_engine_if_the_first_gives_up() -> None:
 def test_a_local_waiter_whose_clean_up_is_interrupted_holds_up_nobody() -> None:
     async def scenario(hf: Any) -> None:
         lock = hf.lock("x", sticky=True)
-        first = lock.acquire()
+        with ThreadPoolExecutor(1) as thread:
+            first = thread.submit(lock.acquire).result()
         interrupted = mock.Mock(side_effect=Cancelled)
         with mock.patch.multiple(local_waiting, wait_inside=interrupted, leave=interrupted), pytest.raises(Cancelled):
             lock.acquire()

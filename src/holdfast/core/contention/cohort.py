@@ -29,6 +29,9 @@ LONGEST_S = 0.1
 TRIPS = 16
 """Within those limits, a claim is passed on for so many round trips. The next claim then costs little in comparison."""
 
+PER_CALLER_S = 0.001
+"""It is also passed on for this long for each caller inside, so that a client with many callers gets a larger share."""
+
 
 class Cohort(ClaimObserver):
     """An admitted claim that is passed on, and the observer of each of its holders."""
@@ -39,7 +42,8 @@ class Cohort(ClaimObserver):
         self._registry = registry
         self._local_queue = local_queue
         self._options = first.options
-        self._ends_at = now + min(max(TRIPS * first.trip_s, SHORTEST_S), LONGEST_S)
+        lasts_s = max(TRIPS * first.trip_s, PER_CALLER_S * local_queue.number_inside, SHORTEST_S)
+        self._ends_at = now + min(lasts_s, LONGEST_S)
         self.trusted_until = now + LONGEST_S
         self._held_since = now
         self._is_wanted = first.claim_state.footprint.wanted  # by a claim in the engine's queue
