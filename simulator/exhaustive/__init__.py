@@ -1,8 +1,8 @@
 """Explores every order of events for a few real clients and the reference engine. See simulator/README.md.
 
 It runs the ``Session``, the renewer, ``ClaimState``, ``Queue``, the asyncio ``Lease`` and the engine in memory as they
-ship. Only the runtime and the network are its own. In the searches named ``overloaded``, the caller waits inside its
-process, and needs a turn to send its claim.
+ship. Only the runtime and the network are its own. A client with several callers (`crowds.py`) passes claims on
+among them: admitted ones, waiting ones, and the lease of a sticky lock.
 
 It does not cover:
 
@@ -10,6 +10,6 @@ It does not cover:
   of a claim that another thread has ended. The other rows are taken, but not in each of their phases.
 - Threads and signal handlers. Tasks switch only where they wait, and run by their age unless they are stalled.
 - The drift of clocks, an engine that loses its data, a failed subscription, and a signal that comes twice.
-- Several local waiters, a second acquire, sticky and reentrant locks, semaphores, sets, the other strategies, hooks,
-  the helper process, ``Client`` and ``Lock``.
+- Overload, a second acquire, reentrant locks, semaphores, sets, the other strategies, hooks, the helper process,
+  ``Client`` and ``Lock``.
 """

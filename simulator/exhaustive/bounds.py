@@ -21,7 +21,7 @@ ANY = "lose delay stall evict interrupt close close_beside"
 
 PLAIN, ATTACH, UNRENEWED = Program(), Program("attach"), Program(renew=False)
 PROMPT, PROMPT_ATTACH = Program(is_prompt=True), Program("attach", is_prompt=True)
-LOCAL_WAITER = Program(waits_locally=True)
+PAIR, TRIO, STICKY_PAIR = Program(callers=2), Program(callers=3), Program(callers=2, sticky=True)
 
 QUICK = {
     "holder": Bound((PLAIN,), steps=3, faults=1, kinds=ANY),
@@ -30,7 +30,8 @@ QUICK = {
     "three": Bound((PLAIN, PLAIN, PLAIN), steps=0, faults=0),
     "extend": Bound((UNRENEWED,), steps=2, faults=1, kinds="delay", free="extend"),
     "attach": Bound((PROMPT, PROMPT_ATTACH, PROMPT_ATTACH), steps=1, faults=0, free="detach"),
-    "overloaded": Bound((LOCAL_WAITER,), steps=0, faults=1, kinds=ANY),
+    "cohort": Bound((PAIR,), steps=0, faults=1, kinds="interrupt close_beside"),
+    "sticky": Bound((STICKY_PAIR,), steps=0, faults=1, kinds="interrupt"),
 }
 
 DEEP = {
@@ -43,5 +44,9 @@ DEEP = {
     "extend": Bound((Program("try_acquire", max_hold_s=2.0),), steps=2, faults=1, kinds=ANY, free="extend fork"),
     "detach": Bound((PLAIN, PROMPT_ATTACH), steps=1, faults=1, kinds=ANY, free="detach"),
     "attach": Bound((PROMPT, ATTACH), steps=0, faults=1, kinds=ANY, free="detach"),
-    "overloaded": Bound((PROMPT, LOCAL_WAITER), steps=1, faults=1, kinds=ANY),
+    "cohort": Bound((PAIR._replace(come_together=False),), steps=0, faults=1, kinds="interrupt evict close_beside"),
+    "late heir": Bound((PAIR,), steps=1, faults=0),
+    "long cohort": Bound((TRIO,), steps=0, faults=2, kinds="interrupt"),
+    "place": Bound((PROMPT, PAIR), steps=0, faults=2, kinds="interrupt"),
+    "sticky": Bound((STICKY_PAIR, PROMPT), steps=0, faults=1, kinds="interrupt"),
 }

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from holdfast._insides.strands import Strand
+from holdfast.core.contention.local_queue import LocalQueues
 from holdfast.core.renewal.pacer import Pacer
 from holdfast.core.renewal.schedule import RenewalSchedule
 from holdfast.core.session import Parts
@@ -34,6 +35,7 @@ _PARTS: dict[type, Callable[[Any], Iterable[object]]] = {
     dict: lambda value: [part for item in value.items() for part in item],
     OrderedDict: lambda value: [part for item in value.items() for part in item],
     Parts: lambda value: [part for item in value.items() for part in item],
+    LocalQueues: lambda value: [*value.values(), *vars(value).values()],
     set: lambda value: sorted(value, key=_order),
     list: iter,
     deque: iter,

@@ -75,12 +75,12 @@ class ChosenRuntime:
     def run(self) -> None:
         """Run the tasks, the oldest first, until each waits or is stalled."""
         for _ in range(1000):
-            if (task := next(filter(self._is_ready, self.tasks), None)) is None:
+            if (task := next(filter(self.is_ready, self.tasks), None)) is None:
                 return
             self.resume(task)
         raise RuntimeError("a task runs for ever without waiting")
 
-    def _is_ready(self, task: Task) -> bool:
+    def is_ready(self, task: Task) -> bool:
         wait = task.wait
         return task.side not in self.stalled and (wait is None or bool(wait.box.items) or wait.until <= self.time)
 

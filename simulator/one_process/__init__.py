@@ -5,6 +5,7 @@
 * ``actors`` execute the program on the public API, and report to the ``ledger``, which has the checks.
 * ``scheduler``, ``primitives``, ``event_loop`` and ``wire`` replace threads, time and sockets below holdfast.
 * ``interruptions`` raises exceptions, runs signal handlers and cancels tasks.
+* ``hand_overs`` has fixed programs, and disturbs each at one place after the other.
 * ``shrink`` simplifies a failing plan, and ``story`` describes it.
 
 Programs also pass acquisitions on. ``--help`` lists all features; these four are about that:
@@ -22,8 +23,9 @@ With the word ``crowd``, three to five more threads or tasks acquire or try the 
 overload are lowered. Interruptions, signal handlers and closes then meet callers that wait inside the process, take
 over a place in the queue, or share an answer.
 
-A run fails if a lock has too many holders, a release frees another acquisition, a reply is taken for another request's,
-anything is renewed after the program's end, or holdfast raises a foreign error or a needless ``Misuse``.
+A run fails if a lock has too many holders, a token does not rise, a release frees another acquisition, a reply is taken
+for another request's, anything is renewed after the program's end, or holdfast raises a foreign error or a needless
+``Misuse``.
 ``tests/one_process`` plants bugs that these checks must notice. A ``Misuse`` is needless if it comes from a lease's
 release, from the end of a block, or from an acquisition that the caller's own blocks leave room for. A run also fails
 if it hangs, loses a lease without a cause or without telling its holder, or ends a detached lease before it is

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from random import Random
 
-from holdfast.engines.redis.engine import CAPABILITIES
-
 from ..constants import CROWDS, modules_with
 
 
@@ -16,4 +14,3 @@ def lower_thresholds(seed: int) -> None:
         value = random.choice(values)
         for module in modules_with(key):
             setattr(module, key.rpartition(".")[2], value)
-    object.__setattr__(CAPABILITIES, "long_queue", random.choice((0, 0, 1, 2)))

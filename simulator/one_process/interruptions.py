@@ -88,6 +88,8 @@ class Interrupter:
     def _due(self) -> Disturbance | None:
         if self._armed is None or self._is_handling or self._scheduler.current.is_quiet:
             return None
+        if self._scheduler.now < self._armed.from_s:
+            return None
         self._passed += 1
         if self._passed - 1 not in self._armed.places:
             return None

@@ -64,6 +64,7 @@ class Ledger:
         self.closed: set[int] = set()
         """The clients whose `close` has been called."""
         self.cancelled_all_at = -math.inf
+        self._highest_tokens: dict[str, int] = {}
         self._scheduler, self._watches = scheduler, watches
 
     def fail(self, check: Check, why: str) -> NoReturn:
@@ -85,7 +86,7 @@ class Ledger:
         """Return whether a handler shares the lease of ``old``, as it can just after a release has been called."""
         if not new.in_handler or new.lease is None or old.lease is None:
             return False
-        if new.use.has("sticky") or old.use.has("sticky"):  # such a lease has no token
+        if new.use.has("sticky") or old.use.has("sticky"):  # such a lease has no token once it is released
             return False
         with self._scheduler.quiet():
             return bool(new.lease.token == old.lease.token)
@@ -118,7 +119,18 @@ class Ledger:
             sent = [one for one in others if self._scheduler.now < one.promised_until]
             if sum(one.use.share for one in [new, *inside, *sent]) > 1:
                 self.fail(Check.DETACHED, f"{new} holds {new.use.name!r}, although {sent[0]} waits to be attached")
+            self._check_token(new)
         self.check()
+
+    def _check_token(self, new: Hold) -> None:
+        """Check that an exclusive holder's token is above all earlier ones, unless it may go on under an old lease."""
+        if new.lease is None or new.use.share < 1 or new.use.has("reentrant") or new.how == "attach":
+            return
+        with self._scheduler.quiet():
+            token = new.lease.token
+        if token <= (highest := self._highest_tokens.get(new.use.name, 0)):
+            self.fail(Check.TOKENS, f"the token of {new} is {highest - token} below that of an earlier holder")
+        self._highest_tokens[new.use.name] = token
 
     def watch(self, hold: Hold) -> None:
         """Register a callback for the loss of a lease, if this run's holders do that."""

@@ -26,6 +26,8 @@ class Check(StrEnum):
     """The promises that a run can break."""
 
     EXCLUSION = "never two inside"
+    TOKENS = "tokens rise with every holder"
+    SERVED = "one caller's interruption costs no other the lock"
     OWN_RELEASE = "a release frees only its own acquisition"
     OWN_REPLY = "no reply is taken for another request's"
     ENDS = "nothing is renewed for ever"
@@ -73,6 +75,8 @@ class Disturbance:
     is_caught: bool = False
     """Whether the exception is caught around this step. Otherwise it ends all enclosing blocks."""
     handler: tuple[Step, ...] = ()
+    from_s: float = 0.0
+    """Places before this time of the run are not counted."""
 
 
 @dataclass(frozen=True)

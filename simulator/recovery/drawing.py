@@ -135,9 +135,12 @@ def _steady(random: Random, label: str, recipe: Recipe, *, shape: Shape, trip_s:
 
 
 def _workers(random: Random) -> Stream:
-    """Draw a large client and some small ones, whose workers keep one lock busy. Each waits about half its timeout."""
-    shares = (random.choice((60, 90)), *[random.choice((6, 12))] * 3)
+    """Draw a large client and some small ones, whose workers keep one lock busy.
+
+    Clients take turns, so the workers of the large one wait longest: about half their timeout.
+    """
+    shares = (random.choice((20, 30)), *[random.choice((6, 12))] * 3)
     timeout_s = random.choice((2.0, 3.0))
-    hold_s = round(timeout_s / 2 / sum(shares), 4)
+    hold_s = round(timeout_s / 2 / (len(shares) * max(shares)), 4)
     manner: Manner = random.choice(("wait", "wait", "cancel"))
     return Stream("main", "lock", manner, timeout_s, shares=shares, per_s=None, hold_s=hold_s)

@@ -168,10 +168,9 @@ class Attempt(_Step):
     def holding(self, lease: LeaseBase, *, token: bool = True) -> Generator[Held]:
         """Record that the block relies on ``lease``, which has just been acquired."""
         self.acquired = True
-        is_sticky = isinstance(lease, StickyBase)  # its uses share one token
         claim_state = lease._claim_state.claim_state if isinstance(lease, StickyBase) else lease._claim_state
         check_acquired(self.host, claim_state)
-        held = self.host.own(self.id, self.key, claim_state, lease, token=token and not is_sticky)
+        held = self.host.own(self.id, self.key, claim_state, lease, token=token)
         try:
             yield held
         finally:

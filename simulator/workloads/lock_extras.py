@@ -130,7 +130,7 @@ class Claimants(Application):
                     looked_at, holders, seen_at, waiters = now(), await lock.holders(), now(), await lock.waiters()
                     expect(host, len(holders) <= permits, "a look shows no more holders than fit")
                     expect(host, not any(one.held_s for one in waiters), "a waiter has not held the lock")
-                    mine = [one for one in holders if one.token == lease.token]
+                    mine = [one for one in holders if one.token == lease._claim_state.token]
                     is_seen = [(one.owner, one.payload) for one in mine] == [(host.name, payload)]
                     expect(host, is_seen, "a holder finds itself among the holders", **about)
                     slack_s = prompt_s(plan, host.backend) + UNNOTED_S + (seen_at - asked_at) / 50 + _skew_s(host)

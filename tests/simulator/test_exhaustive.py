@@ -1,4 +1,4 @@
-"""Every order of events within a bound keeps the four promises of a claim, and each check notices a planted bug."""
+"""Every order of events within a bound keeps the five promises of a claim, and each check notices a planted bug."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from holdfast.core.locks import detaching
 from holdfast.core.renewal.registry import ClaimRegistry
 from simulator.exhaustive import search
 from simulator.exhaustive.bounds import DEEP, PLAIN, QUICK, UNRENEWED
-from simulator.exhaustive.parts import LEFT, ONE_HOLDER, STAYS_ENDED, TOLD_ONCE
+from simulator.exhaustive.parts import LEFT, ONE_HOLDER, STAYS_ENDED, TOKENS_RISE, TOLD_ONCE
 from simulator.exhaustive.search import Bound, Result, Search
+from tests.support.planting import rewrite
 
 Row = tuple[ClaimEvent, Phase]
 """A row of `RULES`, by its event and its first phase."""
@@ -25,13 +26,16 @@ NEVER_TAKEN: dict[Row, str] = {
         ClaimEvent.SENT,
         Phase.ASKING,
     ): "a live claim enters again in a set of locks, or after more faults than these",
-    (ClaimEvent.UNUSED, Phase.HELD): "only a sticky lock keeps a lease, and no client here has one",
     (
         ClaimEvent.ACQUIRED,
         Phase.NEW,
     ): "a thread must end the claim between two lines of its caller that have no await",
 }
-ONLY_DEEP: dict[Row, str] = {(ClaimEvent.NO_REPLY, Phase.ASKING): "two renewals in a row must fail"}
+ONLY_DEEP: dict[Row, str] = {
+    (ClaimEvent.NO_REPLY, Phase.ASKING): "two renewals in a row must fail",
+    (ClaimEvent.UNUSED, Phase.HELD): "a second client must want a sticky lock",
+    (ClaimEvent.DROPPED, Phase.PASSED_ON): "a waiter must give up behind another claim",
+}
 
 
 @functools.cache
@@ -135,7 +139,17 @@ def interrupted_enter_is_not_given_up(patch: pytest.MonkeyPatch) -> None:
     patch.delitem(claim_state._STEPS[ClaimEvent.DROPPED], Phase.ASKING)
 
 
+def heir_keeps_the_token(patch: pytest.MonkeyPatch) -> None:
+    rewrite(patch, ClaimState, "passed_on", "self.tokens_left - 1", "self.tokens_left")
+
+
+def cancelled_heir_keeps_the_claim(patch: pytest.MonkeyPatch) -> None:
+    rewrite(patch, ClaimState, "passed_on", "heir.footprint.first_sent = footprint.first_sent", "pass")
+
+
 PLANTED = [
+    (heir_keeps_the_token, QUICK["cohort"], TOKENS_RISE),
+    (cancelled_heir_keeps_the_claim, QUICK["cohort"], f"{LEFT}: the engine has A.1"),
     (lease_counts_from_the_reply, Bound((UNRENEWED,), 3, 1, "delay"), f"{ONE_HOLDER}: A believes"),
     (each_client_has_a_ticket_of_its_own, QUICK["attach"]._replace(steps=0), f"{ONE_HOLDER}: B and C do"),
     (fork_keeps_the_lease, Bound((PLAIN,), 0, 0, free="fork"), f"{ONE_HOLDER}: a forked child"),

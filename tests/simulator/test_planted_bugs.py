@@ -10,7 +10,7 @@ import pytest
 from holdfast.core import session
 from holdfast.core.claim_state import ClaimState, trusted_s
 from holdfast.core.groups import watch
-from holdfast.core.locks import queueing, turns
+from holdfast.core.locks import contended, queueing
 from holdfast.core.partitions.assignment import Assignment
 from holdfast.core.partitions.callbacks import PartitionCallbacks
 from holdfast.core.partitions.share import ShareBase
@@ -107,7 +107,7 @@ def never_looks_again(patch: pytest.MonkeyPatch) -> None:
 def any_signal_admits(patch: pytest.MonkeyPatch) -> None:
     """A signal to the place of a try whose answer was lost admits to the place of the next."""
     rewrite(patch, queueing, "wait_in_queue", "is_first_enter and not claim_state.footprint.outcome_unknown", "True")
-    patch.setattr(turns, "wait_in_queue", queueing.wait_in_queue)
+    patch.setattr(contended, "wait_in_queue", queueing.wait_in_queue)
 
 
 def never_renews(patch: pytest.MonkeyPatch) -> None:
