@@ -107,13 +107,14 @@ class Waiters:
         *,
         is_blocked: bool,
         polls: bool = False,
+        strand: Strand | None = None,
     ) -> T:
         """Count the caller during ``sleep``, which has to call `ListedCall.raise_if_excess` before each of its waits.
 
         A caller that is not ``is_blocked`` only waits for its turn to ask the engine. One that ``polls`` is not
-        in the engine's queue.
+        in the engine's queue. ``strand`` is the caller's, if it has looked that up already.
         """
-        own = ListedCall(self, turnstile, weight)
+        own = ListedCall(self, turnstile, weight, None, strand)
         waiter = own
         try:
             waiter = own.join()  # a call with a bound is listed already, and stays so
@@ -136,13 +137,20 @@ class ListedCall:
         "arrival", "is_blocked", "is_excess", "mailbox", "max_waiters", "polls", "strand", "weight",
     )  # fmt: skip
 
-    def __init__(self, waiters: Waiters, turnstile: Turnstile, weight: int, max_waiters: int | None = None) -> None:
+    def __init__(
+        self,
+        waiters: Waiters,
+        turnstile: Turnstile,
+        weight: int,
+        max_waiters: int | None = None,
+        strand: Strand | None = None,
+    ) -> None:
         self._lines = waiters.lines
         self._turnstile = turnstile
         self.weight = weight
         is_writer = weight == UNBOUNDED
         self._key = (turnstile.address, is_writer)
-        self.strand = waiters.strand()
+        self.strand = strand or waiters.strand()
         self.arrival = next(_arrivals)
         self.max_waiters = max_waiters or math.inf
         self.is_blocked = False
@@ -163,7 +171,7 @@ class ListedCall:
     def join(self) -> ListedCall:
         """List this call and return it. If its thread or task is listed already, return that entry instead."""
         while True:
-            line = self._lines.setdefault(self._key, _Line(self.weight))
+            line = self._lines.get(self._key) or self._lines.setdefault(self._key, _Line(self.weight))
             line.least_weight = min(line.least_weight, self.weight)
             listed = line.calls.setdefault(self.strand, self)
             if self._lines.get(self._key) is line:  # or else another thread has just dropped the line as empty

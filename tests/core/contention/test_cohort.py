@@ -39,6 +39,12 @@ def admitted(stage, size, turnstile=LOCK, **arguments):
     return tasks
 
 
+def pass_on(stage, task):
+    """Release a caller's lease, and return before its heir has woken."""
+    stage.start(stage.session.release(task.claim_state))
+    assert task.claim_state.heir
+
+
 def serve(stage, tasks, work_s=0.0):
     """Let each caller hold the lock in turn, check that it is the only one, and return their tokens."""
     tokens = []
@@ -63,6 +69,12 @@ def test_callers_hold_in_order_under_one_claim_and_the_last_has_its_token(stage,
     assert [len(stage.told(kind)) for kind in ("waiting", "held", "handed_over", "released")] == [5, 5, 4, 1]
     stage.until(3)
     stage.assert_tidy()
+
+
+def test_the_heir_begins_before_the_release_returns(stage):
+    first, second = admitted(stage, 2)
+    stage.release(first.claim_state)
+    assert second.done()
 
 
 def test_a_caller_that_nobody_follows_has_the_token_of_its_claim(stage):
@@ -196,7 +208,7 @@ def test_after_an_unnoticed_eviction_all_tokens_are_below_the_successors_and_the
 @pytest.mark.parametrize("is_evicted", [False, True])
 def test_an_heir_that_wakes_too_late_asks_the_engine(stage, is_evicted):
     first, second = admitted(stage, 2)
-    stage.release(first.claim_state)
+    pass_on(stage, first)
     if is_evicted:
         stage.hears = False
         stage.remove(stage.queue()[0].id)
@@ -221,7 +233,7 @@ def test_a_second_release_does_not_touch_the_next_holder(stage):
 
 def test_an_heir_that_is_cancelled_before_it_wakes_frees_the_lock(stage):
     first, second, third = admitted(stage, 3)
-    stage.release(first.claim_state)
+    pass_on(stage, first)
     stage.cancel(second)
     assert stage.finish(third).outcome == (None, 1)
     assert third.claim_state.holder_token > first.claim_state.token
@@ -229,7 +241,7 @@ def test_an_heir_that_is_cancelled_before_it_wakes_frees_the_lock(stage):
 
 def test_closing_ends_a_cohort(stage):
     first, *others = admitted(stage, 4)
-    stage.release(first.claim_state)
+    pass_on(stage, first)
     stage.run(stage.session.close())
     assert {stage.finish(task).outcome for task in others} == {(Misuse, 1)}
     assert not stage.queue()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from ..._insides.strands import Strand
 from ...contract import UnfitServer
 from ...errors import Unavailable
 from ...hooks.event import inside_counter
@@ -24,18 +25,23 @@ SHARED_KINDS = ("lock", "rwlock")
 """The kinds whose exclusive claims serve a cohort. A semaphore may grow while its only permit is held."""
 
 FIRST_FOLLOWERS = 8
+"""How many spare tokens a claim asks for, beyond twice the holders of the last cohort."""
 
 _WAITING = ClaimStatus(STATE_WAITING)
 
 
-def local_queue_of(session: Session, claim_state: ClaimState) -> LocalQueue | None:
-    """Return the local queue of a claim's lock, or None if this claim must not be kept inside."""
+def local_queue_of(session: Session, claim_state: ClaimState, strand: Strand | None = None) -> LocalQueue | None:
+    """Return the local queue of a claim's lock, or None if this claim must not be kept inside.
+
+    ``strand`` is the caller's, if it has looked that up already.
+    """
     turnstile = claim_state.turnstile
     footprint = claim_state.footprint
     must_be_seen = turnstile.announces or turnstile.kind == "election"
     may_be_queued = claim_state.phase is not NEW or footprint.first_sent is not None or footprint.outcome_unknown
     is_probe = session.outages.ends_retries(turnstile.address)
-    if must_be_seen or may_be_queued or is_probe:
+    has_had_place = claim_state.validity.deadline != NEVER_S  # it has had its turn, and must not take another's claim
+    if must_be_seen or may_be_queued or has_had_place or is_probe:
         return None
     local_queue = session.local_queues.get(turnstile.address)
     if local_queue is None:
@@ -46,7 +52,7 @@ def local_queue_of(session: Session, claim_state: ClaimState) -> LocalQueue | No
         )
         return session.local_queues.setdefault(turnstile.address, local_queue)
     # A signal handler or a finalizer cannot wait behind the call that it has interrupted.
-    listed = local_queue.callers.get(session.runtime.strand())
+    listed = local_queue.callers.get(strand or session.runtime.strand())
     if listed is not None and listed.claim_state.ended:  # its clean-up was interrupted
         local_queue.remove(listed, session.runtime.now())
         return local_queue
@@ -59,11 +65,10 @@ def _asks_singly(session: Session) -> bool:
 
 
 async def wait_among_others(
-    session: Session, claim_state: ClaimState, deadline: float, local_queue: LocalQueue
+    session: Session, claim_state: ClaimState, deadline: float, local_queue: LocalQueue, strand: Strand
 ) -> None:
     """Wait until the claim is admitted, or has been replaced by another caller's that is."""
     runtime = session.runtime
-    strand = runtime.strand()
     if (listed := local_queue.callers.get(strand)) is not None:  # the caller of a sticky lock comes with its turn
         await _queue_in_turn(session, local_queue, listed)
         return
