@@ -147,6 +147,16 @@ def test_a_caller_with_other_options_neither_overtakes_nor_is_overtaken(stage, o
     ]
 
 
+def test_a_caller_with_other_options_gets_a_place_when_the_callers_ahead_have_given_up(stage):
+    _, second = waiting(stage, 2)
+    other = stage.acquire(payload=b"other")
+    stage.until(1)
+    assert not other.claim_state.token
+    stage.cancel(second)
+    stage.until(1)
+    assert stage.queue()[-1].payload == b"other"
+
+
 def test_each_holder_has_its_own_limits(stage):
     tasks = waiting(stage, 1, renews=False, max_hold_s=2)
     tasks.append(stage.acquire())

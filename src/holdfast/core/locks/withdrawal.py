@@ -6,6 +6,7 @@ import itertools
 
 from ..._runtime.interface import LEASE_LOST
 from ...errors import HoldfastError, Unavailable
+from ..claim_rules import NEW
 from ..claim_state import ClaimState
 from ..contention.local_queue import LocalQueue
 from ..contention.local_waiting import GRACE_S
@@ -26,11 +27,16 @@ async def withdraw(session: Session, claim_state: ClaimState, error: BaseExcepti
     if local_queue is None or session.runtime.now() >= local_queue.overload.until:
         await undo_after(session, claim_state, error)
         return
-    if isinstance(error, HoldfastError):
+    if not isinstance(error, HoldfastError):  # whatever has cancelled this caller may have cancelled the renewer too
+        await session.undo_after(claim_state, error)
+    elif claim_state.phase is NEW and claim_state.footprint.first_sent is None:
+        # Most callers of a spike end here, with a claim that no list and no engine knows.
+        claim_state.handle = None
+        claim_state.note_failure(error)
+        claim_state.report("gave_up")
+    else:
         claim_state.note_failure(error)
         session.renewer.drop(claim_state)
-    else:  # whatever has cancelled this caller may have cancelled the renewer too
-        await session.undo_after(claim_state, error)
     if not local_queue.callers and not isinstance(error, Unavailable | GeneratorExit):
         await session.runtime.shield(_outwait_leaves(session, local_queue), GRACE_S)
 
