@@ -25,8 +25,12 @@ a deleted file counts again when a client notices it.
 
 The following belong to the promises themselves, so the checks accept them without a fault. The reason is in brackets.
 
-- ``tokens``: any token of the old lock of ``Both``, and of sticky and attached leases (the first is recorded late; the
-  others share a token by design).
+- ``tokens``: any token of the old lock of ``Both``, and of attached leases (the first is recorded late; the others
+  share a token by design).
+- ``tokens``, ``fairness``: a holder under another caller's claim counts as having asked when that claim was sent (the
+  engine orders claims, and not callers).
+- ``token order``: a holder that begins under a shared claim after its eviction (it has not asked the engine;
+  ``cohorts`` bounds for how long).
 - ``fairness``: any order outside ``lock``, ``long-holds``, ``semaphore``, ``rwlock``, ``crowd``, ``contention``,
   ``election`` and ``cells`` (the others have no order, or the API does not say when a claim was queued).
 - ``fault_free``: a loss with ``on_unsure="stop"`` or ``max_hold_s`` (those options ask for an early end).

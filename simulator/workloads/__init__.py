@@ -6,7 +6,7 @@ Each workload's class says what its hosts do. Besides the common checks, these a
   larger of two sizes is never exceeded.
 - ``lock-uses``, ``rwlock-uses``, ``threads``, ``extend``, ``claimants``, ``detach``: the API's promises; the order of
   hooks; whose work may reenter; how long leases last.
-- ``rush``: under overload, each lease has its own options, a process keeps its order, and no outage is made up.
+- ``rush``: in cohorts and overload, each lease has its options, a process keeps its order, and no outage is made up.
 - ``mistakes``: each is refused with its reason, and changes nothing.
 - ``pauses``: a free lock is withheld only after a loss, and until one deadline for all; a forgotten holder stops first.
 - ``hangs``: soon after a hang of several TTLs, no abandoned request keeps a free lock busy.

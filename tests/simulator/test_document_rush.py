@@ -92,18 +92,21 @@ def open_shop(monkeypatch):
 def test_at_twice_its_rate_a_lock_keeps_half_of_that_rate(open_shop, features, round_trip_s, write_s):
     shop = open_shop(features, round_trip_s, write_s)
     per_s = 2 * shop.calm_per_s()
-    timeout_s = 52 / per_s  # so many wait, which is less than a document store's `long_queue`
+    timeout_s = 52 / per_s  # so many wait
     shop.let_arrive(shop.hosts, 260, per_s=per_s, timeout_s=timeout_s)  # until the clients notice, writes may starve
     shop.let_arrive(shop.hosts, 200, per_s=per_s, timeout_s=timeout_s)
     assert len(shop.served) >= 200 / 4
     assert shop.errors == {AcquireTimeout}
 
 
-def test_a_queue_that_can_be_served_in_time_keeps_its_order_between_a_large_client_and_a_small_one(open_shop):
+def test_a_large_client_and_a_small_one_take_turns_and_each_keeps_its_order(open_shop):
     shop = open_shop(WATCHES, round_trip_s=0.01)
     holder, large, small, _ = shop.hosts
     holder.runtime.spawn(shop.buy(holder, hold_s=13), "holder")
     shop.advance(1)
     shop.let_arrive([large, large, large, small], 60, per_s=5, timeout_s=15)
     shop.advance(15)
-    assert shop.served == [*range(60)]
+    of_small = [*range(3, 60, 4)]
+    assert [number for number in shop.served if number in of_small] == of_small
+    assert [number for number in shop.served if number not in of_small] == sorted({*range(60)} - {*of_small})
+    assert 13 <= sum(number in of_small for number in shop.served[:30]) <= 15

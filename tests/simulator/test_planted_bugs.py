@@ -91,9 +91,9 @@ class TellsTheEvicted(MemoryEngine):
 def counts_from_the_signal(patch: pytest.MonkeyPatch) -> None:
     hold = session.Session.mark_held
 
-    def held(self: session.Session, claim_state: ClaimState) -> None:
+    def held(self: session.Session, claim_state: ClaimState, hold_until: float) -> None:
         claim_state.validity.deadline = self.runtime.now() + trusted_s(claim_state.claim.ttl_s)
-        hold(self, claim_state)
+        hold(self, claim_state, hold_until)
 
     patch.setattr(session.Session, "mark_held", held)
 

@@ -12,7 +12,7 @@ from tests.support.saved_plans import saved_plan
 
 
 @pytest.mark.parametrize(
-    ("seed", "constants"), [(146, ()), (9, (("core.renewal.pacer.AT_ONCE", 1),))], ids=["local_queue", "pacer"]
+    ("seed", "constants"), [(146, ()), (18, (("core.renewal.pacer.AT_ONCE", 1),))], ids=["local_queue", "pacer"]
 )
 def test_a_slow_store_is_not_taken_for_an_outage(seed, constants, monkeypatch: pytest.MonkeyPatch) -> None:
     plan = saved_plan("rush@documents", seed).but(hosts=1, rounds=1, rates=(1.0, 1.0), faults=(), constants=constants)
