@@ -19,12 +19,10 @@ from click.testing import CliRunner
 import holdfast
 import holdfast.aio
 from holdfast._commands.cli.engine_options import engine_options
-from holdfast._insides.strands import Strand
 from holdfast._runtime.threads import drive
 from holdfast.contract import LostRacesUnwritten
 from holdfast.core import cell
-from holdfast.core.contention.local_queue import LocalCaller
-from holdfast.core.locks import contended, lease
+from holdfast.core.locks import lease
 from holdfast.core.locks.kept_lease import StickyUse
 from holdfast.core.locks.options import QUEUE, LockSpec
 from holdfast.core.locks.several import Gathering
@@ -34,7 +32,7 @@ from holdfast.core.once import marks
 from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.model import Turnstile
 from holdfast.store.client.fill_lock import fill_lock
-from tests.support.scripted import LOCK, Box, Runtime
+from tests.support.scripted import LOCK, Runtime
 
 
 class Client(Runtime):
@@ -345,12 +343,9 @@ def test_callers_of_a_sticky_lock_queue_behind_its_holder_but_not_behind_a_probe
     spec = LockSpec(LOCK, ttl_s=600.0)
     if is_held:
         drive(sticky.acquire(StickyUse(), spec, 5))
-    else:
-        probe = LocalCaller(
-            client.session.new_claim_state(LOCK, 1, 600.0), Strand(sticky), Box(), client.time, math.inf
-        )
-        contended.local_queue_of(client.session, probe.claim_state).add(probe)
     client.fail(client.be_full)
+    (outage,) = client.session.outages.by_shard.values()
+    outage.next_probe_at = client.time + 1  # another caller is the probe
     with pytest.raises(holdfast.HoldfastError, match="not free in time" if is_held else "fail_fast_s"):
         drive(sticky.acquire(StickyUse(), spec, 5))
 

@@ -126,6 +126,8 @@ def take_away_named(session: Session, name: str) -> None:
 
 
 def _evict(session: Session, claim_state: ClaimState) -> None:
+    if claim_state.heir is not None:  # the lease was released, and its claim is another holder's by now
+        return
     leave = session.engine.leave(claim_state.turnstile, claim_state.claim.id, True)
     MemoryLink(cast(ScriptedEngine, session.engine)).call(leave, 1.0)
     session.renewer.lose(claim_state, "the test took it away")

@@ -5,15 +5,16 @@ import itertools
 import pytest
 
 from holdfast import model
-from holdfast.contract import MOST_SPARE_TOKENS
+from holdfast.contract import MOST_SPARE_TOKENS, LostRacesUnwritten
 from holdfast.core import claim_layers
 from holdfast.core.contention import cohort, sweeper
 from holdfast.core.locks import contended, detaching
 from holdfast.core.locks.lease import LeaseBase
+from holdfast.core.once.found_sessions import UncommittedMark
 from holdfast.errors import AcquireTimeout, LeaseLost, Misuse
 from holdfast.model import UNBOUNDED, Signal, Turnstile
 from tests.support.scripted import LOCK
-from tests.support.stage import TTL_S, Cancelled, since_start
+from tests.support.stage import TTL_S, Cancelled, fails, since_start
 
 RWLOCK = Turnstile("rwlock", "x", UNBOUNDED)
 
@@ -281,6 +282,24 @@ def test_a_caller_that_gives_up_leaves_its_place_to_the_next(stage, is_cancelled
     serve(stage, patient)
     assert [op for op in stage.ops() if op != "renew"] == ["enter", "leave"]
     assert [view.id for view in stage.queue()] == ["later"]
+
+
+def test_a_caller_in_anothers_place_waits_on_after_lost_races(stage):
+    hasty, patient = waiting(stage, 2)
+    stage.cancel(hasty)
+    stage.answers["renew"] = [fails(LostRacesUnwritten("raced"))] * 999
+    patient.claim_state.mailbox.post(Signal(model.NUDGE))
+    stage.until(7)
+    stage.answers.clear()
+    stage.remove()
+    assert stage.finish(patient).error is None
+
+
+def test_a_claim_that_names_a_mark_of_once_is_not_passed_on(stage):
+    first, _ = admitted(stage, 2)
+    UncommittedMark(stage.session, first.claim_state)
+    stage.release(first.claim_state)
+    assert stage.sent("leave")
 
 
 def test_an_admission_that_comes_with_a_cancellation_serves_the_next_caller(stage):

@@ -3,8 +3,8 @@
 import pytest
 
 from holdfast.core import claim_layers
+from holdfast.core.locks import contended, options, sticky
 from holdfast.core.locks import lease as leases
-from holdfast.core.locks import options, sticky
 from holdfast.core.locks.kept_lease import StickyUse
 from holdfast.errors import AcquireTimeout, LeaseLost, Unavailable
 from tests.support.scripted import START_S, Box
@@ -247,3 +247,43 @@ def test_a_use_that_fails_before_it_has_a_claim_frees_its_turn(stage, lock):
     stage.down = True
     assert stage.finish(lock.ask(timeout_s=1)).outcome == (Unavailable, 1)
     assert not lock.kept._kept
+
+
+def test_a_long_use_that_needed_no_request_is_no_outage_for_those_behind(stage, lock):
+    first = lock.use()
+    second, patient, hasty = lock.ask(), lock.ask(), lock.ask(timeout_s=50)
+    lock.end(first)
+    stage.until(60)
+    assert hasty.outcome == (AcquireTimeout, 50)
+    lock.end(second.result)
+    assert stage.finish(patient).error is None
+
+
+def test_a_sticky_lock_probes_while_the_breaker_is_open(stage, lock):
+    stage.session.outages.fail_fast_s = 0.5
+    stage.run(stage.session.listen())
+    stage.down = True
+    for tenth in range(30):
+        stage.until(tenth / 10)
+        lock.ask(timeout_s=5)
+    stage.down = False
+    assert stage.finish(lock.ask(timeout_s=5)).error is None
+
+
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_a_caller_is_served_although_its_queue_is_forgotten_just_before_it_joins(
+    stage, lock, monkeypatch, has_successor
+):
+    def look_up_and_forget(session, claim_state):
+        local_queue = contended.local_queue_of(session, claim_state)
+        session.local_queues.forget_if_empty(local_queue, stage.time)
+        if has_successor:
+            contended.local_queue_of(session, claim_state)
+        return local_queue
+
+    first = lock.use()
+    monkeypatch.setattr(sticky, "local_queue_of", look_up_and_forget)
+    second = lock.ask()
+    stage.until(1)
+    lock.end(first)
+    assert stage.finish(second).ended_at == 1

@@ -36,7 +36,8 @@ class Answers:
     def note_failure(self, sent: float, error: Unavailable, *, was_cut_short: bool) -> None:
         if not was_cut_short:
             self.has_lost_patience = True
-        self.note_request(sent)
+        if self._asked_at == NEVER_S:  # ``sent`` may be long before the outage, if the claim has waited since
+            self.note_request(sent)
         self.failure = error
 
     def note_departure(self, claim_state: ClaimState, now: float) -> None:
@@ -48,6 +49,13 @@ class Answers:
         """Take in the last answer that has shown this claim waiting. The renewer tells nobody of such an answer."""
         if claim_state is not None and (waited_at := claim_state.footprint.waited_at) > self.taken_at:
             self.note_answer(waited_at, taken_at=waited_at)
+
+    def follow(self, claim_state: ClaimState, now: float) -> None:
+        """Take in how the regular renewals of a waiting claim have fared."""
+        self.read_renewal(claim_state)
+        if claim_state.unsure:
+            self.checked = claim_state
+            self.note_request(now)
 
     @property
     def silent_since(self) -> float:

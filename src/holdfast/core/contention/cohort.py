@@ -8,8 +8,8 @@ see an ordinary lease.
   that is in doubt. A lease that a thread or a transaction keeps is not released yet, and so does not come here.
 - **Rising tokens.** Three holders under a claim with token T get T-2, T-1 and T. The engine has said that these spare
   tokens are above those of all earlier claims.
-- **Bounded waits.** A cohort has no more holders than were waiting at its admission, and ends after `LONGEST_S`. So
-  another client waits no longer than it would if each of these callers had sent its own claim.
+- **Bounded waits.** A cohort has no more holders than were waiting at its admission, though later callers may replace
+  those that give up. It also ends after `LONGEST_S`. Then the next client has its turn.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ PER_CALLER_S = 0.001
 class Cohort(ClaimObserver):
     """An admitted claim that is passed on, and the observer of each of its holders."""
 
-    __slots__ = ("_ends_at", "_held_since", "_is_wanted", "_local_queue", "_options", "_registry", "trusted_until")
+    __slots__ = ("_held_since", "_is_wanted", "_local_queue", "_options", "_registry", "ends_at", "trusted_until")
 
     def __init__(self, registry: ClaimRegistry, local_queue: LocalQueue, first: LocalCaller, now: float) -> None:
         self._registry = registry
         self._local_queue = local_queue
         self._options = first.options
         lasts_s = max(TRIPS * first.trip_s, PER_CALLER_S * local_queue.number_inside, SHORTEST_S)
-        self._ends_at = now + min(lasts_s, LONGEST_S)
+        self.ends_at = now + min(lasts_s, LONGEST_S)
         self.trusted_until = now + LONGEST_S
         self._held_since = now
         self._is_wanted = first.claim_state.footprint.wanted  # by a claim in the engine's queue
@@ -64,7 +64,7 @@ class Cohort(ClaimObserver):
         return True
 
     def will_serve(self, caller: LocalCaller, now: float) -> bool:
-        return now < self._ends_at and caller.options == self._options
+        return now < self.ends_at and caller.options == self._options
 
     def pass_on(self, claim_state: ClaimState) -> bool:
         local_queue = self._local_queue
@@ -75,7 +75,7 @@ class Cohort(ClaimObserver):
             if heir is not None and is_next and self._registry.pass_on(claim_state, heir.claim_state, now):
                 return True
         if claim_state.heir is None:  # or else this is the second release of an earlier holder
-            self._end(now)  # before the leave, so that the next claim is sent beside it
+            self.close(now)  # before the leave, so that the next claim is sent beside it
         return False
 
     def on_wanted(self, claim_state: ClaimState) -> None:
@@ -89,17 +89,18 @@ class Cohort(ClaimObserver):
         self._held_since = now
         heir = claim_state.heir
         if heir is None:
-            self._end(now)
+            self.close(now)
             return
         if self._is_wanted or local_queue.number_inside > 1:
             claim_layers.note_wanted(heir)
         local_queue.last_cohort += 1
         local_queue.wake_heir(heir, now)
         if not heir.tokens_left:  # the next claim is sent while the last holder works
-            self._end(now)
+            self.close(now)
 
-    def _end(self, now: float) -> None:
-        self._ends_at = -NEVER_S
+    def close(self, now: float) -> None:
+        """Pass the claim on no further, and let the next caller send another."""
+        self.ends_at = -NEVER_S
         local_queue = self._local_queue
         if local_queue.lender is self:
             local_queue.lender = None

@@ -122,12 +122,14 @@ def _sweep(session: Session, local_queue: LocalQueue) -> float:
     if not local_queue.number_inside:
         session.local_queues.forget_if_empty(local_queue, now)
         return REST_S if now < local_queue.overload.until else NEVER_S
-    check_taken(session, local_queue, local_queue.last_arrival_at)
     answers = local_queue.answers
+    for caller in [*local_queue.turns]:
+        answers.follow(caller.claim_state, now)
+    check_taken(session, local_queue, local_queue.last_arrival_at)
     if is_silent(local_queue, now):
         _raise_alarm(session, local_queue, now)
     is_answer_awaited = now < answers.silent_since + REST_S < NEVER_S
-    is_cohort_open = isinstance(local_queue.lender, Cohort)
+    is_cohort_open = isinstance(lender := local_queue.lender, Cohort) and now < lender.ends_at
     return SOON_S if is_answer_awaited or is_cohort_open else REST_S
 
 

@@ -76,15 +76,18 @@ async def wait_among_others(
     try:
         _allow_sharing(session, caller)
         await wait_for_turn(session, local_queue, caller)
-        claim_state.expect_claim(False)
-        cohort = claim_state.observer
+        claim_state.expect_claim(may_inherit=False)
+        cohort = claim_state.observer  # it comes with an admitted claim
         if not isinstance(cohort, Cohort):
             await _queue_in_turn(session, local_queue, caller)
         elif claim_state.phase is not QUEUED or claim_state.footprint.waited or runtime.now() >= cohort.trusted_until:
-            await _confirm(session, caller)
+            # The claim has become doubtful or old. Any signal has a waiter renew it, and enter anew if it is gone.
+            session.outages.end_new_call()
+            claim_state.mailbox.post(NUDGE)
+            await _wait_for_engine(session, local_queue, caller, has_place=True, trusts_signal=False)
         local_waiting.leave(session, local_queue, caller, None)
     except BaseException as error:
-        claim_state.expect_claim(False)
+        claim_state.expect_claim(may_inherit=False)
         local_waiting.leave(session, local_queue, caller, error)
         raise
 
@@ -100,7 +103,7 @@ def _allow_sharing(session: Session, caller: LocalCaller) -> None:
     caller.options = turnstile.capacity, claim.weight, claim.ttl_s, claim.payload
     has_spare_tokens = bool(session.engine.capabilities.spare_tokens)
     caller.shares = has_spare_tokens and caller.is_exclusive and turnstile.kind in SHARED_KINDS
-    claim_state.expect_claim(True)
+    claim_state.expect_claim(may_inherit=True)
 
 
 async def wait_for_turn(session: Session, local_queue: LocalQueue, caller: LocalCaller) -> None:
@@ -110,6 +113,7 @@ async def wait_for_turn(session: Session, local_queue: LocalQueue, caller: Local
     """
     claim_state = caller.claim_state
     local_queue.add(caller)
+    session.local_queues.keep(local_queue, caller.arrived_at)
     while caller.turn_at == NEVER_S:
         if caller.room <= 1 or local_queue.is_full:  # or else it may just be paced
             claim_state.report("waiting")
@@ -118,14 +122,6 @@ async def wait_for_turn(session: Session, local_queue: LocalQueue, caller: Local
         if not is_served and must_give_up(session, claim_state, until, caller.deadline):
             claim_state.report("waiting")
             raise timeout_of(session, claim_state)
-
-
-async def _confirm(session: Session, caller: LocalCaller) -> None:
-    """Ask the engine about a claim that was passed on as admitted, but has become old or doubtful since."""
-    claim_state = caller.claim_state
-    session.outages.end_new_call()
-    claim_state.mailbox.post(NUDGE)  # a waiter renews its claim after any signal, and enters anew if it is gone
-    await wait_for_admission(session, claim_state, caller.deadline, _WAITING, None, trusts_signal=False)
 
 
 async def _queue_in_turn(session: Session, local_queue: LocalQueue, caller: LocalCaller) -> None:
@@ -139,12 +135,12 @@ async def _queue_in_turn(session: Session, local_queue: LocalQueue, caller: Loca
     leads_cohort = caller.shares and claim_state.observer is None
     if leads_cohort:
         claim_state.may_hold_at_once = False  # its token depends on how many callers will follow it
-    if claim_state.footprint.waited:
-        await _wait_in_place(session, local_queue, caller)
-    else:
-        if leads_cohort:
-            _ask_for_spare_tokens(local_queue, claim_state)
-        await _enter_and_wait(session, local_queue, caller)
+    has_place = claim_state.footprint.waited  # that of a caller that has given up
+    if has_place:
+        local_queue.asking.discard(caller)
+    elif leads_cohort:
+        _ask_for_spare_tokens(local_queue, claim_state)
+    await _wait_for_engine(session, local_queue, caller, has_place=has_place, trusts_signal=True)
     now = session.runtime.now()
     if leads_cohort and Cohort.begin(session.renewer, local_queue, caller, now):
         sweeper.call(session, now)  # it ends the cohort on time if a holder works for long
@@ -155,13 +151,6 @@ def _ask_for_spare_tokens(local_queue: LocalQueue, claim_state: ClaimState) -> N
     # Where each token costs a write, a long queue must not buy many more than its cohorts have time for.
     claim.followers = min(local_queue.number_inside, 2 * local_queue.last_cohort + FIRST_FOLLOWERS)
     claim_state.replace_claim(claim)
-
-
-async def _wait_in_place(session: Session, local_queue: LocalQueue, caller: LocalCaller) -> None:
-    """Go on waiting with the claim of a caller that has given up."""
-    local_queue.asking.discard(caller)
-    pass_on = partial(_pass_place_on, session, local_queue, caller)
-    await wait_for_admission(session, caller.claim_state, caller.deadline, _WAITING, pass_on, trusts_signal=True)
 
 
 def _pass_place_on(session: Session, local_queue: LocalQueue, caller: LocalCaller) -> None:
@@ -183,15 +172,18 @@ def _pass_place_on(session: Session, local_queue: LocalQueue, caller: LocalCalle
         local_queue.give_place(heir, now)
 
 
-async def _enter_and_wait(session: Session, local_queue: LocalQueue, caller: LocalCaller) -> None:
+async def _wait_for_engine(
+    session: Session, local_queue: LocalQueue, caller: LocalCaller, *, has_place: bool, trusts_signal: bool
+) -> None:
+    """Send the caller's claim unless it ``has_place``, and wait for its admission. Tell the queue of each outcome."""
     claim_state = caller.claim_state
     answers = local_queue.answers
     deadline = caller.deadline
     pass_on = partial(_pass_place_on, session, local_queue, caller)
 
-    def note_answer(status: ClaimStatus) -> None:
+    def on_entered(status: ClaimStatus) -> None:
         was_full = local_queue.is_full
-        local_queue.note_answer(caller, session.runtime.now(), status)
+        local_queue.note_entered(caller, session.runtime.now(), status)
         if session.hooks and local_queue.is_full and not was_full:
             for paced in local_queue.callers_inside():  # later callers report their wait themselves
                 paced.claim_state.report("waiting")
@@ -199,9 +191,13 @@ async def _enter_and_wait(session: Session, local_queue: LocalQueue, caller: Loc
     while True:
         enter_until = _enter_until(session, local_queue, caller) if caller.was_inside else deadline
         try:
-            await wait_in_queue(session, claim_state, deadline, enter_until, note_answer, pass_on)
+            if has_place:
+                await wait_for_admission(session, claim_state, deadline, _WAITING, pass_on, trusts_signal=trusts_signal)
+            else:
+                await wait_in_queue(session, claim_state, deadline, enter_until, on_entered, pass_on)
             return
         except Unavailable as error:
+            has_place = False
             now = session.runtime.now()
             answers.read_renewal(claim_state)
             is_busy = has_lost_races_for_taken_lock(claim_state, error)

@@ -16,6 +16,7 @@ from ...errors import HoldfastError
 from ...model import Turnstile
 from ..claim_state import ClaimState
 from ..contention import shared_requests
+from ..contention.cohort import Cohort
 from ..session import Session
 from .marks import find_mark, remove_mark_soon, set_mark
 from .names import definition_of
@@ -54,6 +55,8 @@ class UncommittedMark:
     def __init__(self, session: Session, lease: ClaimState) -> None:
         self._session = session
         self._name = UNCOMMITTED + lease.claim.id
+        if isinstance(lease.observer, Cohort):  # a further holder with this id would lose its mark with this one
+            lease.observer.close(session.runtime.now())
         self._id = ""
         self._is_wanted = True
 
