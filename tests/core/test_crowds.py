@@ -9,7 +9,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import pytest
 import trio
@@ -22,7 +21,6 @@ from holdfast.contract import Request
 from holdfast.core import engine_client
 from holdfast.core.claim_parts import Terms
 from holdfast.core.claim_state import ClaimState
-from holdfast.core.locks import waiting
 from holdfast.core.renewal import pacer, queue
 from holdfast.core.renewal.due import DueRenewals
 from holdfast.engines import engine_for
@@ -33,6 +31,7 @@ from holdfast.engines.sqlite import async_links as sqlite_links
 from holdfast.engines.sqlite.process import in_transaction
 from holdfast.lab.servers import eventually
 from holdfast.model import NEVER_S, Claim, Turnstile
+from tests.support.herd import as_many_clients
 from tests.support.slow_server import COST_S, PATIENCE_S, SlowServer, run
 
 CROWD = 500
@@ -45,7 +44,7 @@ async def gather_crowd(client: aio.Client, size: int) -> list[asyncio.Task[aio.L
 
     Each has a claim of its own, as if they waited for as many names.
     """
-    with mock.patch.object(waiting, "local_queue_of", return_value=None):
+    with as_many_clients():
         waits = [asyncio.create_task(client.lock("x", ttl_s=600).acquire()) for _ in range(size)]
         while sum(one.token > 0 and not one.admitted for one in client.session.claim_states.values()) < size:
             assert not any(wait.done() for wait in waits)

@@ -12,6 +12,7 @@ import holdfast
 from holdfast.engines import engine_for
 from holdfast.lab.servers import eventually
 from holdfast.model import UNBOUNDED, Turnstile
+from tests.support.herd import as_many_clients
 from tests.support.observer import Observer
 
 pytestmark = pytest.mark.live
@@ -30,7 +31,7 @@ def url(request: pytest.FixtureRequest) -> str:
 @pytest.mark.quick_on("etcd")
 def test_all_readers_are_admitted_when_the_writer_leaves(url: str, observer: Callable[[str], Observer]) -> None:
     leases: list[Any] = []
-    with holdfast.connect(url) as hf:
+    with holdfast.connect(url) as hf, as_many_clients():
         lock = hf.rwlock("x", ttl_s=HOUR_S)
         readers = [threading.Thread(target=lambda: leases.append(lock.read().acquire())) for _ in range(130)]
         with lock.write():

@@ -6,13 +6,13 @@ import pytest
 
 from holdfast import model
 from holdfast.contract import MOST_SPARE_TOKENS, LostRacesUnwritten
-from holdfast.core import claim_layers
+from holdfast.core import cell, claim_layers
 from holdfast.core.contention import cohort, sweeper
 from holdfast.core.locks import contended, detaching
 from holdfast.core.locks.lease import LeaseBase
 from holdfast.core.once.found_sessions import UncommittedMark
-from holdfast.errors import AcquireTimeout, LeaseLost, Misuse
-from holdfast.model import UNBOUNDED, Signal, Turnstile
+from holdfast.errors import AcquireTimeout, LeaseLost, Misuse, StaleToken
+from holdfast.model import UNBOUNDED, Fence, Signal, Turnstile
 from tests.support.scripted import LOCK
 from tests.support.stage import TTL_S, Cancelled, fails, since_start
 
@@ -214,6 +214,19 @@ def test_after_an_unnoticed_eviction_all_tokens_are_below_the_successors_and_the
     assert max(tokens) < stage.queue()[0].token
     with pytest.raises(LeaseLost):
         stage.release(last.claim_state)
+
+
+def test_a_claim_is_not_passed_on_after_a_cell_has_shown_a_successor(stage):
+    first, second = admitted(stage, 2)
+    stage.hears = False
+    stage.remove(stage.queue()[0].id)
+    stage.rival()
+    stage.ask(stage.engine.open("c", Fence(LOCK.address, stage.queue()[0].token, "rival", 1)))
+    with pytest.raises(StaleToken):
+        stage.run(cell.open_cell(stage.session, "c", first.claim_state))
+    with pytest.raises(LeaseLost):
+        stage.release(first.claim_state)
+    assert not second.done()
 
 
 @pytest.mark.parametrize("is_evicted", [False, True])

@@ -15,6 +15,7 @@ import pytest
 from holdfast import AcquireTimeout, aio
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.zookeeper import ZooKeeperServer
+from tests.support.herd import as_many_clients
 from tests.support.observer import Observer
 from tests.support.zookeeper_live import LONG
 
@@ -210,7 +211,8 @@ def test_waiting_on_asyncio_takes_no_thread(zookeeper_url: str, look: Observer) 
             for wait in waits:
                 await (await wait).release()
 
-    asyncio.run(main())
+    with as_many_clients():
+        asyncio.run(main())
     assert look.claims("x") == ()
 
 

@@ -75,7 +75,7 @@ class Cohort(ClaimObserver):
             if heir is not None and is_next and self._registry.pass_on(claim_state, heir.claim_state, now):
                 return True
         if claim_state.heir is None:  # or else this is the second release of an earlier holder
-            self.close(now)  # before the leave, so that the next claim is sent beside it
+            self._close(now)  # before the leave, so that the next claim is sent beside it
         return False
 
     def on_wanted(self, claim_state: ClaimState) -> None:
@@ -89,16 +89,19 @@ class Cohort(ClaimObserver):
         self._held_since = now
         heir = claim_state.heir
         if heir is None:
-            self.close(now)
+            self._close(now)
             return
         if self._is_wanted or local_queue.number_inside > 1:
             claim_layers.note_wanted(heir)
         local_queue.last_cohort += 1
         local_queue.wake_heir(heir, now)
         if not heir.tokens_left:  # the next claim is sent while the last holder works
-            self.close(now)
+            self._close(now)
 
-    def close(self, now: float) -> None:
+    def stop_passing_on(self) -> None:
+        self._close(self._registry.runtime.now())
+
+    def _close(self, now: float) -> None:
         """Pass the claim on no further, and let the next caller send another."""
         self.ends_at = -NEVER_S
         local_queue = self._local_queue

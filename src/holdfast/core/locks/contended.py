@@ -76,7 +76,7 @@ async def wait_among_others(
     try:
         _allow_sharing(session, caller)
         await wait_for_turn(session, local_queue, caller)
-        claim_state.expect_claim(may_inherit=False)
+        claim_state.stop_expecting()
         cohort = claim_state.observer  # it comes with an admitted claim
         if not isinstance(cohort, Cohort):
             await _queue_in_turn(session, local_queue, caller)
@@ -87,7 +87,7 @@ async def wait_among_others(
             await _wait_for_engine(session, local_queue, caller, has_place=True, trusts_signal=False)
         local_waiting.leave(session, local_queue, caller, None)
     except BaseException as error:
-        claim_state.expect_claim(may_inherit=False)
+        claim_state.stop_expecting()
         local_waiting.leave(session, local_queue, caller, error)
         raise
 
@@ -103,7 +103,7 @@ def _allow_sharing(session: Session, caller: LocalCaller) -> None:
     caller.options = turnstile.capacity, claim.weight, claim.ttl_s, claim.payload
     has_spare_tokens = bool(session.engine.capabilities.spare_tokens)
     caller.shares = has_spare_tokens and caller.is_exclusive and turnstile.kind in SHARED_KINDS
-    claim_state.expect_claim(may_inherit=True)
+    claim_state.expect_claim()
 
 
 async def wait_for_turn(session: Session, local_queue: LocalQueue, caller: LocalCaller) -> None:

@@ -16,7 +16,6 @@ from ...errors import HoldfastError
 from ...model import Turnstile
 from ..claim_state import ClaimState
 from ..contention import shared_requests
-from ..contention.cohort import Cohort
 from ..session import Session
 from .marks import find_mark, remove_mark_soon, set_mark
 from .names import definition_of
@@ -55,8 +54,8 @@ class UncommittedMark:
     def __init__(self, session: Session, lease: ClaimState) -> None:
         self._session = session
         self._name = UNCOMMITTED + lease.claim.id
-        if isinstance(lease.observer, Cohort):  # a further holder with this id would lose its mark with this one
-            lease.observer.close(session.runtime.now())
+        if lease.observer is not None:  # a further holder with this id would lose its mark with this one
+            lease.observer.stop_passing_on()
         self._id = ""
         self._is_wanted = True
 
