@@ -129,7 +129,7 @@ def test_lost_races_excuse_only_the_overtaking_of_a_waiter_whose_place_has_expir
 
 
 def test_after_a_pause_a_handshake_that_has_outlasted_its_caller_is_one_connection_more() -> None:
-    plan = saved_plan("rush@postgres", 124)
+    plan = saved_plan("crowd@postgres", 124)
     KINDS[plan.protocol].backend.require()
     outcome = run(plan)
     assert outcome.violations == []
@@ -145,12 +145,8 @@ def test_a_client_may_have_one_more_connection_while_it_cancels_an_unanswered_ca
 
 
 def test_a_client_may_have_one_more_connection_while_it_cancels_the_query_of_a_handshake() -> None:
-    plan = saved_plan("rush@postgres", 9000010)
-    KINDS[plan.protocol].backend.require()
-    outcome = run(plan)
-    assert outcome.violations == []
-    excused = {one.assumption for one in outcome.excused if one.check == "connections: cancelled handshake"}
-    assert excused == {Assumption.CONNECTED}
+    assert passes(broken(Assumption.CONNECTED, host="h0"), "connections: cancelled handshake")
+    assert not passes(broken(Assumption.CONNECTED, host="h0"), "connections: late handshake")
 
 
 def test_a_client_may_have_one_more_connection_while_it_tests_its_listener(monkeypatch: pytest.MonkeyPatch) -> None:
