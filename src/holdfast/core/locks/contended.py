@@ -216,8 +216,10 @@ def _enter_until(session: Session, local_queue: LocalQueue, caller: LocalCaller)
     """Return until when a caller that has waited inside may retry its enter."""
     answers = local_queue.answers
     until = caller.deadline
-    if answers.taken_at < caller.arrived_at:  # the answer decides between a lease and a timeout, as inside
-        until = max(until, session.runtime.now()) + GRACE_S
+    now = session.runtime.now()
+    has_grace = answers.failure is None or local_queue.is_crowded(now)
+    if answers.taken_at < caller.arrived_at and has_grace:  # the answer decides between a lease and a timeout
+        until = max(until, now) + GRACE_S
     if answers.failure is None:
         return until
     # In an outage, the patience must not begin anew with each turn.
