@@ -123,9 +123,12 @@ class Claimants(Application):
             async with lock as lease:
                 with attempt.holding(lease):
                     got_at = now()
-                    queued_s = waited_s = got_at - asked_at
+                    waited_s = got_at - asked_at
+                    # The engine does not see the wait inside the process, before the claim is sent.
+                    sent_at = host.session.first_sent_at[lease._claim_state.claim.id]
+                    queued_s = min(waited_s, host.environment.scheduler.now - sent_at)
                     if isinstance(host.backend, Documents):  # a caller can lose races for seconds before it is queued
-                        queued_s = min(waited_s, host.backend.server.stored_for_s(lease._claim_state.claim.id))
+                        queued_s = min(queued_s, host.backend.server.stored_for_s(lease._claim_state.claim.id))
                     await do_work(host)
                     looked_at, holders, seen_at, waiters = now(), await lock.holders(), now(), await lock.waiters()
                     expect(host, len(holders) <= permits, "a look shows no more holders than fit")

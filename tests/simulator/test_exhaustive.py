@@ -34,7 +34,6 @@ NEVER_TAKEN: dict[Row, str] = {
 ONLY_DEEP: dict[Row, str] = {
     (ClaimEvent.NO_REPLY, Phase.ASKING): "two renewals in a row must fail",
     (ClaimEvent.UNUSED, Phase.HELD): "a second client must want a sticky lock",
-    (ClaimEvent.DROPPED, Phase.PASSED_ON): "a waiter must give up behind another claim",
 }
 
 
