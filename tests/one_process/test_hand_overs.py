@@ -15,7 +15,7 @@ from tests.one_process import planted
 BUGS = [
     (planted.heir_keeps_the_token, Scene("admitted", "giver", "ctrl-c"), Check.TOKENS),
     (planted.heir_owes_no_leave, Scene("admitted", "heir", "cancel"), Check.SERVED),
-    (planted.heir_gets_no_signal, Scene("waiting", "giver", "cancel"), Check.SERVED),
+    (planted.inherited_place_is_abandoned, Scene("waiting", "giver", "cancel"), Check.SERVED),
     (planted.sticky_uses_share_a_token, Scene("sticky", "giver", "ctrl-c"), Check.TOKENS),
 ]
 
