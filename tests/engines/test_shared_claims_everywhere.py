@@ -44,7 +44,6 @@ class Events(list[Event]):
 
 @pytest.fixture(autouse=True)
 def _cohorts_have_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cohort, "SHORTEST_S", 600.0)
     monkeypatch.setattr(cohort, "LONGEST_S", 600.0)
 
 

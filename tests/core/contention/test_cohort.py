@@ -99,15 +99,9 @@ def test_a_claim_has_a_limited_number_of_spare_tokens(stage):
     assert tasks[0].claim_state.tokens_left == MOST_SPARE_TOKENS
 
 
-@pytest.mark.parametrize(
-    ("size", "latency_s", "lasts_s"), [(9, 0, 0.01), (20, 0.002, 0.032), (60, 0, 0.059), (60, 0.125, 0.1)]
-)
-def test_a_claim_is_passed_on_for_a_limited_time_although_nobody_else_waits(stage, size, latency_s, lasts_s):
-    stage.latency_s = latency_s
-    tasks = admitted(stage, size)
-    stage.latency_s = 0
-    serve(stage, tasks, work_s=0.003)
-    assert lasts_s <= stage.times("leave")[0] - 1 < lasts_s + 0.003 + 1e-6
+def test_a_claim_is_passed_on_for_100_ms_although_nobody_else_waits(stage):
+    serve(stage, admitted(stage, 60), work_s=0.003)
+    assert stage.times("leave") == [1.102, 1.18]
 
 
 def test_callers_that_come_after_the_admission_wait_behind_other_clients(stage):
@@ -132,7 +126,7 @@ def test_the_callers_behind_a_slow_holder_get_a_place_in_the_engines_queue(stage
     first, second, _ = admitted(stage, 3)
     assert first.claim_state.footprint.wanted
     stage.until(2)
-    assert stage.times("enter") == [1 + sweeper.SOON_S]
+    assert stage.times("enter") == [pytest.approx(1 + cohort.LONGEST_S, abs=sweeper.SOON_S)]
     stage.release(first.claim_state)
     assert stage.finish(second).claim_state.holder_token > first.claim_state.token
 

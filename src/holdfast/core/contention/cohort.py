@@ -14,7 +14,6 @@ see an ordinary lease.
 
 from __future__ import annotations
 
-from ...model import NEVER_S
 from .. import claim_layers
 from ..claim_rules import HELD
 from ..claim_state import ClaimState
@@ -22,29 +21,21 @@ from ..listeners import ClaimObserver
 from ..renewal.registry import ClaimRegistry
 from .local_queue import LocalCaller, LocalQueue
 
-SHORTEST_S = 0.01
 LONGEST_S = 0.1
 """No holder begins later than this after the admission without asking the engine. The guarantees state this limit."""
-
-TRIPS = 16
-"""Within those limits, a claim is passed on for so many round trips. The next claim then costs little in comparison."""
-
-PER_CALLER_S = 0.001
-"""It is also passed on for this long for each caller inside, so that a client with many callers gets a larger share."""
 
 
 class Cohort(ClaimObserver):
     """An admitted claim that is passed on, and the observer of each of its holders."""
 
-    __slots__ = ("_held_since", "_is_wanted", "_local_queue", "_options", "_registry", "ends_at", "trusted_until")
+    __slots__ = ("_held_since", "_is_open", "_is_wanted", "_local_queue", "_options", "_registry", "ends_at")
 
     def __init__(self, registry: ClaimRegistry, local_queue: LocalQueue, first: LocalCaller, now: float) -> None:
         self._registry = registry
         self._local_queue = local_queue
         self._options = first.options
-        lasts_s = max(TRIPS * first.trip_s, PER_CALLER_S * local_queue.number_inside, SHORTEST_S)
-        self.ends_at = now + min(lasts_s, LONGEST_S)
-        self.trusted_until = now + LONGEST_S
+        self.ends_at = now + LONGEST_S
+        self._is_open = True
         self._held_since = now
         self._is_wanted = first.claim_state.footprint.wanted  # by a claim in the engine's queue
 
@@ -64,7 +55,7 @@ class Cohort(ClaimObserver):
         return True
 
     def will_serve(self, caller: LocalCaller, now: float) -> bool:
-        return now < self.ends_at and caller.options == self._options
+        return self._is_open and now < self.ends_at and caller.options == self._options
 
     def pass_on(self, claim_state: ClaimState) -> bool:
         local_queue = self._local_queue
@@ -103,7 +94,7 @@ class Cohort(ClaimObserver):
 
     def _close(self, now: float) -> None:
         """Pass the claim on no further, and let the next caller send another."""
-        self.ends_at = -NEVER_S
+        self._is_open = False
         local_queue = self._local_queue
         if local_queue.lender is self:
             local_queue.lender = None

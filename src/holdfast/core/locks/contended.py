@@ -80,7 +80,7 @@ async def wait_among_others(
         cohort = claim_state.observer  # it comes with an admitted claim
         if not isinstance(cohort, Cohort):
             await _queue_in_turn(session, local_queue, caller)
-        elif claim_state.phase is not QUEUED or claim_state.footprint.waited or runtime.now() >= cohort.trusted_until:
+        elif claim_state.phase is not QUEUED or claim_state.footprint.waited or runtime.now() >= cohort.ends_at:
             # The claim has become doubtful or old. Any signal has a waiter renew it, and enter anew if it is gone.
             session.outages.end_new_call()
             claim_state.mailbox.post(NUDGE)
@@ -167,7 +167,6 @@ def _pass_place_on(session: Session, local_queue: LocalQueue, caller: LocalCalle
     # The heir may time out without any request of its own, so the lock must be known to have been taken for it.
     if would_overtake or local_queue.answers.taken_at < heir.arrived_at:
         return
-    heir.trip_s = caller.trip_s
     if session.renewer.pass_on(caller.claim_state, heir.claim_state, now):
         local_queue.give_place(heir, now)
 

@@ -29,6 +29,8 @@ covers up to 100 locks. Listings and cell reads do use ``sync``, and can be stal
   then lasts only 5.7 s, so a pause or a failover of about 4 s can cost a holder its lock.
 - Use only a few different values of ``ttl_s``. Each value needs its own session and thread, and one of the 60
   connections that ``maxClientCnxns`` allows a machine by default.
+- Callers that share a claim get their tokens from empty transactions: one for each caller, and at most 64 at a time.
+  These add to the transaction log, but store nothing.
 - Keep ``syncLimit`` times ``tickTime`` below half of ``ttl_s``. A hung leader is replaced only after that time, which
   is 10 s in ZooKeeper's sample configuration.
 - If you set ``localSessionsEnabled``, also set ``localSessionsUpgradingEnabled``.
