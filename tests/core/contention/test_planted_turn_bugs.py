@@ -27,8 +27,8 @@ BUGS = {
     "a_waiter_learns_of_an_outage": (local_waiting, "_unanswered_since", " + _lasts_s(caller)", ""),
     "failed_renewals_of_the_claim_ahead": (Answers, "follow", "if claim_state.unsure:", "if False:"),
     "a_waiter_whose_turn_comes": (contended, "_wait_for_engine", "caller.was_inside and await", "False and await"),
-    "newcomers_fail_fast": (sweeper, "_raise_alarm", "silent_since + REST_S", "silent_since + 99"),
-    "short_timeouts_fail_fast": (sweeper, "_raise_alarm", "if has_newcomer and", "if not local_queue.asking and"),
+    "newcomers_fail_fast": (sweeper, "_start_probe", "silent_since + REST_S", "silent_since + 99"),
+    "short_timeouts_fail_fast": (sweeper, "_start_probe", "if has_newcomer and", "if not local_queue.asking and"),
     "a_caller_that_leaves": (sweeper, "check_taken", " and not is_abandoned", ""),
     "a_thread_that_stands_still": (local_waiting, "_wait_for_answer", "local_queue.give_turn(caller, now())", "pass"),
     "a_burst_that_would_take": (local_waiting, "_wait_for_answer", "first_began + BURST_S", "NEVER_S"),
@@ -71,6 +71,7 @@ BUGS = {
         "if now >= warn_at and not (warn_at := NEVER_S):",
     ),
     "a_claim_that_expires": (session.Session, "is_usable", "claim.id in self.claim_states and ", ""),
+    "a_slow_answer_wakes": (sweeper, "is_silent", "session.patience_s / 2", "SOON_S"),
     "callers_that_come_and_give_up": (
         LocalQueue,
         "remove",

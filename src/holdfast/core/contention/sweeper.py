@@ -76,11 +76,18 @@ def check_taken(session: Session, local_queue: LocalQueue, since: float) -> None
             return
 
 
-def is_silent(local_queue: LocalQueue, now: float) -> bool:
-    """Return whether an answer is overdue, so that the callers inside have to watch their patience."""
+def is_silent(session: Session, local_queue: LocalQueue, now: float) -> bool:
+    """Return whether an answer is so late that the callers inside have to watch their patience, or to fail fast.
+
+    A merely slow answer must not wake thousands of callers.
+    """
     answers = local_queue.answers
+    if answers.silent_since == NEVER_S:
+        return False
     answers.read_renewal(answers.checked)
-    return now >= answers.silent_since + SOON_S
+    silent_s = now - answers.silent_since
+    is_breaker_open = session.outages.open_breaker(local_queue.turnstile.address) is not None
+    return silent_s >= (SOON_S if is_breaker_open else session.patience_s / 2)
 
 
 async def _run(session: Session, mailbox: Mailbox) -> None:
@@ -125,25 +132,32 @@ def _sweep(session: Session, local_queue: LocalQueue) -> float:
     answers = local_queue.answers
     for caller in [*local_queue.turns]:
         answers.follow(caller.claim_state, now)
-    check_taken(session, local_queue, local_queue.last_arrival_at)
-    if is_silent(local_queue, now):
-        _raise_alarm(session, local_queue, now)
-    is_answer_awaited = now < answers.silent_since + REST_S < NEVER_S
+    # A crowd always has a newcomer, and its own requests bring answers.
+    is_check_due = not local_queue.is_crowded(now) or now >= answers.taken_at + REST_S
+    if is_check_due:
+        check_taken(session, local_queue, local_queue.last_arrival_at)
+    if is_silent(session, local_queue, now):
+        _raise_alarm(session, local_queue)
+    _start_probe(session, local_queue, now)
+    is_answer_awaited = now < answers.silent_since + session.patience_s / 2 < NEVER_S
     is_cohort_open = isinstance(lender := local_queue.lender, Cohort) and now < lender.ends_at
     return SOON_S if is_answer_awaited or is_cohort_open else REST_S
 
 
-def _raise_alarm(session: Session, local_queue: LocalQueue, now: float) -> None:
+def _raise_alarm(session: Session, local_queue: LocalQueue) -> None:
     """Tell the callers inside of an outage, and again when its breaker opens."""
     silent_since = local_queue.answers.silent_since
     outage = silent_since, session.outages.open_breaker(local_queue.turnstile.address) is not None
     if outage != local_queue.alarmed_by:
         local_queue.alarmed_by = outage
         local_queue.wake_all()
-    # Neither renewals nor enters with short timeouts count as an outage for ``fail_fast_s``, but a look does.
+
+
+def _start_probe(session: Session, local_queue: LocalQueue, now: float) -> None:
+    """Ask a silent engine. For ``fail_fast_s``, a look counts, unlike a renewal or an enter with a short timeout."""
     local_queues = session.local_queues
     has_newcomer = local_queue.last_arrival_at >= max(local_queue.probed_at, local_queue.answers.answered_at)
-    if has_newcomer and now >= max(silent_since + REST_S, local_queues.probed_until):
+    if has_newcomer and now >= max(local_queue.answers.silent_since + REST_S, local_queues.probed_until):
         local_queue.probed_at = now
         local_queues.probed_until = now + 2 * session.patience_s  # in case the probe is cancelled before it begins
         _spawn(session, _probe(session, local_queue), "holdfast-probe")
