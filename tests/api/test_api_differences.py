@@ -47,7 +47,7 @@ def test_threads_take_turns_in_the_order_they_came(engine: MemoryEngine) -> None
             jobs = []
             for number in range(8):
                 jobs.append(pool.submit(work, number))
-                while len(engine.queues["lock:x"].claims) < number + 2:
+                while sum(len(line.sleepers) for line in [*hf.session.waiters.lines.values()]) <= number:
                     time.sleep(0.001)
             first.release()
             for job in jobs:

@@ -216,6 +216,9 @@ class AsyncFakeSession(Session):
     async def wait_idle(self, mailbox: Mailbox, deadline: float) -> None:
         await self.runtime.wait_idle(mailbox, deadline)
 
+    async def give_way(self) -> None:
+        await asyncio.sleep(0)
+
     def release_if_collected(self, claim_state: ClaimState, handle: object) -> None:
         super().release_if_collected(claim_state, handle)
         make_losable(handle)

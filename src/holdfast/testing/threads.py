@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
@@ -314,6 +315,9 @@ class FakeThreads(ThreadRuntime):
 
 class FakeSession(Session):
     """A session whose leases have the method ``lose()``."""
+
+    async def give_way(self) -> None:
+        time.sleep(0)
 
     def release_if_collected(self, claim_state: ClaimState, handle: object) -> None:
         super().release_if_collected(claim_state, handle)
