@@ -16,18 +16,15 @@ No fault excuses these, since the client knows all that they depend on. The chec
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from holdfast.core.claim_rules import HELD, QUEUED
 from holdfast.core.claim_state import ClaimState
 from holdfast.core.contention import cohort
+from holdfast.core.session import Session
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.history import Event
-
-if TYPE_CHECKING:
-    from ..host import Host
 
 ROUNDING_S = 1e-9
 
@@ -44,10 +41,10 @@ class _Admission:
 class Inheritances:
     """Records which claims one client passes on. Times are on its own clock."""
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
-        self._session = host.session
-        self._pass_on = host.session.renewer.pass_on
+    def __init__(self, session: Session, note: Callable[..., object]) -> None:
+        self._note = note
+        self._session = session
+        self._pass_on = session.renewer.pass_on
         self._admissions: dict[str, _Admission] = {}
         self._followers: dict[ClaimState, float] = {}  # since when each has had an admitted claim
         self.heirs: set[ClaimState] = set()
@@ -62,7 +59,7 @@ class Inheritances:
         if is_admitted:
             self._followers[heir] = now
         key = claim_state.turnstile.address
-        self._host.note("passes_on", key=key, claim=heir.claim.id, is_admitted=is_admitted, doubt=doubt)
+        self._note("passes_on", key=key, claim=heir.claim.id, is_admitted=is_admitted, doubt=doubt)
         return True
 
     def _doubt(self, claim_state: ClaimState, now: float) -> str:
@@ -85,7 +82,7 @@ class Inheritances:
             self._admissions[claim_state.claim.id] = _Admission(now, most=1 + others)
             return
         admission.holders += 1
-        self._host.note(
+        self._note(
             "follows",
             key=key,
             claim=claim_state.claim.id,
