@@ -181,7 +181,7 @@ def interrupt_sticky_release(at: int, *, is_due: bool, is_lost: bool) -> bool:
         first = lock.acquire()
         use: Any = first._claim_state
         second = thread.submit(lock.acquire, timeout_s=20)
-        eventually(lambda: use.kept_lease.queue)
+        eventually(lambda: hf.session.waiters.lines)
         if is_due:
             use.kept_lease.yield_at = 0.0
         tracer, before = Tracer(at), sys.gettrace()
