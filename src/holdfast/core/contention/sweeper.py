@@ -164,10 +164,15 @@ def _start_probe(session: Session, local_queue: LocalQueue, now: float) -> None:
 
 
 async def _probe(session: Session, local_queue: LocalQueue) -> None:
-    request = session.engine.look(local_queue.turnstile)
+    turnstile = local_queue.turnstile
+    request = session.engine.look(turnstile)
+    sent = session.runtime.now()
     try:
         with suppress(HoldfastError):  # the callers learn of an outage by the silence
-            attempt = partial(session.runtime.call, request)
-            await session.retry(request.op, attempt, address=local_queue.turnstile.address)
+            queue = await session.retry(request.op, partial(session.runtime.call, request), address=turnstile.address)
+            is_taken = queue.waiting or sum(claim.weight for claim in queue.admitted) >= turnstile.capacity
+            # On a slow backend, the enter ahead may lose races for a long time. That is a busy lock, and no outage.
+            if is_taken and session.patience.continuity.progress_at >= local_queue.answers.silent_since:
+                local_queue.end_silence(session.runtime.now(), taken_at=sent)
     finally:
         session.local_queues.probed_until = -NEVER_S
