@@ -317,7 +317,7 @@ class FakeSession(Session):
     """A session whose leases have the method ``lose()``."""
 
     async def give_way(self) -> None:
-        time.sleep(0)
+        time.sleep(0)  # noqa: ASYNC251 (this runtime blocks)
 
     def release_if_collected(self, claim_state: ClaimState, handle: object) -> None:
         super().release_if_collected(claim_state, handle)
