@@ -164,6 +164,7 @@ def _start_probe(session: Session, local_queue: LocalQueue, now: float) -> None:
 
 
 async def _probe(session: Session, local_queue: LocalQueue) -> None:
+    """Look at the lock's queue. A failure counts for the breaker, and an answer may show that the lock is busy."""
     turnstile = local_queue.turnstile
     request = session.engine.look(turnstile)
     sent = session.runtime.now()
