@@ -18,6 +18,7 @@ import holdfast
 from holdfast import fence
 from holdfast.lab.servers import eventually, free_port
 from holdfast.lab.servers.redis import RedisServer
+from tests.support.bursts import Post, burst, without_timeouts
 from tests.support.pages import ROOT, blocks
 
 pytestmark = pytest.mark.live
@@ -169,6 +170,28 @@ def test_the_view_answers_503_in_a_recovery_delay_and_in_an_outage(site, tmp_pat
         assert (response.status_code, response.headers["Retry-After"]) == (503, "1")
         assert "Unavailable" in harmed.log("web")
     assert site.invoice(number) == (False, 0)
+
+
+@pytest.mark.parametrize("connections", [2, 8], ids=["fewer connections than threads", "one for each thread"])
+def test_a_burst_of_six_times_the_threads_does_not_starve_the_view(site, tmp_path, connections):
+    numbers = [site.new_invoice() for _ in range(3)]
+    with contextlib.closing(Site(tmp_path / "site", site.redis_url, site.postgres)) as rushed, site.client() as hf:
+        for file in (rushed.folder / "shop/views.py", rushed.folder / "shop/settings.py"):
+            file.write_text(without_timeouts(file.read_text()))
+        pool = {"min_size": 1, "max_size": connections, "timeout": 3600}
+        with (rushed.folder / "short_nights.py").open("a") as settings:
+            settings.write(f'DATABASES["default"]["OPTIONS"] = {{"pool": {pool}}}\n')
+        rushed.environment["HOME"] = str(tmp_path)  # newer gunicorns put a socket there
+        application = "django.core.wsgi:get_wsgi_application()"
+        web = rushed.start("web", "-m", "gunicorn", application, "--threads", "8", "-b", f"127.0.0.1:{rushed.port}")
+        posts = [Post(f"/invoices/{number}/pay") for number in numbers] * 16
+        try:
+            answers = burst(rushed.port, posts, [hf.lock(f"invoice:{number}") for number in numbers])
+        finally:
+            web.terminate()  # unlike a kill, this also ends the worker
+            web.wait(60)
+    assert [answer.json() for answer in answers] == [{"fee_cents": 0}] * 48
+    assert [site.invoice(number) for number in numbers] == [(True, 0)] * 3
 
 
 def test_the_fence_refuses_a_view_that_has_lost_its_lock(site):

@@ -10,28 +10,52 @@ from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 import pytest
+from fastapi import Depends
 
 import holdfast
 from holdfast.lab.servers import eventually
 from tests.support.asgi import served
+from tests.support.bursts import Post, burst, without_timeouts
 from tests.support.pages import ROOT, blocks
 from tests.support.serving import Served
 
 pytestmark = pytest.mark.live
 
 SERVICE = (ROOT / "examples/fastapi_service.py").read_text("utf-8")
+PAGE = ROOT / "docs/integrations/fastapi.md"
+THREADS = 40  # in FastAPI's pool
 
 
 def test_the_page_shows_the_whole_service():
-    assert blocks(ROOT / "docs/integrations/fastapi.md")[0].text.strip() == SERVICE.split('"""')[2].strip()
+    assert blocks(PAGE)[0].text.strip() == SERVICE.split('"""')[2].strip()
+
+
+def load(program):
+    names = {}
+    exec(compile(program, "fastapi_service.py", "exec", dont_inherit=True), names)
+    return names
 
 
 @pytest.fixture
-def service(redis_url, monkeypatch):
+def service(redis_url, monkeypatch, tmp_path):
+    """The names of the page's code: the shop, and the synchronous handler."""
     monkeypatch.setenv("HOLDFAST_URL", redis_url)
-    names = {}
-    exec(compile(SERVICE, "fastapi_service.py", "exec", dont_inherit=True), names)
-    return names
+    monkeypatch.chdir(tmp_path)
+    return load(without_timeouts("\n".join(block.text for block in blocks(PAGE))))
+
+
+def burst_at(app, posts, names):
+    """Return the answers to ``posts``, all of which reach ``app`` while the locks ``names`` are taken."""
+    arrivals = []
+
+    async def counting(scope, receive, send):
+        if scope["type"] == "http":
+            arrivals.append(scope["path"])
+        await app(scope, receive, send)
+
+    with served(counting) as http, holdfast.connect() as hf:
+        locks = [hf.lock(name) for name in names]
+        return burst(http.base_url.port, posts, locks, lambda: len(arrivals) == len(posts))
 
 
 def order(http, key, item="tea"):
@@ -70,6 +94,30 @@ def test_orders_beyond_the_bound_are_refused_for_their_item_until_there_is_room(
             assert order(http, "d", "coffee").json() == {"left": 99}
         assert {answer.result().json()["left"] for answer in waiting} == {98, 99}
         assert order(http, "c").json() == {"left": 97}
+
+
+@pytest.mark.parametrize("busy_items", [1, 4, THREADS + 8])
+def test_a_burst_does_not_starve_the_synchronous_handler(service, busy_items):
+    rounds = 144 // busy_items  # over three times the threads
+    posts = [Post(f"/stock/{item}/reserve") for item in range(busy_items)] * rounds
+    answers = burst_at(service["app"], posts, [f"reserved:{item}" for item in range(busy_items)])
+    for item in range(busy_items):
+        assert sorted(answer.json() for answer in answers[item::busy_items]) == list(range(1, rounds + 1))
+
+
+@pytest.mark.slow
+def test_a_burst_does_starve_the_holder_of_a_synchronous_dependency(service):
+    """The page warns of this form. It also shows that a burst finds a starved holder."""
+    app = service["app"]
+    with holdfast.connect() as blocking:
+
+        def hold():
+            with blocking.lock("starved", timeout_s=2):
+                yield
+
+        app.post("/starved", dependencies=[Depends(hold, scope="function")])(lambda: None)
+        answers = burst_at(app, [Post("/starved")] * 3 * THREADS, ["starved"])
+    assert {answer.status for answer in answers} != {200}
 
 
 def test_a_price_is_looked_up_once_for_many_requests(service):

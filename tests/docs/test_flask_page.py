@@ -12,12 +12,14 @@ import pytest
 
 import holdfast
 from holdfast.lab.servers import eventually
+from tests.support.bursts import Post, burst, without_timeouts
 from tests.support.pages import ROOT, blocks
 from tests.support.serving import Served
 
 pytestmark = pytest.mark.live
 
-FILES = {block.file: block.text for block in blocks(ROOT / "docs/integrations/flask.md") if block.file}
+BLOCKS = blocks(ROOT / "docs/integrations/flask.md")
+FILES = {block.file: block.text for block in BLOCKS if block.file}
 PATIENCE_S = 90
 
 
@@ -72,6 +74,32 @@ def test_each_order_counts_once_through_a_crash_and_a_lost_record(shop, tmp_path
         db.commit()
         assert order(server, "late").json() == {"sold": False}
     eventually(lambda: hf.cell("report").read().value == b"5", PATIENCE_S)
+
+
+def test_a_burst_of_six_times_the_threads_does_not_starve_the_shop(redis_url, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOLDFAST_URL", redis_url)
+    (tmp_path / "gunicorn.conf.py").write_text(FILES["gunicorn.conf.py"])
+    (tmp_path / "shop.py").write_text(without_timeouts(FILES["shop.py"]).replace('.db")', '.db", timeout=3600)'))
+    items = ("tea", "coffee")
+    orders = [Post(f"/orders/{item}", {"Idempotency-Key": f"{item}-{n}"}) for n in range(12) for item in items]
+    posts = [post for post in orders for _ in range(2)]
+    server = Served(tmp_path, redis_url, "", "gunicorn", "shop:app", "--bind", "127.0.0.1:PORT")
+    with contextlib.closing(server), holdfast.connect() as hf:
+        eventually(hf.election("report").candidates, PATIENCE_S)
+        answers = burst(server.port, posts, [hf.lock(f"stock:{item}") for item in items])
+    assert [answer.json() for answer in answers] == [{"sold": True}] * 48
+    with contextlib.closing(sqlite3.connect(tmp_path / "shop.db")) as db:
+        assert dict(db.execute("SELECT item, units FROM stock")) == {"tea": 88, "coffee": 88}
+
+
+def test_a_burst_of_six_times_the_threads_does_not_starve_a_decorated_view(redis_url, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOLDFAST_URL", redis_url)
+    command = ("gunicorn", "served:app", "--threads", "4", "--bind", "127.0.0.1:PORT")
+    server = Served(tmp_path, redis_url, without_timeouts(BLOCKS[0].text), *command)
+    posts = [Post(f"/invoices/{number}/charge") for number in range(3)] * 8
+    with contextlib.closing(server), holdfast.connect() as hf:
+        answers = burst(server.port, posts, [hf.lock(f"invoice:{number}") for number in range(3)])
+    assert answers == [(200, b"charged")] * 24
 
 
 def test_the_workers_resign_when_gunicorn_stops(shop):
