@@ -8,6 +8,10 @@ costs it nothing. A listed call is taken to be a waiter in two cases:
 - More calls are under way than the lock could admit together, even if it were free.
 
 Other calls may find room, so they go on. If they turn out to be waiters, the newest are woken and refused after all.
+
+A refusal is quick, but the caller's next request is not free. If all refused callers came back after a second, their
+requests could use up the processor, and the holder would hardly run. So a refusal says when to come back, by the size
+of the lock's `_Backlog`. The measured rate of acquisitions is no guide to that: it is lowest during the burst itself.
 """
 
 from __future__ import annotations
@@ -25,7 +29,40 @@ from ..model import UNBOUNDED, Signal, Turnstile
 
 T = TypeVar("T")
 
+RETRIES_PER_S = 100
+"""For so many callers in the backlog, the retries are spread over one more second."""
+
+LONGEST_RETRY_S = 30
+
+MOST_BACKLOGS = 1000
+"""How many backlogs a session keeps. Beyond that, it forgets the older half."""
+
+_GOLDEN_RATIO = (1 + math.sqrt(5)) / 2
+
 _arrivals = itertools.count()
+
+
+class _Backlog:
+    """An estimate of how many refused callers still want one lock. A refusal adds one, and a freed place removes one.
+
+    A caller that is refused twice counts twice. So the delays grow until a retry is as likely to find a place as to be
+    refused, whatever a request costs. Threads may lose each other's updates, which only blurs the estimate.
+    """
+
+    __slots__ = ("callers", "ends_at")
+
+    def __init__(self) -> None:
+        self.callers = 0
+        self.ends_at = -math.inf
+        """When the last refused caller is due. If nobody is refused until then, the rush is over."""
+
+    def add_caller(self, now: float) -> float:
+        """Count a refused caller, and return the longest delay that it may be given, in seconds."""
+        ahead = self.callers if now <= self.ends_at else 0
+        self.callers = min(ahead + 1, (LONGEST_RETRY_S - 1) * RETRIES_PER_S)
+        longest_s = 1 + ahead / RETRIES_PER_S
+        self.ends_at = now + longest_s
+        return longest_s
 
 
 class _Line:
@@ -94,9 +131,21 @@ class Waiters:
     # Threads share this object without a mutex: a signal handler may wait for a lock while the code that it has
     # interrupted has the mutex, and the waiters ahead of the handler could then never leave.
 
-    def __init__(self, strand: Callable[[], Strand]) -> None:
+    def __init__(self, strand: Callable[[], Strand], now: Callable[[], float] = float) -> None:
         self.strand = strand
+        self.now = now
         self.lines: dict[tuple[str, bool], _Line] = {}
+        self.backlogs: dict[tuple[str, bool], _Backlog] = {}
+        """A backlog outlives its line: a short line is often empty for a moment, even in a rush."""
+
+    def backlog_of(self, key: tuple[str, bool]) -> _Backlog:
+        """Return the backlog of a line, and create it if there is none."""
+        if backlog := self.backlogs.get(key):
+            return backlog
+        if len(self.backlogs) >= MOST_BACKLOGS:
+            for old_key in [*self.backlogs][: MOST_BACKLOGS // 2]:
+                self.backlogs.pop(old_key, None)
+        return self.backlogs.setdefault(key, _Backlog())
 
     async def count_during(
         self,
@@ -133,7 +182,7 @@ class ListedCall:
     """One call for a lock, which is listed from `join` until `leave`."""
 
     __slots__ = (
-        "_key", "_lines", "_turnstile",
+        "_key", "_lines", "_turnstile", "_waiters",
         "arrival", "is_blocked", "is_excess", "mailbox", "max_waiters", "polls", "strand", "weight",
     )  # fmt: skip
 
@@ -145,6 +194,7 @@ class ListedCall:
         max_waiters: int | None = None,
         strand: Strand | None = None,
     ) -> None:
+        self._waiters = waiters
         self._lines = waiters.lines
         self._turnstile = turnstile
         self.weight = weight
@@ -187,9 +237,21 @@ class ListedCall:
         line.sleepers.discard(self)
         if line.calls.get(self.strand) is self:
             del line.calls[self.strand]
+            if self._waiters.backlogs:
+                self._note_freed_place()
         # Python switches threads only at a call or a loop, so nobody joins between this test and the removal.
         if not line.calls and self._key in lines and lines[self._key] is line:
             lines.pop(self._key, None)
+
+    def _note_freed_place(self) -> None:
+        backlog = self._waiters.backlogs.get(self._key)
+        if backlog is None or self.is_excess:  # a call that is refused after all has had no place
+            return
+        callers = backlog.callers  # read once, so that two threads cannot take it below 0
+        if callers > 1:
+            backlog.callers = callers - 1
+        else:
+            self._waiters.backlogs.pop(self._key, None)
 
     def is_refused(self) -> bool:
         """Return whether too many calls wait ahead of this one.
@@ -220,8 +282,14 @@ class ListedCall:
             raise self.error()
 
     def error(self) -> TooManyWaiters:
+        """Add this call to the backlog, and return its refusal."""
         # With an equals sign, the message would be searched for passwords, which is a large part of a refusal's cost.
-        return TooManyWaiters(
+        error = TooManyWaiters(
             f"{self._turnstile.address} was not acquired: this client already has max_waiters ({self.max_waiters}) "
             "callers waiting for it; try again later"
         )
+        longest_s = self._waiters.backlog_of(self._key).add_caller(self._waiters.now())
+        # The multiples of the golden ratio spread neighbours more evenly than random numbers do.
+        jitter = (self.arrival * _GOLDEN_RATIO) % 1
+        error.retry_after_s = longest_s * (1 - jitter / 2)
+        return error

@@ -1,0 +1,111 @@
+"""A caller beyond ``max_waiters`` is told when to come back, by the size of the lock's backlog."""
+
+from __future__ import annotations
+
+import collections
+import math
+import pickle
+
+import pytest
+
+from holdfast import TooManyWaiters
+from holdfast.core.waiters import MOST_BACKLOGS, ListedCall, Waiters
+from holdfast.model import Turnstile
+
+
+class Callers:
+    """The calls of one session, on a clock that moves only when it is set."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.waiters = Waiters(strand=object, now=lambda: self.now)
+
+    def call(self, name: str = "x") -> ListedCall:
+        return ListedCall(self.waiters, Turnstile("lock", name, 1), 1, max_waiters=1)
+
+    def refuse(self, count: int, name: str = "x") -> list[float]:
+        """Refuse ``count`` calls, and return their delays."""
+        return [self.call(name).error().retry_after_s for _ in range(count)]
+
+    def serve(self, count: int, name: str = "x") -> None:
+        for _ in range(count):
+            self.call(name).join().leave()
+
+    def longest_delay_s(self, name: str = "x") -> float:
+        """Return the longest of a few further delays, which is close to the delay without jitter."""
+        return max(self.refuse(20, name))
+
+
+@pytest.fixture
+def callers() -> Callers:
+    return Callers()
+
+
+def test_the_delay_grows_by_a_second_for_every_hundred_refused_callers(callers):
+    for ahead, delay_s in enumerate(callers.refuse(2900)):
+        longest_s = 1 + ahead / 100
+        assert longest_s / 2 <= delay_s <= longest_s
+
+
+def test_the_delays_of_a_huge_backlog_are_spread_evenly_up_to_thirty_seconds(callers):
+    callers.refuse(5000)
+    returns = collections.Counter(map(math.ceil, callers.refuse(1500)))
+    assert set(returns) == set(range(16, 31))
+    assert all(90 <= count <= 110 for count in returns.values())
+
+
+def test_each_freed_place_shortens_the_backlog_until_it_is_gone(callers):
+    callers.refuse(1000)
+    callers.serve(600)
+    assert callers.longest_delay_s() == pytest.approx(5, abs=0.3)
+    callers.serve(420)
+    assert not callers.waiters.backlogs
+
+
+def test_a_call_that_leaves_twice_frees_one_place(callers):
+    callers.refuse(2)
+    call = callers.call().join()
+    call.leave()
+    call.leave()
+    assert callers.waiters.backlogs
+
+
+def test_a_call_that_is_refused_while_it_is_listed_stays_in_the_backlog(callers):
+    for _ in range(400):
+        call = callers.call().join()
+        call.is_excess = True
+        with pytest.raises(TooManyWaiters):
+            call.raise_if_excess()
+        call.leave()
+    assert callers.longest_delay_s() == pytest.approx(5, abs=0.3)
+
+
+def test_a_backlog_is_forgotten_once_all_its_callers_were_due(callers):
+    callers.refuse(900)
+    callers.now += 9.9
+    assert callers.longest_delay_s() > 9
+    callers.now += 10.3
+    assert callers.longest_delay_s() < 1.2
+
+
+def test_each_lock_has_a_backlog_of_its_own(callers):
+    callers.refuse(400)
+    callers.serve(400, "other")
+    assert callers.longest_delay_s("other") < 1.2
+    assert callers.longest_delay_s() == pytest.approx(5, abs=0.3)
+
+
+def test_names_that_are_refused_once_do_not_fill_the_memory(callers):
+    for number in range(3 * MOST_BACKLOGS):
+        callers.refuse(1, f"name {number}")
+        assert len(callers.waiters.backlogs) <= MOST_BACKLOGS
+
+
+def test_the_delay_survives_pickling(callers):
+    callers.refuse(400)
+    error = callers.call().error()
+    assert pickle.loads(pickle.dumps(error)).retry_after_s == error.retry_after_s > 2
+
+
+def test_an_error_without_a_delay_of_its_own_advises_one_second():
+    assert pickle.loads(pickle.dumps(TooManyWaiters("x"))).retry_after_s == 1
