@@ -194,6 +194,20 @@ def test_a_burst_of_six_times_the_threads_does_not_starve_the_view(site, tmp_pat
     assert [site.invoice(number) for number in numbers] == [(True, 0)] * 3
 
 
+def test_a_burst_of_six_times_the_threads_does_not_starve_the_task(site, tmp_path, redis_server):
+    numbers = [site.new_invoice() for _ in range(3)]
+    send = f"from shop.tasks import add_late_fee; [add_late_fee.delay(number) for number in {numbers} * 4]"
+    with contextlib.closing(Site(tmp_path / "site", redis_server.url, site.postgres)) as rushed:
+        tasks = rushed.folder / "shop/tasks.py"
+        tasks.write_text(tasks.read_text().replace("default_retry_delay=5", "default_retry_delay=0.1"))
+        with rushed.client() as hf, hf.locks([f"invoice:{number}" for number in numbers]):
+            rushed.celery("worker", "worker", "--pool", "threads", "-c", "2", "--without-mingle", "--loglevel", "info")
+            assert rushed.start("send", "manage.py", "shell", "-c", send).wait(60) == 0, rushed.log("send")
+            rushed.wait_for_log("worker", "retry: Retry in")
+        eventually(lambda: rushed.log("worker").count("] succeeded") == 12)
+    assert [site.invoice(number) for number in numbers] == [(False, 500)] * 3
+
+
 def test_the_fence_refuses_a_view_that_has_lost_its_lock(site):
     number = site.new_invoice()
     with ThreadPoolExecutor(1) as pool, site.overtaking(number):
