@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import collections
 import math
 import pickle
 
 import pytest
 
-from holdfast import TooManyWaiters
+from holdfast import Poll, TooManyWaiters, aio
 from holdfast.core.waiters import MOST_BACKLOGS, ListedCall, Waiters
 from holdfast.model import Turnstile
+from tests.support import slow_server
 
 
 class Callers:
@@ -109,3 +111,55 @@ def test_the_delay_survives_pickling(callers):
 
 def test_an_error_without_a_delay_of_its_own_advises_one_second():
     assert pickle.loads(pickle.dumps(TooManyWaiters("x"))).retry_after_s == 1
+
+
+LOCKS = {
+    "lock": lambda hf: hf.lock("x", max_waiters=1),
+    "polled": lambda hf: hf.lock("x", max_waiters=1, strategy=Poll(0.01)),
+    "sticky": lambda hf: hf.lock("x", max_waiters=1, sticky=True),
+    "semaphore": lambda hf: hf.semaphore("x", 6, max_waiters=1),
+    "reader": lambda hf: hf.rwlock("x", max_waiters=1).read(),
+}
+
+
+def blocker(hf: aio.Client, kind: str):
+    """Return a lock whose holder leaves no room for a lock of this kind."""
+    if kind == "semaphore":
+        return hf.semaphore("x", 6, weight=6)
+    return hf.rwlock("x").write() if kind == "reader" else hf.lock("x")
+
+
+async def delay_of(lock) -> float | None:
+    """Return the delay that the lock's refusal advises, or None if the caller is served."""
+    try:
+        async with lock:
+            return None
+    except TooManyWaiters as error:
+        return error.retry_after_s
+
+
+@pytest.mark.parametrize("kind", LOCKS)
+def test_every_refused_caller_of_a_burst_adds_to_the_backlog_once(kind):
+    async def burst(server, hf):
+        async with server.connect() as other, blocker(other, kind):
+            calls = [asyncio.create_task(delay_of(LOCKS[kind](hf))) for _ in range(301)]
+            while sum(call.done() for call in calls) < 300:  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
+        delays_s = [delay_s for delay_s in await asyncio.gather(*calls) if delay_s is not None]
+        assert len(delays_s) == 300
+        assert min(delays_s) < 1
+        assert 3.5 < max(delays_s) < 4
+
+    slow_server.run(burst)
+
+
+def test_a_caller_that_would_not_wait_is_also_told_when_to_return():
+    async def refuse(server, hf):
+        async with server.connect() as other, other.lock("x"):
+            waiter = asyncio.create_task(delay_of(hf.lock("x")))
+            await asyncio.sleep(1)
+            delays_s = [await delay_of(hf.lock("x", max_waiters=1, on_busy="raise")) for _ in range(300)]
+        assert await waiter is None
+        assert 3.5 < max(delays_s) < 4
+
+    slow_server.run(refuse)
