@@ -172,26 +172,47 @@ def test_the_view_answers_503_in_a_recovery_delay_and_in_an_outage(site, tmp_pat
     assert site.invoice(number) == (False, 0)
 
 
-@pytest.mark.parametrize("connections", [2, 8], ids=["fewer connections than threads", "one for each thread"])
-def test_a_burst_of_six_times_the_threads_does_not_starve_the_view(site, tmp_path, connections):
+SETTINGS_FOR_A_BURST = """
+from django.core.signals import request_started
+
+DATABASES["default"]["OPTIONS"]["pool"]["timeout"] = 3600
+
+def note_arrival(**_):
+    with open("arrivals", "a") as arrivals:
+        arrivals.write(".")
+
+request_started.connect(note_arrival)
+"""
+
+
+def test_a_burst_does_not_starve_the_view_and_leaves_connections_for_other_holders(site, tmp_path):
+    threads = 24
     numbers = [site.new_invoice() for _ in range(3)]
+    posts = [Post(f"/invoices/{number}/pay") for number in numbers] * threads
+    connections = []
+
+    def all_threads_wait():
+        is_full = arrivals.stat().st_size >= threads
+        connections.append(len(site.sql("SELECT pid FROM pg_stat_activity WHERE application_name = 'rushed'")))
+        return is_full
+
     with contextlib.closing(Site(tmp_path / "site", site.redis_url, site.postgres)) as rushed, site.client() as hf:
         for file in (rushed.folder / "shop/views.py", rushed.folder / "shop/settings.py"):
             file.write_text(without_timeouts(file.read_text()))
-        pool = {"min_size": 1, "max_size": connections, "timeout": 3600}
-        with (rushed.folder / "short_nights.py").open("a") as settings:
-            settings.write(f'DATABASES["default"]["OPTIONS"] = {{"pool": {pool}}}\n')
-        rushed.environment["HOME"] = str(tmp_path)  # newer gunicorns put a socket there
-        application = "django.core.wsgi:get_wsgi_application()"
-        web = rushed.start("web", "-m", "gunicorn", application, "--threads", "8", "-b", f"127.0.0.1:{rushed.port}")
-        posts = [Post(f"/invoices/{number}/pay") for number in numbers] * 16
+        (rushed.folder / "short_nights.py").write_text(SETTINGS + SETTINGS_FOR_A_BURST)
+        arrivals = rushed.folder / "arrivals"
+        arrivals.touch()
+        rushed.environment.update(PGAPPNAME="rushed", HOME=str(tmp_path))  # newer gunicorns put a socket in HOME
+        options = (f"--threads={threads}", f"--bind=127.0.0.1:{rushed.port}")
+        web = rushed.start("web", "-m", "gunicorn", "django.core.wsgi:get_wsgi_application()", *options)
         try:
-            answers = burst(rushed.port, posts, [hf.lock(f"invoice:{number}") for number in numbers])
+            answers = burst(rushed.port, posts, [hf.lock(f"invoice:{number}") for number in numbers], all_threads_wait)
         finally:
             web.terminate()  # unlike a kill, this also ends the worker
             web.wait(60)
-    assert [answer.json() for answer in answers] == [{"fee_cents": 0}] * 48
+    assert [answer.json() for answer in answers] == [{"fee_cents": 0}] * len(posts)
     assert [site.invoice(number) for number in numbers] == [(True, 0)] * 3
+    assert max(connections) <= 10
 
 
 def test_a_burst_of_six_times_the_threads_does_not_starve_the_task(site, tmp_path, redis_server):

@@ -104,7 +104,7 @@ DJANGO_SETTINGS = """
 from shop.settings import *
 
 del HOLDFAST["URL"]
-DATABASES["default"].update(ENGINE="django.db.backends.sqlite3", NAME="db.sqlite3")
+DATABASES["default"].update(ENGINE="django.db.backends.sqlite3", NAME="db.sqlite3", OPTIONS={})
 """
 
 DJANGO_REQUESTS = """

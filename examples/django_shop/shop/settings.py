@@ -12,6 +12,8 @@ USE_TZ = True
 INSTALLED_APPS = ["holdfast.integrations.django", "shop"]
 MIDDLEWARE = ["shop.middleware.RetryLater"]
 DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "ATOMIC_REQUESTS": True}}
+# A waiting request keeps its connection. Without a limit, a burst leaves none for a task that holds the lock.
+DATABASES["default"]["OPTIONS"] = {"pool": {"max_size": 10}}
 
 REDIS_URL = os.environ.get("REDIS_URL", "redis://localhost")
 HOLDFAST = {"URL": REDIS_URL, "NAMESPACE": "shop", "FAIL_FAST_S": 2}
