@@ -66,8 +66,8 @@ def test_a_process_that_is_paused_for_longer_than_the_period_asks_again(
     pauses = [7.0, 0.0]  # seconds after the first and the second permit
 
     def pausing(acquire: Any) -> Any:
-        async def paused(session: Any, *args: Any) -> Any:
-            found = await acquire(session, *args)
+        async def paused(session: Any, *args: Any, **options: Any) -> Any:
+            found = await acquire(session, *args, **options)
             if pause_s := pauses.pop(0):
                 await session.runtime.sleep(pause_s)
             return found

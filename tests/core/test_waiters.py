@@ -97,13 +97,16 @@ def test_a_further_caller_is_refused_without_a_request(run, kind, bound_of_waite
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_of_a_burst_for_a_taken_lock_only_the_bound_is_left_waiting(run, kind):
+    events = []
+
     async def scenario(hf, other):
         async with filler(other, kind):
             calls = [asyncio.create_task(use(KINDS[kind](hf, max_waiters=3))) for _ in range(300)]
             await until(lambda: sum(call.done() for call in calls) >= 297)
         assert await asyncio.gather(*calls) == ["served"] * 3 + ["refused"] * 297
 
-    run(scenario)
+    run(scenario, hooks=[events.append])
+    assert [event.kind for event in events if event.kind in ("refused", "gave_up")] == ["refused"] * 297
 
 
 @pytest.mark.parametrize(("kind", "room"), [("lock", 1), ("sticky", 1), ("semaphore", 3), ("reader", 300)])
@@ -338,11 +341,6 @@ def test_the_test_client_heeds_the_bound():
 def test_a_bound_must_be_a_whole_number_from_one(bad):
     with holdfast.connect("memory://") as hf, pytest.raises(Misuse, match="max_waiters must be"):
         hf.lock("x", max_waiters=bad)
-
-
-def test_a_set_of_locks_refuses_the_option():
-    with holdfast.connect("memory://") as hf, pytest.raises(Misuse, match="max_waiters is for lock"):
-        hf.locks(["a", "b"], max_waiters=1)
 
 
 @pytest.mark.parametrize("strategy", [Poll(0.01), holdfast.Backoff(0.001, 0.01)], ids=["poll", "backoff"])

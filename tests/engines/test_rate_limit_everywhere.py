@@ -7,18 +7,24 @@ import contextlib
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 import holdfast
-from holdfast import Unsupported, aio
+from holdfast import Unavailable, Unsupported, aio
 from holdfast._runtime.threads import drive
 from holdfast.core import rate_limit
 from holdfast.engines.etcd import turnstile as etcd_turnstile
+from holdfast.engines.postgres.connection import PostgresConnection
 from holdfast.errors import OutcomeUnknown
 from holdfast.lab.servers import eventually
+from holdfast.lab.servers.postgres import PostgresServer
+from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Turnstile, WaitingPermit
+from tests.support.apis import Api, go
 
 pytestmark = pytest.mark.live
 
@@ -37,6 +43,50 @@ def test_a_call_counts_until_its_time_is_over_also_if_its_client_is_gone(
     with holdfast.connect(url) as hf:
         assert not hf.rate_limit("long", 2, per_s=HOUR_S).take()
         hf.rate_limit("short", 1, per_s=3).wait(timeout_s=60)
+
+
+def test_a_take_with_a_timeout_fails_while_the_server_is_frozen_and_does_not_count(
+    api: Api, redis_server: RedisServer
+) -> None:
+    async def main() -> None:
+        hf = api.connect(redis_server.url, patience_s=HOUR_S)  # without the timeout, the test would hang
+        limit = hf.rate_limit("api", 2, HOUR_S)
+        assert await go(limit.take(timeout_s=60))
+        redis_server.pause()
+        try:
+            with pytest.raises(Unavailable):
+                await go(limit.take(timeout_s=timedelta(milliseconds=100)))
+        finally:
+            redis_server.resume()
+        await go(limit.wait(60))  # the last permit is free, at the latest after the clean-up
+        await go(hf.close() if api.name == "sync" else hf.aclose())
+
+    api.run_main(main())
+
+
+def test_a_take_with_a_timeout_leaves_the_cancel_on_a_frozen_postgresql_to_another_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cancel_calls = PostgresConnection._cancel_calls
+    cancels = []
+
+    def note_cancel(connection: PostgresConnection) -> None:
+        cancels.append((threading.current_thread(), connection))
+        cancel_calls(connection)
+
+    with PostgresServer(tmp_path) as server, holdfast.connect(server.url) as hf:
+        limit = hf.rate_limit("api", 2, HOUR_S)
+        assert limit.take()
+        monkeypatch.setattr(PostgresConnection, "_cancel_calls", note_cancel)
+        server.pause()
+        try:
+            with pytest.raises(Unavailable):
+                limit.take(timeout_s=0.5)
+            eventually(lambda: cancels and all(connection.is_finished for _, connection in cancels))
+        finally:
+            server.resume()
+        assert threading.current_thread() not in [thread for thread, _ in cancels]
+        limit.wait(60)
 
 
 def test_an_engine_without_semaphores_has_no_rate_limits(quorum_url: str) -> None:

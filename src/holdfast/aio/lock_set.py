@@ -71,6 +71,10 @@ class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
 
     The locks are acquired in the order of ``sorted(names)``. While the set waits for one lock, it keeps the earlier
     ones. With ``max_hold_s`` or ``renew=False``, the time counts from when the set has all its locks.
+
+    With ``max_waiters``, a call raises `TooManyWaiters` if any one of its locks already has that many waiters in this
+    client. A set counts as a waiter only for the lock that it needs next. So it can also be refused when it reaches a
+    later lock, and then releases the earlier ones.
     """
 
     __slots__ = ("__dict__", "_client", "_options", "_specs")
@@ -89,7 +93,7 @@ class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
         return await self._acquire(self._options.timeout_s if timeout_s is None else timeout_s)
 
     async def try_acquire(self) -> Leases | None:
-        """Acquire all locks if they are free now. Return None if one is taken."""
+        """Acquire all locks if they are free now. Return None if one is taken, and beyond ``max_waiters``."""
         try:
             return await self._acquire(0, is_try=True)
         except AcquireTimeout:

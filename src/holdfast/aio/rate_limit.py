@@ -42,18 +42,26 @@ class RateLimit:
         A client's callers are served in order of arrival, and clients take turns.
 
         Raises `RateLimited` after ``timeout_s`` seconds; by default there is no timeout.
+
+        With ``max_waiters``, it raises `RateLimited` at once if that many callers of this client already wait. Waiters
+        are counted as for a semaphore with ``calls`` permits: see `TooManyWaiters`. The refused calls share their
+        ``retry_after_s``. Twice a second, one of them asks the engine for it, and waits up to 0.25 s for the answer.
         """
         await rate_limit.wait(self._client.session, self._rules, in_seconds(timeout_s), weight)
 
-    async def take(self, *, weight: int = 1) -> bool:
+    async def take(self, *, weight: int = 1, timeout_s: float | timedelta | None = None) -> bool:
         """Return whether the rate limit allows another call now, without waiting. If so, that call counts towards the
         limit.
 
         To apply two limits, ask the one with the shorter period first, because a call that the second refuses has
         already counted for the first. To limit failed logins, call this before you check the password, so that parallel
         guesses cannot all pass, and call `reset` after a successful login.
+
+        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds, which must be above 0. The
+        default is the client's ``patience_s``. A call with ``timeout_s`` ends on time even if the server is frozen,
+        because it cleans up in the background. Until that has succeeded, the failed call may count against the limit.
         """
-        return await rate_limit.take(self._client.session, self._rules, weight)
+        return await rate_limit.take(self._client.session, self._rules, weight, in_seconds(timeout_s))
 
     async def retry_after_s(self, *, weight: int = 1) -> float:
         """Return in how many seconds the limit allows a call, unless others come first. This counts no call.

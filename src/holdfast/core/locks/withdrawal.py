@@ -10,6 +10,7 @@ from ..claim_rules import NEW
 from ..claim_state import ClaimState
 from ..contention.local_queue import LocalQueue
 from ..contention.local_waiting import GRACE_S
+from ..patience import FirmDeadline
 from ..session import Session
 
 POLL_S = 0.02
@@ -41,9 +42,12 @@ async def withdraw(session: Session, claim_state: ClaimState, error: BaseExcepti
         await session.runtime.shield(_outwait_leaves(session, local_queue), GRACE_S)
 
 
-async def undo_after(session: Session, claim_state: ClaimState, error: BaseException) -> None:
-    """Do as `Session.undo_after` does, but in the background if the breaker is open: the leave would hang too."""
-    if isinstance(error, Unavailable) and session.outages.open_breaker(claim_state.turnstile.address):
+async def undo_after(
+    session: Session, claim_state: ClaimState, error: BaseException, deadline: float | None = None
+) -> None:
+    """Do as `Session.undo_after` does, but in the background if the leave would hang too, or overrun ``deadline``."""
+    would_hang = isinstance(error, Unavailable) and session.outages.open_breaker(claim_state.turnstile.address)
+    if would_hang or isinstance(deadline, FirmDeadline):
         claim_state.note_failure(error)
         session.renewer.drop(claim_state)
     else:

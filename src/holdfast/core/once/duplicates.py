@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from ..._runtime.interface import Mailbox
+from ...model import Turnstile
 from ..contention.local_queue import NUDGE
 from ..session import Session
+from ..waiters import ListedCall
 
 AT_LOCK = 8
 """So many calls of one client for one key go to the lock."""
@@ -23,6 +26,7 @@ class Duplicates:
 
     def __init__(self, session: Session) -> None:
         self._runtime = session.runtime
+        self._waiters = session.waiters
         self._calls: dict[str, _Calls] = {}
 
     async def wait(self, key: str, call: object, until: float, count: Callable[[int], None]) -> bool:
@@ -41,12 +45,18 @@ class Duplicates:
                 return False
             count(1)
             try:
-                await self._runtime.wait_signal(mailbox, until)
+                sleep = partial(self._sleep, mailbox, until)
+                await self._waiters.count_during(sleep, Turnstile("lock", key, 1), 1, mailbox, is_blocked=True)
             finally:
                 count(-1)
             return True
         finally:
             calls.inside.pop(call, None)
+
+    async def _sleep(self, mailbox: Mailbox, until: float, waiter: ListedCall) -> None:
+        # A call beyond its ``max_waiters`` raises nothing here. It starts over, since it may find a record by now.
+        if not waiter.is_excess:
+            await self._runtime.wait_signal(mailbox, until)
 
     def end(self, key: str, call: object, *, concerns_all: bool) -> None:
         """Wake the calls that may now go to the lock, or all if they will find a record or an outage."""
