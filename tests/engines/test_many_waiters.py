@@ -31,7 +31,7 @@ from holdfast.lab.servers.postgres import PostgresServer
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.model import Claim, Turnstile
 from tests.support.client_control import renew_now
-from tests.support.herd import Costs, Read, etcd_says, herd, redis_says, sqlite_says
+from tests.support.herd import Costs, Read, as_many_clients, etcd_says, herd, redis_says, sqlite_says
 from tests.support.zookeeper_live import LONG
 
 pytestmark = pytest.mark.live
@@ -157,7 +157,8 @@ def test_thousands_of_claims_that_wait_are_renewed_by_a_few_requests(redis_serve
             for wait in waits:
                 wait.cancel()
 
-    asyncio.run(main())
+    with as_many_clients():
+        asyncio.run(main())
 
 
 # -- the threads of one process
