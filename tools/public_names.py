@@ -79,6 +79,7 @@ PAGES: dict[Page, list[Names]] = {
         top("core.locks.claimants", "Claimant*"),
         top("core.ownership.work", "work"),
     ],
+    Page("batches", "Batches"): [both_apis("batched", "Batched*")],
     Page("leases", "Leases"): [both_apis("lease", "Lease* StickyLease*"), both_apis("lock_set", "Leases*")],
     Page("waiting", "Ways to wait"): [top("core.locks.waiting", "Strategy* Queue Adaptive Backoff Poll Spin")],
     Page("compat", "In place of other locks"): [

@@ -36,6 +36,7 @@ FILES = {
     **{
         f"aio/{name}.py": f"sync/{name}.py"
         for name in (
+            "batched",
             "both",
             "cell",
             "client",
@@ -73,7 +74,7 @@ PHRASES = {
     r"self\._running\.get\(asyncio\.get_running_loop\(\)\)": "self._running",
     r"\.\.\.aio\.client\b": "...sync.client",
     r"(holdfast\.)?\baio\.connect\b": "holdfast.connect",
-    r"-> aio\.": "-> sync.",
+    r"(->|return) aio\.": r"\1 sync.",
     r"(?<=import )aio\b|\baio(?= = )": "sync",
     "asyncio (API|iterators)": r"blocking \1",
     "on_tasks=True": "on_tasks=False",
@@ -81,6 +82,7 @@ PHRASES = {
     r"An\s+asyncio\s+or\s+trio\s+client": "A blocking client",
     "process, event loop and trio run": "process",
     r"Each\s+event\s+loop\s+gets(\s+)its\s+own\s+connections\.": r"They all share\1its connections.",
+    r"\s+Each\s+event\s+loop\s+has\s+its\s+own\s+batches\.": "",
     r"\s+Callbacks\s+may\s+be\s+coroutine\s+functions\.": "",
     r"(?s)On asyncio and trio, a loss cancels the leadership's.*?next leader\.": (
         "Only in ``holdfast.aio``, a loss cancels the leadership's block, unless ``cancel_on_lost`` is False."

@@ -24,7 +24,7 @@ before the main thread falls asleep. Both have to wait for the end of the sleep.
 def is_background(thread: threading.Thread) -> bool:
     """Return whether ``thread`` is one of holdfast's own, and runs no callback of the application."""
     return thread.name.startswith("holdfast") and not thread.name.startswith(
-        ("holdfast-callback", "holdfast-partition")
+        ("holdfast-batch", "holdfast-callback", "holdfast-partition")
     )
 
 

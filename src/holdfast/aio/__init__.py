@@ -62,6 +62,7 @@ from typing import TYPE_CHECKING
 
 # Generated from tools/public_names.py: change that file, then run `make blocking`.
 _NAMES = {
+    "batched": "Batched",
     "both": "Both",
     "cell": "Cell OpenCell",
     "client": "Client connect",
@@ -79,6 +80,7 @@ _NAMES = {
 }
 if TYPE_CHECKING:
     from ..store.client.aio import ShardedStore as ShardedStore
+    from .batched import Batched as Batched
     from .both import Both as Both
     from .cell import Cell as Cell
     from .cell import OpenCell as OpenCell

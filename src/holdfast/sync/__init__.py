@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 # Generated from tools/public_names.py: change that file, then run `make blocking`.
 _NAMES = {
     "._clients.common_client": "whoami",
+    "batched": "Batched",
     "both": "Both",
     "cell": "Cell OpenCell",
     "client": "Client connect",
@@ -25,6 +26,7 @@ _NAMES = {
 }
 if TYPE_CHECKING:
     from .._clients.common_client import whoami as whoami
+    from .batched import Batched as Batched
     from .both import Both as Both
     from .cell import Cell as Cell
     from .cell import OpenCell as OpenCell

@@ -296,6 +296,10 @@ class FakeThreads(ThreadRuntime):
         self._clock.start(thread)
         return thread
 
+    def run_batch(self, run: Callable[[], None]) -> None:
+        # A new thread each time, since the clock cannot tell an idle thread from one that is at work.
+        self._clock.start(BackgroundThread(target=in_context, args=(None, run), name="holdfast-batch", daemon=True))
+
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
         """Run a user's ``callback`` in a new thread, and wait until that thread ends."""
         with self._clock.joining() as mailbox:

@@ -70,7 +70,7 @@ async def wait_among_others(
     """Wait until the claim is admitted, or has been replaced by another caller's that is."""
     runtime = session.runtime
     if (listed := local_queue.callers.get(strand)) is not None:  # the caller of a sticky lock comes with its turn
-        await _queue_in_turn(session, local_queue, listed)
+        await queue_in_turn(session, local_queue, listed)
         return
     caller = LocalCaller(claim_state, strand, runtime.mailbox(), runtime.now(), deadline)
     try:
@@ -79,7 +79,7 @@ async def wait_among_others(
         claim_state.stop_expecting()
         cohort = claim_state.observer  # it comes with an admitted claim
         if not isinstance(cohort, Cohort):
-            await _queue_in_turn(session, local_queue, caller)
+            await queue_in_turn(session, local_queue, caller)
         elif claim_state.phase is not QUEUED or claim_state.footprint.waited or runtime.now() >= cohort.ends_at:
             # The claim has become doubtful or old. Any signal has a waiter renew it, and enter anew if it is gone.
             session.outages.end_new_call()
@@ -124,7 +124,7 @@ async def wait_for_turn(session: Session, local_queue: LocalQueue, caller: Local
             raise timeout_of(session, claim_state)
 
 
-async def _queue_in_turn(session: Session, local_queue: LocalQueue, caller: LocalCaller) -> None:
+async def queue_in_turn(session: Session, local_queue: LocalQueue, caller: LocalCaller) -> None:
     """Wait in the engine's queue, as a caller that has a turn. Once admitted, it may begin a cohort."""
     claim_state = caller.claim_state
     caller.uses_turn = True

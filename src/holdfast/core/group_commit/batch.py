@@ -1,0 +1,126 @@
+"""`Batch`, which takes over an admitted claim and the items that wait for it, and answers their callers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextvars import copy_context
+from typing import Any
+
+from ..._insides.strands import Strand
+from ..._util.messages import get_logger
+from ...errors import HoldfastError, LeaseLost, Misuse, Unavailable
+from ..claim_state import lost_message
+from ..contention import local_waiting
+from ..locks.lease import LeaseBase
+from ..session import Session
+from . import outcomes
+from .items import Item, Race
+
+log = get_logger("holdfast.lock")
+
+
+class Batch[L: LeaseBase]:
+    """One lease, and the items that run under it. The leader makes it, and a *runner* calls all but `take_back`."""
+
+    __slots__ = ("_items", "_leader", "_race", "_results", "lease", "session")
+
+    def __init__(self, session: Session, leader: Item, lease: L) -> None:
+        self.session = session
+        self.lease = lease
+        self._leader = leader
+        self._race = Race()
+        self._items: list[Item] = []
+        self._results: Sequence[Any] | Misuse | None = None
+
+    def take_back(self) -> bool:
+        """Return the claim to the leader, so that no runner begins. Return False if one has begun."""
+        return self._race.is_won_by(None)
+
+    def begin(self) -> bool:
+        """Take over the claim, and take the items. Return False if there is nothing to run or to release."""
+        session = self.session
+        runner = session.runtime.strand()
+        if not self._race.is_won_by(runner):
+            return False
+        leader = self._leader
+        claim_state = leader.claim_state
+        claim_state.watchers.remove(leader.mailbox)
+        claim_state.context = copy_context()
+        claim_state.users.add(runner)  # first, so that a closing client never finds the lease unused
+        claim_state.users.discard(leader.strand)
+        is_usable = self.lease.is_held and not session.renewer.closing
+        if is_usable:
+            self._take_items(runner)
+        # Only now, because the next item inside gets the leader's turn, and no batch takes an item that has a turn.
+        leader.waiter.leave()
+        if leader.local_queue is not None:
+            local_waiting.leave(session, leader.local_queue, leader, None)
+        if not is_usable:
+            session.renewer.release_unused(claim_state)
+            leader.answer(outcomes.Failure(self.why_not_begun()))
+        return is_usable
+
+    def why_not_begun(self) -> HoldfastError:
+        """Return the leader's error for a lease that has ended before the function was called."""
+        try:
+            self.session.refuse_closed()
+        except Misuse as error:
+            return error
+        return Unavailable(f"{self._address} was acquired, but its lease ended before the batch could begin")
+
+    def _take_items(self, runner: Strand) -> None:
+        """Take the leader's item, and the oldest others that have the same work."""
+        leader = self._leader
+        local_queue = leader.local_queue
+        if local_queue is None:
+            self._items.append(leader)
+            return
+        now = self.session.runtime.now()
+        room = leader.work.max_size - 1
+        followers: list[Item] = []
+        for caller in local_queue.callers.copy().values():
+            if len(followers) == room:
+                break
+            if isinstance(caller, Item) and caller.work == leader.work and caller.give_to(runner):
+                followers.append(caller)
+        # Under overload, the queue may have skipped older items when it chose the leader.
+        older = [item for item in followers if item.waiter.arrival < leader.waiter.arrival]
+        newer = [item for item in followers if item.waiter.arrival > leader.waiter.arrival]
+        self._items = [*older, leader, *newer]
+        for item in followers:
+            item.turn_at = now  # its caller sleeps on, since a wake-up now would only be followed by a second one
+            item.waiter.leave()
+        local_queue.remove_inside(followers)
+
+    @property
+    def _address(self) -> str:
+        return self._leader.claim_state.turnstile.address
+
+    def call_function(self) -> Any:
+        """Call the function with the lease, the items and the further arguments."""
+        work = self._leader.work
+        values = tuple([item.value for item in self._items])
+        return work.function(self.lease, values, *work.args, **dict(work.keywords))
+
+    def note_result(self, returned: object) -> None:
+        self._results = outcomes.paired(self._address, len(self._items), returned)
+
+    def end(self, error: BaseException | None) -> None:
+        """Answer all callers. The lease has been released, and ``error`` is that of the function or of the release."""
+        items = self._items
+        if error is None:
+            assert self._results is not None
+            answers = outcomes.after_return(self._address, len(items), self._results)
+        else:
+            answers = outcomes.after_error(self._address, len(items), self._as_loss(error), self._results)
+        is_unheard = error is not None and all(item.is_abandoned for item in items)
+        for item, answer in zip(items, answers, strict=True):
+            item.answer(answer)
+        if is_unheard and isinstance(error, Exception):
+            log.error("a batch under %s has failed after all its callers had left", self._address, exc_info=error)
+
+    def _as_loss(self, error: BaseException) -> BaseException:
+        """Return `LeaseLost` in place of the cancellation by which a closing client ends its background tasks."""
+        if isinstance(error, Exception) or self.lease.state != "LOST":
+            return error
+        return LeaseLost(lost_message(self._leader.claim_state))

@@ -1,0 +1,203 @@
+"""The caller's side of ``batched``: it waits until a batch takes its item, or leads one, and then gets its outcome."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from ..._util.contexts import in_empty_context
+from ...errors import AcquireTimeout, HoldfastError, Misuse, add_wait
+from ...model import NEVER_S
+from ..claim_rules import NEW
+from ..claim_state import ClaimState
+from ..contention import local_waiting
+from ..contention.local_queue import LocalQueue
+from ..locks import bounded, withdrawal
+from ..locks import lease as leases
+from ..locks.contended import local_queue_of, queue_in_turn, wait_for_turn
+from ..locks.lease import LeaseBase
+from ..locks.options import QUEUE, LockSpec, lock_deadline, timeout_until
+from ..ownership import nested_holds
+from ..patience import NO_WAIT
+from ..session import Session
+from .batch import Batch
+from .items import UNANSWERED, Item
+from .outcomes import Failure
+from .work import Work
+
+
+class Call[L: LeaseBase]:
+    """One call of ``batched``. ``start`` has a batch run by another thread or task, which has an empty context."""
+
+    __slots__ = ("_batch", "_item", "_new_lease", "_reporter", "_session", "_spec", "_start")
+
+    def __init__(
+        self,
+        session: Session,
+        spec: LockSpec,
+        new_lease: Callable[[Session, ClaimState], L],
+        start: Callable[[Batch[L]], None],
+    ) -> None:
+        self._session = session
+        self._spec = spec
+        self._new_lease = new_lease
+        self._start = start
+        self._batch: Batch[L] | None = None
+
+    async def submit(self, work: Work, value: object) -> Any:
+        """Return the result of the item ``value``, or raise its error."""
+        session = self._session
+        spec = self._spec
+        waiter = bounded.new_call(session, spec)
+        if nested_holds.may_hold(session.held_leases, spec.key, waiter.strand):
+            self._refuse_holder()
+        if spec.max_waiters and not bounded.join(session, spec, waiter, may_wait=False):
+            raise waiter.error()  # before a claim is made, since most calls of a spike may end here
+        claim_state = leases.new_claim_state(session, spec)
+        # The hooks hear of a caller only if it gives up. Otherwise they see the one lease of its batch.
+        self._reporter = claim_state.reporter
+        claim_state.reporter = None
+        deadline = lock_deadline(session.runtime, spec.timeout_s)
+        item = self._item = Item(session, claim_state, waiter, deadline, work, value)
+        try:
+            if not bounded.join(session, spec, waiter, may_wait=True):
+                self._reporter = None  # the hooks have been told
+                raise waiter.error()
+            if await self._gets_turn():
+                await self._lead()
+            while item.outcome is UNANSWERED:
+                if (batch := self._batch) is not None and claim_state.ended and batch.take_back():
+                    raise batch.why_not_begun()
+                await session.runtime.wait_in_crowd(item.mailbox, NEVER_S)
+        except BaseException as error:
+            await self._give_up(error)
+            raise
+        if type(item.outcome) is Failure:
+            item.outcome.raise_error()
+        return item.outcome
+
+    def _refuse_holder(self) -> None:
+        held = self._session.held_leases
+        key = self._spec.key
+        holds_it = any(acquisition.is_held for acquisition in held.acquisitions_by(key, held.strand()))
+        if holds_it or nested_holds.stuck(held, key, for_ever=False):
+            raise Misuse(
+                f"this thread or task holds {self._spec.turnstile.address}, so a batch under that lock would wait for "
+                "it: release the lock first, or do the work directly"
+            )
+
+    async def _gets_turn(self) -> bool:
+        """Wait inside the local queue. Return True if this item is to lead, and False if a batch has taken it."""
+        session = self._session
+        item = self._item
+        claim_state = item.claim_state
+        # While the breaker is open, the caller probes the engine or fails fast.
+        if item.deadline == NO_WAIT or session.outages.open_breaker(claim_state.turnstile.address):
+            return item.keep()
+        item.local_queue = local_queue_of(session, claim_state, item.strand)
+        if item.local_queue is None:
+            return item.keep()
+        if session.renewer.helper_process is None:  # the helper knows a lease only by the id of its claim
+            claim_state.expect_claim()
+        try:
+            if session.outages.fail_fast_s == NEVER_S:
+                await wait_for_turn(session, item.local_queue, item)
+            else:
+                await leases.take_or_fail_fast(session, claim_state, _Turn(item, item.local_queue), item.deadline)
+        except HoldfastError:
+            if item.keep():  # or else the item runs, whatever has ended its wait
+                raise
+        claim_state.stop_expecting()
+        if item.keep():
+            return True
+        self._leave_to_batch()
+        return False
+
+    def _leave_to_batch(self) -> None:
+        """Give up what a taken item may have got in the same moment, from another thread: a turn, or a claim."""
+        item = self._item
+        if item.local_queue is not None and item in item.local_queue.turns:
+            item.local_queue.remove(item, self._session.runtime.now())
+        if item.claim_state.phase is not NEW:
+            self._session.renewer.drop(item.claim_state)
+
+    async def _lead(self) -> None:
+        """Acquire the lock, and start a batch."""
+        session = self._session
+        item = self._item
+        claim_state = item.claim_state
+        item.shares = False  # no cohort may follow
+        claim_state.reporter = in_empty_context(session.new_reporter) if session.hooks else None
+        self._reporter = None
+        # The lease object comes before the request. If interrupts leave the claim to nobody, its finalizer releases it.
+        batch = self._batch = Batch(session, item, self._new_lease(session, claim_state))
+        local_queue = item.local_queue
+        strategy = QUEUE if local_queue is None else _InTurn(item, local_queue)
+        is_new_call = local_queue is None or not local_queue.counts_as_queued(item)
+        left_s = timeout_until(session.runtime, item.deadline)
+        await leases.acquire(session, claim_state, strategy, left_s, is_new_call=is_new_call)
+        claim_state.watchers.append(item.mailbox)  # a closing client may cancel the runner before it begins
+        self._start(batch)
+
+    async def _give_up(self, error: BaseException) -> None:
+        """Withdraw the item and its claim, unless a batch has them. That batch goes on without this caller."""
+        session = self._session
+        item = self._item
+        claim_state = item.claim_state
+        item.is_abandoned = True
+        is_own = item.keep() and (self._batch is None or self._batch.take_back())
+        claim_state.stop_expecting()
+        item.waiter.leave()
+        if not is_own:
+            if self._batch is None:
+                self._leave_to_batch()
+            return
+        _leave_queue(session, item, error)
+        if isinstance(error, AcquireTimeout):
+            add_wait(error, session.runtime.now() - item.arrived_at)
+        claim_state.reporter = claim_state.reporter or self._reporter
+        if not claim_state.ended:
+            await withdrawal.withdraw(session, claim_state, error)
+
+
+def _leave_queue(session: Session, item: Item, error: BaseException) -> None:
+    local_queue = item.local_queue
+    item.local_queue = None
+    if local_queue is not None:
+        local_waiting.leave(session, local_queue, item, error)
+
+
+class _Turn:
+    """The wait for a turn, in the form of a strategy."""
+
+    __slots__ = ("_item", "_local_queue")
+
+    def __init__(self, item: Item, local_queue: LocalQueue) -> None:
+        self._item = item
+        self._local_queue = local_queue
+
+    async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
+        await wait_for_turn(session, self._local_queue, self._item)
+
+
+class _InTurn:
+    """The strategy of a leader. It keeps its turn after the admission, so that the other items stay inside."""
+
+    __slots__ = ("_has_entered", "_item", "_local_queue")
+
+    def __init__(self, item: Item, local_queue: LocalQueue) -> None:
+        self._item = item
+        self._local_queue = local_queue
+        self._has_entered = False
+
+    async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
+        if self._has_entered:  # the claim was admitted, but has expired before this thread or task woke
+            await QUEUE.take(session, claim_state, deadline)
+            return
+        self._has_entered = True
+        claim_state.may_hold_at_once = True
+        try:
+            await queue_in_turn(session, self._local_queue, self._item)
+        except BaseException as error:
+            _leave_queue(session, self._item, error)  # the next item need not wait until the claim is withdrawn
+            raise

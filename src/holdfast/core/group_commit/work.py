@@ -1,0 +1,39 @@
+"""What a batch does with its items, and so which calls may share one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from typing import Any, NamedTuple
+
+from ...errors import Misuse, shown
+
+
+class Work(NamedTuple):
+    """The function of a batch, and all that the batch's callers have to agree on."""
+
+    function: Callable[..., Any]
+    args: tuple[Any, ...]
+    keywords: frozenset[tuple[str, Any]]
+    max_size: int
+    claim_options: Hashable
+
+
+def work_of(
+    function: Callable[..., Any], args: tuple[Any, ...], keywords: dict[str, Any], max_size: int, options: Hashable
+) -> Work:
+    """Return the work of one call. Raises `Misuse` for an argument that cannot be hashed."""
+    # Such an argument is mutable. It could equal another caller's now, and differ by the time that the batch runs.
+    try:
+        hash(args)
+        return Work(function, args, frozenset(keywords.items()), max_size, options)
+    except TypeError as error:
+        raise Misuse(
+            f"calls share a batch if their further arguments are equal, so these must be hashable ({error}): put data "
+            "that differs between callers into the item"
+        ) from None
+
+
+def check_max_size(max_size: object) -> int:
+    if isinstance(max_size, bool) or not isinstance(max_size, int) or max_size < 1:
+        raise Misuse(f"max_size must be a whole number of 1 or more, not {shown(max_size)}")
+    return max_size
