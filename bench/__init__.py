@@ -4,6 +4,7 @@
 - `hand_overs`: what a hand-over costs among many waiters.
 - `rush`: locks under more callers than they can serve.
 - `busy_lock`: one lock that many callers want, beside the peers, the limit and other source trees.
+- `batched_sale`: a sale with group commit, beside plain locks and hand-written batching.
 - `availability`: the seconds in which a fault keeps a service from serving.
 - `server_cost`: what each operation costs a server.
 - `scale`: how much each engine carries.

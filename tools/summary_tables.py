@@ -32,11 +32,16 @@ class Row(NamedTuple):
     theirs: str
 
 
-def _measured(page_name: str, table_name: str) -> dict[str, dict[str, str]]:
-    """Return the cells of a table in bench/results, by the titles of their row and their column."""
+def _table(page_name: str, table_name: str) -> str:
+    """Return a table in bench/results, as its bench wrote it."""
     text = (pages.FOLDER / f"{page_name}.md").read_text("utf-8")
     (place,) = (place for place in pages.PLACE.finditer(text) if place[2] == table_name)
-    lines = [line for line in place[0].splitlines() if line.startswith("|")]
+    return "".join(line for line in place[0].splitlines(keepends=True) if line.startswith("|"))
+
+
+def _measured(page_name: str, table_name: str) -> dict[str, dict[str, str]]:
+    """Return the cells of a table in bench/results, by the titles of their row and their column."""
+    lines = _table(page_name, table_name).splitlines()
     titles, _rule, *rows = ([cell.strip() for cell in line.split("|")[1:-1]] for line in lines)
     # In the table of waiting, the first column is the same in all rows.
     key = titles.index("strategy") if "strategy" in titles else 0
@@ -244,7 +249,13 @@ def _store() -> str:
 
 def _tables(name: str) -> dict[str, str]:
     if name == "docs/performance.md":
-        return {"engines": _engines(), "waiting": _waiting(), "hashing": _hashing(), "store": _store()}
+        return {
+            "engines": _engines(),
+            "waiting": _waiting(),
+            "batches": _table("batched_sale", "summary"),
+            "hashing": _hashing(),
+            "store": _store(),
+        }
     return {"beside-peers": _beside_peers("zh" if name.endswith(".zh.md") else "en")}
 
 

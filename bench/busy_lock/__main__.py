@@ -9,9 +9,7 @@ from __future__ import annotations
 import argparse
 import dataclasses
 import functools
-import math
 import sys
-import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import get_args
@@ -65,19 +63,10 @@ def _tree(text: str) -> tuple[str, Path]:
     return label, Path(folder).resolve()
 
 
-def _positive(kind: Callable[[str], float]) -> Callable[[str], float]:
-    def number(text: str) -> float:
-        if not 0 < kind(text) < math.inf:
-            raise argparse.ArgumentTypeError(f"{text} is not a positive number")
-        return kind(text)
-
-    return number
-
-
 def _parser() -> argparse.ArgumentParser:
     parser = parts.parser(BENCH)
-    count = _positive(int)
-    amount = _positive(float)
+    count = parts.positive(int)
+    amount = parts.positive(float)
     add = parser.add_argument_group("other measurements", "With any of these, results are only printed.").add_argument
     add("--api", dest="apis", nargs="+", choices=Choice.apis, help="of a crowd")
     add("--delay", dest="delays_ms", nargs="+", type=float, metavar="MS", help="added to a crowd's round trips: 0 0.5")
@@ -99,13 +88,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         parser.error("--mixed needs a --tree")
     allow_connections()
     parts.say(", ".join(BENCH.libraries()))
-    if not _chosen(options):
-        return parts.run(BENCH, options)
-    if options.publish or options.resume:
-        parser.error("--publish and --resume are only for the usual measurements")
-    options.part = options.part or list(BENCH.parts)  # named parts write no page
-    with tempfile.TemporaryDirectory() as folder:  # or a later --resume would publish these results
-        return parts.run(BENCH, options, Path(folder))
+    return parts.run_unsaved(BENCH, options, parser) if _chosen(options) else parts.run(BENCH, options)
 
 
 if __name__ == "__main__":

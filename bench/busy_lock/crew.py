@@ -20,11 +20,11 @@ from typing import NamedTuple
 import redis
 
 from ..rush.crew import answers
-from ..rush.sale import shop
+from ..rush.sale import customers, shop
 from ..rush.sale.plan import offer
 from .job import START_S, Job, Kind, Setting
 from .tally import Report, Window
-from .watch import Watch
+from .watch import Counts, Watch
 
 LEAD_IN_S = 0.1
 """How long the callers run before their sales count, so that all of them have arrived."""
@@ -52,47 +52,83 @@ class Round(NamedTuple):
     has_tokens: bool
     faults: Counter[str]
     """The faults and errors of this round."""
+    batch_size: float = 1.0
+    """The mean number of sales for each time that the lock was taken."""
 
 
 class Crew:
     """The running processes of one subject."""
 
     def __init__(self, job: Job, watch: Watch, pipes: Sequence[Connection], ports: Sequence[int]) -> None:
+        self.stock_key = job.stock_key
         self._job = job
         self._counts = watch.counts
         self._pipes = pipes
         self._ports = ports
+        self._confirmed = 0
         self._errors = Counter[str]()
         self._reported = Counter[str]()
 
     def wait_until_ready(self) -> None:
         answers(self._pipes, START_S)
 
-    def warm_up(self, seconds: float) -> None:
+    def warm_up(self, seconds: float, callers: int | None = None) -> None:
         """Run a round whose figures do not count. Its faults do: they are reported with the next round."""
-        self.call_in_loops(seconds)
+        self.call_in_loops(seconds, callers)
         self._reported.clear()
 
-    def call_in_loops(self, seconds: float) -> Round:
-        """Have each caller buy again and again. The crew must be ready, and is so again afterwards."""
-        sales_before = self._counts.sales
-        moves_before = self._counts.moves
-        start = time.monotonic() + LEAD_IN_S
-        for pipe in self._pipes:
-            pipe.send(Window(start, start + seconds))
-        reports: list[Report] = answers(self._pipes, seconds + START_S)
-        self.wait_until_ready()
+    def set_commit(self, commit_s: float) -> None:
+        """Have each holder wait so long between its read and its write, from the next round on."""
+        self._counts.commit_s = commit_s
+
+    def call_in_loops(self, seconds: float, callers: int | None = None) -> Round:
+        """Have each caller buy again and again. The crew must be ready, and is so again afterwards.
+
+        ``callers`` replaces the setting's number for each process. Over HTTP, a caller is a connection.
+        """
+        before = Counts.from_buffer_copy(self._counts)
+        is_http = self._job.setting.api == "http"
+        call = self._call_over_http if is_http else self._call_in_workers
+        reports = call(seconds, callers or self._job.setting.callers)
         for report in reports:
             self._errors += report.errors
-        all_sales = self._counts.sales - sales_before
+            self._confirmed += report.confirmed
+        all_sales = self._counts.sales - before.sales
         return Round(
             sales_per_s=sum(report.sales for report in reports) / seconds,
             longest_s=max(report.longest_s for report in reports),
-            in_a_row=all_sales / max(1, self._counts.moves - moves_before),
-            cpu_s=sum(report.cpu_s for report in reports) / max(1, all_sales),
+            in_a_row=all_sales / max(1, self._counts.moves - before.moves),
+            cpu_s=None if is_http else sum(report.cpu_s for report in reports) / max(1, all_sales),
             has_tokens=self._counts.tokens > 0,
-            faults=self._new_faults(),
+            faults=self._new_faults(self._confirmed),
+            batch_size=all_sales / max(1, self._counts.holds - before.holds),
         )
+
+    def _call_in_workers(self, seconds: float, callers: int) -> list[Report]:
+        """Send each worker the number of its callers and, once they are ready, the `Window`."""
+        for pipe in self._pipes:
+            pipe.send(callers)
+        self.wait_until_ready()
+        start = time.monotonic() + LEAD_IN_S
+        for pipe in self._pipes:
+            pipe.send(Window(start, start + seconds))
+        return answers(self._pipes, seconds + START_S)
+
+    def _call_over_http(self, seconds: float, callers: int) -> list[Report]:
+        connections = callers * len(self._ports)
+        with customers.connected(self._ports, connections) as crowd:
+            start = time.monotonic() + LEAD_IN_S
+            crowd.order_in_turn(connections, start + seconds, START_S)
+        sales = [order for order in crowd.orders if order.status == 200]
+        failed = [order for order in crowd.orders if order.status not in (200, 503)]
+        report = Report(
+            sales=sum(start <= order.answered < start + seconds for order in sales),
+            confirmed=len(sales),
+            longest_s=max((order.answered - order.due for order in crowd.orders), default=0.0),
+            cpu_s=0.0,
+            errors=Counter(f"status {order.status}" if order.status else "unanswered order" for order in failed),
+        )
+        return [report]
 
     def take_orders(self, per_s: float | None, seconds: float) -> Round:
         """Offer orders over HTTP, as `offer` does. A crew takes only one round, because it may be left jammed."""
@@ -108,15 +144,23 @@ class Crew:
             faults=self._new_faults(),
         )
 
-    def _new_faults(self) -> Counter[str]:
-        """Return the faults and errors since the last call."""
+    def _new_faults(self, confirmed: int | None = None) -> Counter[str]:
+        """Return the faults and errors since the last call.
+
+        ``confirmed`` is the number of all sales that buyers were told of, if every call has ended.
+        """
         # The watch is read before the stock, so that a sale which is still under way cannot seem to be missing.
         sales = self._counts.sales
         faults = {
             "second holder": self._counts.second_holders,
             "token that did not rise": self._counts.stale_tokens,
-            "missing sale": sales - self._recorded_sales() if self._job.setting.stock_url else 0,
         }
+        if self._job.setting.stock_url:
+            recorded = self._recorded_sales()
+            faults["missing sale"] = sales - recorded
+            if confirmed is not None:
+                faults["oversold item"] = confirmed - recorded
+                faults["sale without a buyer"] = recorded - confirmed
         new = Counter(faults) + self._errors - self._reported  # this keeps only positive counts
         self._reported += new
         return new
@@ -124,7 +168,7 @@ class Crew:
     def _recorded_sales(self) -> int:
         assert self._job.setting.stock_url
         with redis.Redis.from_url(self._job.setting.stock_url) as stock:
-            return int(stock.get(self._job.stock_key) or 0)
+            return int(stock.get(self.stock_key) or 0)
 
 
 @contextlib.contextmanager

@@ -6,19 +6,23 @@ from dataclasses import dataclass
 from typing import Literal, TypedDict
 
 BATCH_S = 0.005
+MAX_SIZE = 500
+"""The most orders in a batch."""
 START_S = 60.0
 
 Api = Literal["threads", "asyncio", "http"]
-Kind = Literal["peer", "limit", "lock", "sticky", "none"]
+Kind = Literal["peer", "limit", "lock", "sticky", "batched", "by-hand", "none"]
 """What guards a sale.
 
 - ``peer``: the engine's usual lock, behind a mutex, so that only one caller of each process asks the server.
 - ``limit``: only a mutex, in a single process.
 - ``lock``: holdfast's lock with default options.
 - ``sticky``: holdfast's lock with ``sticky=True`` and `BATCH_S`.
+- ``batched``: holdfast's ``batched``, which sells to all callers that wait in a process under one lease.
+- ``by-hand``: the engine's usual lock, with hand-written batching.
 - ``none``: nothing, which shows that faults are noticed.
 """
-OF_HOLDFAST: tuple[Kind, ...] = ("lock", "sticky")
+OF_HOLDFAST: tuple[Kind, ...] = ("lock", "sticky", "batched")
 
 
 class LockOptions(TypedDict, total=False):
@@ -38,7 +42,7 @@ class Setting:
     api: Api
     processes: int = 2
     callers: int = 1
-    """The threads or tasks of each process. Over HTTP, the customers decide."""
+    """The threads or tasks of each process. Over HTTP, its connections, unless orders come at random."""
     timeout_s: float = 1.0
 
 

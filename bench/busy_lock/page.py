@@ -73,15 +73,15 @@ def judge(results: Results) -> Iterator[Aim]:
     for part, comparisons in results.items():
         for comparison in comparisons:
             if part.startswith("crowd") and comparison.delay_ms:
-                yield _at_least(LEAST_OF_LIMIT, comparison, LOCK, LIMIT)
+                yield at_least(LEAST_OF_LIMIT, comparison, LOCK, LIMIT)
             elif part.startswith("loop"):
                 yield from _of_sticky(comparison)
             elif part.startswith("crowd") or comparison.multiple == SPIKE_MULTIPLE:
-                yield _at_least(1.0, comparison, LOCK, comparison.peer)
+                yield at_least(1.0, comparison, LOCK, comparison.peer)
 
 
 def _of_sticky(comparison: Comparison) -> Iterator[Aim]:
-    yield _at_least(LEAST_STICKY_RATIO, comparison, STICKY, comparison.peer)
+    yield at_least(LEAST_STICKY_RATIO, comparison, STICKY, comparison.peer)
     ours = comparison.rounds.get(STICKY)
     theirs = comparison.rounds.get(comparison.peer)
     if ours:
@@ -92,7 +92,7 @@ def _of_sticky(comparison: Comparison) -> Iterator[Aim]:
         yield Aim(f"{STICKY}: longest wait, ms", f"< {theirs_ms:,.0f}", f"{ours_ms:,.0f}", ours_ms < theirs_ms)
 
 
-def _at_least(least: float, comparison: Comparison, title: str, other: str) -> Aim:
+def at_least(least: float, comparison: Comparison, title: str, other: str) -> Aim:
     ratios = comparison.ratios(title, other)
     return Aim(
         what=f"{ENGINES[comparison.engine].title}, {comparison.condition}: {title}",

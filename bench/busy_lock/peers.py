@@ -21,6 +21,11 @@ from .job import Job
 TITLES = {"redis": "redis-py", "zookeeper": "kazoo", "postgres": "advisory lock"}
 """The peer of each engine."""
 
+POLL_S = 0.1
+"""redis-py's default, which lets one process keep retaking the lock, and so favours single sales."""
+BATCH_POLL_S = 0.001
+"""With batches, a process that slept for `POLL_S` would leave its processor idle."""
+
 _LOCK = "SELECT pg_advisory_lock(1)"
 _UNLOCK = "SELECT pg_advisory_unlock(1)"
 
@@ -39,12 +44,16 @@ class AsyncPeer(NamedTuple):
     release: Callable[[], Awaitable[object]]
 
 
+def _poll_s(job: Job) -> float:
+    return BATCH_POLL_S if job.kind == "by-hand" else POLL_S
+
+
 @contextlib.contextmanager
 def for_threads(job: Job) -> Iterator[Peer]:
     url = job.setting.lock_url
     if job.setting.engine == "redis":
         with redis.Redis.from_url(url) as client:
-            lock = client.lock(job.name, timeout=PEER_TTL_S, thread_local=False)
+            lock = client.lock(job.name, timeout=PEER_TTL_S, sleep=_poll_s(job), thread_local=False)
             yield Peer(lambda left_s: lock.acquire(blocking_timeout=left_s), lock.release)
     elif job.setting.engine == "zookeeper":
         with kazoo_client(url) as zookeeper:
@@ -60,7 +69,7 @@ async def for_tasks(job: Job) -> AsyncIterator[AsyncPeer]:
     url = job.setting.lock_url
     if job.setting.engine == "redis":
         async with redis.asyncio.Redis.from_url(url) as client:
-            lock = client.lock(job.name, timeout=PEER_TTL_S, thread_local=False)
+            lock = client.lock(job.name, timeout=PEER_TTL_S, sleep=_poll_s(job), thread_local=False)
             yield AsyncPeer(lambda left_s: lock.acquire(blocking_timeout=left_s), lock.release)
     elif job.setting.engine == "zookeeper":
         with for_threads(job) as peer:  # kazoo has no API for asyncio

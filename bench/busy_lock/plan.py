@@ -19,13 +19,14 @@ from ..locks.distant import far_away
 from ..peers import engine as engine_of_peers
 from ..rush.engines import ENGINES
 from . import crew, peers
-from .crew import Round, Subject
+from .crew import Crew, Round, Subject
 from .job import OF_HOLDFAST, Api, Kind, Setting
 
 OWN_SOURCE = Path(holdfast.__file__).parents[1]
 LIMIT = "limit"
 LOCK = "holdfast"
 STICKY = "holdfast, sticky"
+BATCHED = "holdfast, batched"
 CROWD_S = 0.5
 LARGE_CROWD = 100
 LARGE_CROWD_S = 1.5
@@ -70,6 +71,10 @@ class Comparison(NamedTuple):
     def peer(self) -> str:
         return peers.TITLES[self.engine]
 
+    @property
+    def by_hand(self) -> str:
+        return by_hand_title(self.engine)
+
     def ratios(self, title: str, other: str) -> list[float]:
         """Return a subject's sales divided by the other's, for each round in which the other sold anything."""
         if title not in self.rounds or other not in self.rounds:
@@ -81,9 +86,21 @@ class Comparison(NamedTuple):
         return sum((measured.faults for measured in self.rounds[title]), Counter[str]())
 
 
+def by_hand_title(engine: str) -> str:
+    return f"{peers.TITLES[engine]}, batched by hand"
+
+
 def subjects(engine: str, usual: Sequence[Kind], choice: Choice) -> dict[str, Subject]:
     """Return the subjects by their titles. holdfast's locks are there once for each source tree and each mix."""
-    titles = {"peer": peers.TITLES[engine], "limit": LIMIT, "lock": LOCK, "sticky": STICKY, "none": "no lock"}
+    titles = {
+        "peer": peers.TITLES[engine],
+        "by-hand": by_hand_title(engine),
+        "limit": LIMIT,
+        "lock": LOCK,
+        "sticky": STICKY,
+        "batched": BATCHED,
+        "none": "no lock",
+    }
     found = {}
     for kind in choice.kinds or usual:
         found[titles[kind]] = Subject(kind, (OWN_SOURCE,))
@@ -145,8 +162,14 @@ def http(choice: Choice) -> Iterator[Comparison]:
 
 
 def in_loops(compared: Mapping[str, Subject], setting: Setting, count: int, seconds: float) -> dict[str, list[Round]]:
-    """Measure ``count`` rounds after one of warm-up. A subject keeps its processes, which idle while others run."""
-    rounds: dict[str, list[Round]] = {title: [] for title in compared}
+    """Measure ``count`` rounds after one of warm-up."""
+    with warm_crews(compared, setting) as crews:
+        return take_turns(crews, count, seconds)
+
+
+@contextlib.contextmanager
+def warm_crews(compared: Mapping[str, Subject], setting: Setting) -> Iterator[dict[str, Crew]]:
+    """Start the processes of all subjects, and warm them up. A subject's processes idle while others run."""
     with contextlib.ExitStack() as stack:
         crews = {title: stack.enter_context(crew.started(subject, setting)) for title, subject in compared.items()}
         for running in crews.values():
@@ -154,9 +177,17 @@ def in_loops(compared: Mapping[str, Subject], setting: Setting, count: int, seco
         for title, running in crews.items():
             settle_s = engine_of_peers(setting.engine).settle_s if compared[title].kind in OF_HOLDFAST else 0.0
             running.warm_up(max(WARM_UP_S, settle_s))
-        for round_number in range(count):
-            for title, running in in_turns(crews, round_number):
-                rounds[title].append(running.call_in_loops(seconds))
+        yield crews
+
+
+def take_turns(
+    crews: Mapping[str, Crew], count: int, seconds: float, callers: int | None = None
+) -> dict[str, list[Round]]:
+    """Measure ``count`` rounds, in each of which every crew runs once."""
+    rounds: dict[str, list[Round]] = {title: [] for title in crews}
+    for round_number in range(count):
+        for title, running in in_turns(crews, round_number):
+            rounds[title].append(running.call_in_loops(seconds, callers))
     return rounds
 
 

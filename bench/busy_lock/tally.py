@@ -22,6 +22,8 @@ class Report(NamedTuple):
     """A process's round. Only ``sales`` is limited to the window."""
 
     sales: int
+    confirmed: int
+    """The calls that returned a sale."""
     longest_s: float
     cpu_s: float
     errors: Counter[str]
@@ -51,6 +53,7 @@ class Tally:
         return Report(
             cpu_s=time.process_time() - self._cpu_before_s,
             sales=sum(self.window.start <= at < self.window.end for at in self._sold_at),
+            confirmed=len(self._sold_at),
             longest_s=max(self._waits_s, default=0.0),
             errors=Counter(self._errors),
         )

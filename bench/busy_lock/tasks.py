@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import functools
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from multiprocessing.connection import Connection
 
 import redis.asyncio
@@ -14,18 +14,18 @@ import redis.asyncio
 import holdfast.aio
 
 from ..rush.tally import Refused
-from . import peers
-from .job import OF_HOLDFAST, START_S, Job, LockOptions
+from . import by_hand, peers
+from .job import MAX_SIZE, OF_HOLDFAST, START_S, Job, LockOptions
 from .tally import Tally
 from .watch import Watch, has_token
 
-Sell = Callable[[int | None], Awaitable[None]]
-"""The work under the lock. It takes the holder's token."""
+Sell = Callable[[int | None, int], Awaitable[None]]
+"""The work under the lock. It takes the holder's token, and the number of orders."""
 Buy = Callable[[], Awaitable[None]]
 
 
 def serve(job: Job, pipe: Connection) -> None:
-    """Say that the callers are ready, receive a `Window`, and send a `Report`, until the process is killed.
+    """Connect, say so, and answer the rounds of `Crew.call_in_loops` until the process is killed.
 
     As in uvicorn, the event loop is uvloop's if that is installed.
     """
@@ -38,12 +38,14 @@ def serve(job: Job, pipe: Connection) -> None:
 
 async def _serve(job: Job, pipe: Connection) -> None:
     async with selling(job) as buy:
+        pipe.send(None)
         while True:
-            pipe.send(None)
             # The loop keeps running between rounds, so that a client can renew and give up its leases.
+            callers = await asyncio.to_thread(pipe.recv)
+            pipe.send(None)
             tally = Tally(await asyncio.to_thread(pipe.recv))
             async with asyncio.TaskGroup() as group:
-                for _ in range(job.setting.callers):
+                for _ in range(callers):
                     group.create_task(_come_again(buy, tally))
             pipe.send(tally.report())
 
@@ -69,22 +71,28 @@ async def selling(job: Job) -> AsyncIterator[Buy]:
             client = await stack.enter_async_context(holdfast.aio.connect(job.setting.lock_url))
             yield await _under_holdfast(job, client, sell)
         elif job.kind == "none":
-            yield lambda: sell(None)
+            yield lambda: sell(None, 1)
+        elif job.kind == "by-hand":
+            peer = await stack.enter_async_context(peers.for_tasks(job))
+            yield by_hand.TaskBatcher(peer, sell, job.setting.timeout_s).buy
         else:
             peer = await stack.enter_async_context(peers.for_tasks(job)) if job.kind == "peer" else None
             yield _behind_mutex(job, peer, sell)
 
 
-async def _sell(watch: Watch, stock: redis.asyncio.Redis | None, key: str, token: int | None) -> None:
-    has_sold = False
+async def _sell(watch: Watch, stock: redis.asyncio.Redis | None, key: str, token: int | None, orders: int) -> None:
+    sales = 0
     watch.enter(token)
     try:
         if stock is not None:
             # Two requests, so that a second holder would lose a sale from the count.
-            await stock.set(key, int(await stock.get(key) or 0) + 1)
-        has_sold = True
+            sold = int(await stock.get(key) or 0)
+            if commit_s := watch.counts.commit_s:
+                await asyncio.sleep(commit_s)
+            await stock.set(key, sold + orders)
+        sales = orders
     finally:
-        watch.leave(has_sold=has_sold)
+        watch.leave(sales=sales)
 
 
 async def _under_holdfast(job: Job, client: holdfast.aio.Client, sell: Sell) -> Buy:
@@ -92,12 +100,23 @@ async def _under_holdfast(job: Job, client: holdfast.aio.Client, sell: Sell) -> 
     # The first lock also connects, which may take longer than a sale's timeout.
     async with client.lock(job.name, **options | LockOptions(timeout_s=START_S)) as first:
         reads_token = job.kind != "sticky" or has_token(first)
+    if job.kind == "batched":
+        return _in_batches(job, client, sell)
 
     async def buy() -> None:
         async with client.lock(job.name, **options) as lease:
-            await sell(lease.token if reads_token else None)
+            await sell(lease.token if reads_token else None, 1)
 
     return buy
+
+
+def _in_batches(job: Job, client: holdfast.aio.Client, sell: Sell) -> Buy:
+    @client.batched(job.name, timeout_s=job.setting.timeout_s, max_size=MAX_SIZE)
+    async def sell_all(lease: holdfast.aio.Lease, orders: Sequence[None]) -> list[None]:
+        await sell(lease.token, len(orders))
+        return [None] * len(orders)
+
+    return functools.partial(sell_all, None)
 
 
 def _behind_mutex(job: Job, peer: peers.AsyncPeer | None, sell: Sell) -> Buy:
@@ -115,7 +134,7 @@ def _behind_mutex(job: Job, peer: peers.AsyncPeer | None, sell: Sell) -> Buy:
             if peer is not None and not await peer.acquire(max(0.0, deadline - time.monotonic())):
                 raise Refused
             try:
-                await sell(None)
+                await sell(None, 1)
             finally:
                 if peer is not None:
                     await peer.release()

@@ -6,7 +6,7 @@ import contextlib
 import functools
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from multiprocessing.connection import Connection
 
@@ -15,25 +15,25 @@ import redis
 import holdfast
 
 from ..rush.tally import Refused
-from . import peers
-from .job import OF_HOLDFAST, START_S, Job, LockOptions
+from . import by_hand, peers
+from .job import MAX_SIZE, OF_HOLDFAST, START_S, Job, LockOptions
 from .tally import Tally
 from .watch import Watch, has_token
 
-Sell = Callable[[int | None], None]
-"""The work under the lock. It takes the holder's token."""
+Sell = Callable[[int | None, int], None]
+"""The work under the lock. It takes the holder's token, and the number of orders."""
 Buy = Callable[[], None]
 
 
 def serve(job: Job, pipe: Connection) -> None:
-    """Say that the callers are ready, receive a `Window`, and send a `Report`, until the process is killed."""
+    """Connect, say so, and answer the rounds of `Crew.call_in_loops` until the process is killed."""
     with _selling(job) as buy:
+        pipe.send(None)
         while True:
             # The threads start before the round does, because hundreds of them take a while.
             round_begun = Future[Tally]()
             callers = [
-                threading.Thread(target=_come_again, args=(buy, round_begun), daemon=True)
-                for _ in range(job.setting.callers)
+                threading.Thread(target=_come_again, args=(buy, round_begun), daemon=True) for _ in range(pipe.recv())
             ]
             for caller in callers:
                 caller.start()
@@ -65,22 +65,28 @@ def _selling(job: Job) -> Iterator[Buy]:
         if job.kind in OF_HOLDFAST:
             yield _under_holdfast(job, stack.enter_context(holdfast.connect(job.setting.lock_url)), sell)
         elif job.kind == "none":
-            yield lambda: sell(None)
+            yield lambda: sell(None, 1)
+        elif job.kind == "by-hand":
+            peer = stack.enter_context(peers.for_threads(job))
+            yield by_hand.ThreadBatcher(peer, sell, job.setting.timeout_s).buy
         else:
             peer = stack.enter_context(peers.for_threads(job)) if job.kind == "peer" else None
             yield _behind_mutex(job, peer, sell)
 
 
-def _sell(watch: Watch, stock: redis.Redis | None, key: str, token: int | None) -> None:
-    has_sold = False
+def _sell(watch: Watch, stock: redis.Redis | None, key: str, token: int | None, orders: int) -> None:
+    sales = 0
     watch.enter(token)
     try:
         if stock is not None:
             # Two requests, so that a second holder would lose a sale from the count.
-            stock.set(key, int(stock.get(key) or 0) + 1)
-        has_sold = True
+            sold = int(stock.get(key) or 0)
+            if commit_s := watch.counts.commit_s:
+                time.sleep(commit_s)
+            stock.set(key, sold + orders)
+        sales = orders
     finally:
-        watch.leave(has_sold=has_sold)
+        watch.leave(sales=sales)
 
 
 def _under_holdfast(job: Job, client: holdfast.Client, sell: Sell) -> Buy:
@@ -88,12 +94,23 @@ def _under_holdfast(job: Job, client: holdfast.Client, sell: Sell) -> Buy:
     # The first lock also connects, which may take longer than a sale's timeout.
     with client.lock(job.name, **options | LockOptions(timeout_s=START_S)) as first:
         reads_token = job.kind != "sticky" or has_token(first)
+    if job.kind == "batched":
+        return _in_batches(job, client, sell)
 
     def buy() -> None:
         with client.lock(job.name, **options) as lease:
-            sell(lease.token if reads_token else None)
+            sell(lease.token if reads_token else None, 1)
 
     return buy
+
+
+def _in_batches(job: Job, client: holdfast.Client, sell: Sell) -> Buy:
+    @client.batched(job.name, timeout_s=job.setting.timeout_s, max_size=MAX_SIZE)
+    def sell_all(lease: holdfast.Lease, orders: Sequence[None]) -> list[None]:
+        sell(lease.token, len(orders))
+        return [None] * len(orders)
+
+    return functools.partial(sell_all, None)
 
 
 def _behind_mutex(job: Job, peer: peers.Peer | None, sell: Sell) -> Buy:
@@ -108,7 +125,7 @@ def _behind_mutex(job: Job, peer: peers.Peer | None, sell: Sell) -> Buy:
             if peer is not None and not peer.acquire(max(0.0, deadline - time.monotonic())):
                 raise Refused
             try:
-                sell(None)
+                sell(None, 1)
             finally:
                 if peer is not None:
                     peer.release()

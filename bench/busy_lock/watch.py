@@ -17,9 +17,10 @@ class Counts(ctypes.Structure):
     Only the lock under test protects it. If that lock fails, some increments are lost, but a count never returns to 0.
     """
 
-    _fields_ = tuple(
-        (name, ctypes.c_int64)
-        for name in ("is_held", "last_pid", "last_token", "sales", "moves", "tokens", "second_holders", "stale_tokens")
+    _fields_ = (
+        *((name, ctypes.c_int64) for name in ("is_held", "last_pid", "last_token")),
+        *((name, ctypes.c_int64) for name in ("sales", "holds", "moves", "tokens", "second_holders", "stale_tokens")),
+        ("commit_s", ctypes.c_double),  # how long a holder waits before its write; the bench sets it between rounds
     )
 
 
@@ -42,6 +43,7 @@ class Watch:
         if counts.is_held:
             counts.second_holders += 1
         counts.is_held = True
+        counts.holds += 1
         if counts.last_pid != self._pid:
             counts.last_pid = self._pid
             counts.moves += 1
@@ -51,8 +53,8 @@ class Watch:
                 counts.stale_tokens += 1
             counts.last_token = token
 
-    def leave(self, *, has_sold: bool) -> None:
-        self.counts.sales += has_sold
+    def leave(self, *, sales: int) -> None:
+        self.counts.sales += sales
         self.counts.is_held = False
 
 

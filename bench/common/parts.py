@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import math
 import pickle
 import sys
+import tempfile
 import time
 import traceback
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -88,6 +90,17 @@ def parser(bench: Bench) -> argparse.ArgumentParser:
     return made
 
 
+def positive(kind: Callable[[str], float]) -> Callable[[str], float]:
+    """Return an option's type that accepts only positive numbers of this kind."""
+
+    def number(text: str) -> float:
+        if not 0 < kind(text) < math.inf:
+            raise argparse.ArgumentTypeError(f"{text} is not a positive number")
+        return kind(text)
+
+    return number
+
+
 def run(bench: Bench, options: argparse.Namespace, root: Path = SAVED) -> int:
     """Measure, print and publish as ``options`` say. Return the exit code: 1 if a part failed or is missing."""
     folder = root / (f"{bench.name}-quick" if options.quick else bench.name)
@@ -113,6 +126,15 @@ def run(bench: Bench, options: argparse.Namespace, root: Path = SAVED) -> int:
         bench.publish(results, Origin(command, machines, libraries))
         say("the pages are written")
     return 0
+
+
+def run_unsaved(bench: Bench, options: argparse.Namespace, parser: argparse.ArgumentParser) -> int:
+    """Measure and print, as `run` does, with options whose results do not belong on the page."""
+    if options.publish or options.resume:
+        parser.error("--publish and --resume are only for the usual measurements")
+    options.part = options.part or list(bench.parts)  # named parts write no page
+    with tempfile.TemporaryDirectory() as folder:  # or a later --resume would publish these results
+        return run(bench, options, Path(folder))
 
 
 def named(bench: Bench, words: Iterable[str]) -> list[str]:

@@ -51,13 +51,13 @@ class Customers:
         for connection in connections:
             selector.register(connection, selectors.EVENT_READ, connection)
 
-    def order_in_turn(self, callers: int, end: float) -> None:
+    def order_in_turn(self, callers: int, end: float, last_answers_s: float = LAST_ANSWERS_S) -> None:
         """Keep so many orders under way until ``end``."""
         while (now := time.monotonic()) < end:
             for _ in range(callers - len(self._busy)):
                 self._send(now)
             self._receive(end - now)
-        self._await_last_answers()
+        self._await_last_answers(last_answers_s)
 
     def order_at_random(self, per_s: float, end: float) -> None:
         """Send orders at this rate until ``end``, however many are unanswered."""
@@ -68,10 +68,10 @@ class Customers:
                 self._send(due)
                 due += random.expovariate(per_s)
             self._receive(due - time.monotonic())
-        self._await_last_answers()
+        self._await_last_answers(LAST_ANSWERS_S)
 
-    def _await_last_answers(self) -> None:
-        end = time.monotonic() + LAST_ANSWERS_S
+    def _await_last_answers(self, timeout_s: float) -> None:
+        end = time.monotonic() + timeout_s
         while self._busy and (now := time.monotonic()) < end:
             self._receive(end - now)
 
