@@ -372,6 +372,21 @@ def test_a_call_by_the_holder_or_by_the_function_is_refused():
         lease.release()
 
 
+@pytest.mark.parametrize("shop", ["asyncio", "trio"], indirect=True)
+def test_a_burst_for_a_free_lock_makes_one_batch(shop):
+    gate = Gate()
+    call = gate.caller(shop)
+
+    async def burst():
+        async with anyio.create_task_group() as group:
+            for item in range(20):
+                group.start_soon(call, item)
+
+    shop.portal.call(burst)
+    assert [sorted(batch) for batch in gate.batches] == [[*range(20)]]
+    assert not shop.session.sole_callers
+
+
 def test_a_lost_lease_cancels_an_async_function():
     async def main():
         async with aio.connect("memory://") as hf:

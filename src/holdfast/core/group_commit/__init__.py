@@ -2,8 +2,8 @@
 
 A call of ``batched`` is an `Item`, which waits in the lock's local queue like any other caller (`items.py`). The item
 whose turn it is *leads*: it sends the claim, and if it gives up, the next item inherits its place in the engine's
-queue. Once the claim is admitted, another thread or task takes over the lease and the items that wait inside
-(`batch.py`). It runs the function, releases the lease, and only then answers the callers (`outcomes.py`).
+queue (`leading.py`). Once the claim is admitted, another thread or task takes over the lease and the items that wait
+inside (`batch.py`). It runs the function, releases the lease, and only then answers the callers (`outcomes.py`).
 
 - **An item runs at most once, and never after its caller has given up.** Its caller and the batches race for it in one
   atomic step, and only the winner decides what becomes of it.

@@ -10,10 +10,9 @@ from ..._insides.strands import Strand
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost, Misuse, Unavailable
 from ..claim_state import lost_message
-from ..contention import local_waiting
 from ..locks.lease import LeaseBase
 from ..session import Session
-from . import outcomes
+from . import leading, outcomes
 from .items import Item, Race
 
 log = get_logger("holdfast.lock")
@@ -53,8 +52,7 @@ class Batch[L: LeaseBase]:
             self._take_items(runner)
         # Only now, because the next item inside gets the leader's turn, and no batch takes an item that has a turn.
         leader.waiter.leave()
-        if leader.local_queue is not None:
-            local_waiting.leave(session, leader.local_queue, leader, None)
+        leading.leave_queue(session, leader, None)
         if not is_usable:
             session.renewer.release_unused(claim_state)
             leader.answer(outcomes.Failure(self.why_not_begun()))

@@ -10,16 +10,16 @@ from ...errors import AcquireTimeout, HoldfastError, Misuse, add_wait
 from ...model import NEVER_S
 from ..claim_rules import NEW
 from ..claim_state import ClaimState
-from ..contention import local_waiting
 from ..contention.local_queue import LocalQueue
 from ..locks import bounded, withdrawal
 from ..locks import lease as leases
-from ..locks.contended import local_queue_of, queue_in_turn, wait_for_turn
+from ..locks.contended import local_queue_of, wait_for_turn
 from ..locks.lease import LeaseBase
-from ..locks.options import QUEUE, LockSpec, lock_deadline, timeout_until
+from ..locks.options import LockSpec, lock_deadline, timeout_until
 from ..ownership import nested_holds
 from ..patience import NO_WAIT
 from ..session import Session
+from . import leading
 from .batch import Batch
 from .items import UNANSWERED, Item
 from .outcomes import Failure
@@ -60,11 +60,15 @@ class Call[L: LeaseBase]:
         deadline = lock_deadline(session.runtime, spec.timeout_s)
         item = self._item = Item(session, claim_state, waiter, deadline, work, value)
         try:
-            if not bounded.join(session, spec, waiter, may_wait=True):
+            # While the breaker is open, the caller probes the engine or fails fast.
+            may_wait_inside = deadline != NO_WAIT and not session.outages.open_breaker(spec.turnstile.address)
+            is_alone = may_wait_inside and leading.begin_alone(session, item)
+            # An unbounded item is listed here too, so that its batch can take it off the list while it sleeps on.
+            if (spec.max_waiters or not is_alone) and not bounded.join(session, spec, waiter, may_wait=True):
                 self._reporter = None  # the hooks have been told
                 raise waiter.error()
-            if await self._gets_turn():
-                await self._lead()
+            if is_alone or not may_wait_inside or await self._gets_turn():
+                await self._lead(is_alone=is_alone)
             while item.outcome is UNANSWERED:
                 if (batch := self._batch) is not None and claim_state.ended and batch.take_back():
                     raise batch.why_not_begun()
@@ -91,12 +95,11 @@ class Call[L: LeaseBase]:
         session = self._session
         item = self._item
         claim_state = item.claim_state
-        # While the breaker is open, the caller probes the engine or fails fast.
-        if item.deadline == NO_WAIT or session.outages.open_breaker(claim_state.turnstile.address):
-            return item.keep()
+        if session.sole_callers:
+            leading.enlist_sole_leader(session, claim_state.turnstile.address)
         item.local_queue = local_queue_of(session, claim_state, item.strand)
         if item.local_queue is None:
-            return item.keep()
+            return True
         if session.renewer.helper_process is None:  # the helper knows a lease only by the id of its claim
             claim_state.expect_claim()
         try:
@@ -121,7 +124,7 @@ class Call[L: LeaseBase]:
         if item.claim_state.phase is not NEW:
             self._session.renewer.drop(item.claim_state)
 
-    async def _lead(self) -> None:
+    async def _lead(self, *, is_alone: bool) -> None:
         """Acquire the lock, and start a batch."""
         session = self._session
         item = self._item
@@ -132,7 +135,7 @@ class Call[L: LeaseBase]:
         # The lease object comes before the request. If interrupts leave the claim to nobody, its finalizer releases it.
         batch = self._batch = Batch(session, item, self._new_lease(session, claim_state))
         local_queue = item.local_queue
-        strategy = QUEUE if local_queue is None else _InTurn(item, local_queue)
+        strategy = leading.Leading(session, item, is_alone=is_alone)
         is_new_call = local_queue is None or not local_queue.counts_as_queued(item)
         left_s = timeout_until(session.runtime, item.deadline)
         await leases.acquire(session, claim_state, strategy, left_s, is_new_call=is_new_call)
@@ -152,19 +155,12 @@ class Call[L: LeaseBase]:
             if self._batch is None:
                 self._leave_to_batch()
             return
-        _leave_queue(session, item, error)
+        leading.leave_queue(session, item, error)
         if isinstance(error, AcquireTimeout):
             add_wait(error, session.runtime.now() - item.arrived_at)
         claim_state.reporter = claim_state.reporter or self._reporter
         if not claim_state.ended:
             await withdrawal.withdraw(session, claim_state, error)
-
-
-def _leave_queue(session: Session, item: Item, error: BaseException) -> None:
-    local_queue = item.local_queue
-    item.local_queue = None
-    if local_queue is not None:
-        local_waiting.leave(session, local_queue, item, error)
 
 
 class _Turn:
@@ -178,26 +174,3 @@ class _Turn:
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
         await wait_for_turn(session, self._local_queue, self._item)
-
-
-class _InTurn:
-    """The strategy of a leader. It keeps its turn after the admission, so that the other items stay inside."""
-
-    __slots__ = ("_has_entered", "_item", "_local_queue")
-
-    def __init__(self, item: Item, local_queue: LocalQueue) -> None:
-        self._item = item
-        self._local_queue = local_queue
-        self._has_entered = False
-
-    async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        if self._has_entered:  # the claim was admitted, but has expired before this thread or task woke
-            await QUEUE.take(session, claim_state, deadline)
-            return
-        self._has_entered = True
-        claim_state.may_hold_at_once = True
-        try:
-            await queue_in_turn(session, self._local_queue, self._item)
-        except BaseException as error:
-            _leave_queue(session, self._item, error)  # the next item need not wait until the claim is withdrawn
-            raise

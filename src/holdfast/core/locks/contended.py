@@ -8,7 +8,7 @@ from ..._insides.strands import Strand
 from ...contract import UnfitServer
 from ...errors import Unavailable
 from ...hooks.event import inside_counter
-from ...model import NEVER_S, STATE_WAITING, ClaimStatus, SharedClaim
+from ...model import NEVER_S, STATE_WAITING, ClaimStatus, SharedClaim, Turnstile
 from ..claim_rules import NEW, QUEUED
 from ..claim_state import ClaimState
 from ..contention import local_waiting, sweeper
@@ -45,18 +45,21 @@ def local_queue_of(session: Session, claim_state: ClaimState, strand: Strand | N
         return None
     local_queue = session.local_queues.get(turnstile.address)
     if local_queue is None:
-        capabilities = session.engine.capabilities
-        count_inside = inside_counter(session.hooks, capabilities.engine, turnstile)
-        local_queue = LocalQueue(
-            turnstile, requests_at_once(capabilities), partial(_asks_singly, session), count_inside
-        )
-        return session.local_queues.setdefault(turnstile.address, local_queue)
+        return local_queue_for(session, turnstile)
     # A signal handler or a finalizer cannot wait behind the call that it has interrupted.
     listed = local_queue.callers.get(strand or session.runtime.strand())
     if listed is not None and listed.claim_state.ended:  # its clean-up was interrupted
         local_queue.remove(listed, session.runtime.now())
         return local_queue
     return local_queue if listed is None or listed.claim_state is claim_state else None
+
+
+def local_queue_for(session: Session, turnstile: Turnstile) -> LocalQueue:
+    """Make a local queue for a lock, and return it. If the lock has one already, return that."""
+    capabilities = session.engine.capabilities
+    count_inside = inside_counter(session.hooks, capabilities.engine, turnstile)
+    local_queue = LocalQueue(turnstile, requests_at_once(capabilities), partial(_asks_singly, session), count_inside)
+    return session.local_queues.setdefault(turnstile.address, local_queue)
 
 
 def _asks_singly(session: Session) -> bool:
@@ -153,7 +156,7 @@ def _ask_for_spare_tokens(local_queue: LocalQueue, claim_state: ClaimState) -> N
     claim_state.replace_claim(claim)
 
 
-def _pass_place_on(session: Session, local_queue: LocalQueue, caller: LocalCaller) -> None:
+def pass_place_on(session: Session, local_queue: LocalQueue, caller: LocalCaller) -> None:
     """Leave the waiting claim of a caller that gives up to the next caller inside, if that can use it."""
     # A heavy claim that went from caller to caller would keep out, for ever, lighter ones for which the lock has room.
     if caller.options is None or caller.weight > 1:
@@ -178,7 +181,7 @@ async def _wait_for_engine(
     claim_state = caller.claim_state
     answers = local_queue.answers
     deadline = caller.deadline
-    pass_on = partial(_pass_place_on, session, local_queue, caller)
+    pass_on = partial(pass_place_on, session, local_queue, caller)
 
     def on_entered(status: ClaimStatus) -> None:
         was_full = local_queue.is_full
