@@ -1,4 +1,4 @@
-"""A shop on FastAPI: stock under a lock, orders with an Idempotency-Key, a cache, and a leader's job.
+"""A shop on FastAPI: orders with an Idempotency-Key that are sold in batches, a cache, and a leader's job.
 
 Any worker may be paused or killed. No item is then sold twice, and a retried order counts once.
 
@@ -7,6 +7,7 @@ Any worker may be paused or killed. No item is then sold twice, and a retried or
 """
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Annotated, Literal
@@ -19,9 +20,9 @@ from holdfast.integrations.starlette import client, exception_handlers, lifespan
 
 HF = Annotated[aio.Client, Depends(client)]
 Item = Literal["tea", "coffee"]
-Key = Annotated[str, Header(min_length=1, max_length=200)]  # other keys get a 422
+Key = Annotated[str, Header(pattern=r"^[!-~]{1,200}$")]  # a key that cannot be stored would fail its whole batch
 STOCK = 100
-MAX_WAITERS = 200  # for each item and worker, at 400 orders a second
+MAX_WAITERS = 1000  # for each item and worker
 
 
 async def count_sales(hf: aio.Client, leadership: aio.Leadership):
@@ -45,22 +46,26 @@ app = FastAPI(lifespan=serve, exception_handlers=exception_handlers)
 app.add_exception_handler(TransientError, lambda *_: JSONResponse({"detail": "retry"}, 503, {"Retry-After": "1"}))
 
 
-async def sell(hf: aio.Client, item: Item, key: str) -> int:
-    async with hf.lock(f"stock:{item}", timeout_s=5, max_waiters=MAX_WAITERS) as lease:
-        stock = await hf.cell(f"stock:{item}").open(lease)
-        if sale := (await stock.entries([key])).get(key):  # a worker died before `once` recorded this
-            return int(sale)
-        left = int(stock.value or STOCK) - 1
-        if left < 0:
-            raise HTTPException(410, "sold out")
-        await stock.put(b"%d" % left, [Change(key, b"%d" % left)])  # one atomic, fenced write
-        return left
+async def sell(lease: aio.Lease, keys: Sequence[str], hf: aio.Client, item: Item) -> list[int | HTTPException]:
+    """Sell one unit for each new idempotency key. Return, for each key, the stock that its sale left."""
+    stock = await hf.cell(f"stock:{item}").open(lease)
+    left = int(stock.value or STOCK)
+    sales = {key: int(value) for key, value in (await stock.entries(keys)).items()}  # of earlier batches
+    changes = []
+    for key in keys:
+        if key not in sales and left > 0:  # a key may also appear twice in this batch
+            left -= 1
+            sales[key] = left
+            changes.append(Change(key, b"%d" % left))
+    if changes:
+        await stock.put(b"%d" % left, changes)  # the stock and the keys, in one atomic, fenced write
+    return [sales[key] if key in sales else HTTPException(410, "sold out") for key in keys]
 
 
 @app.post("/orders/{item}")
 async def order(item: Item, idempotency_key: Key, hf: HF):
-    once = hf.once(("order", idempotency_key), same_arguments=["item"], timeout_s=5)
-    return {"left": await once.call(sell, hf, item, idempotency_key)}
+    orders = hf.batched(f"stock:{item}", timeout_s=5, max_waiters=MAX_WAITERS)
+    return {"left": await orders.call(sell, idempotency_key, hf, item)}
 
 
 async def look_up_price(item: Item) -> int:

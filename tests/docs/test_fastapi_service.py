@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 
 import httpx
 import pytest
@@ -15,7 +16,7 @@ from fastapi import Depends
 import holdfast
 from holdfast.lab.servers import eventually
 from tests.support.asgi import served
-from tests.support.bursts import Post, burst, without_timeouts
+from tests.support.bursts import PATIENCE_S, Post, burst, without_timeouts
 from tests.support.pages import ROOT, blocks
 from tests.support.serving import Served
 
@@ -27,7 +28,7 @@ THREADS = 40  # in FastAPI's pool
 
 
 def test_the_page_shows_the_whole_service():
-    assert blocks(PAGE)[0].text.strip() == SERVICE.split('"""')[2].strip()
+    assert blocks(PAGE)[0].text.strip() == SERVICE.split('"""', 2)[2].strip()
 
 
 def load(program):
@@ -62,38 +63,59 @@ def order(http, key, item="tea"):
     return http.post(f"/orders/{item}", headers={"Idempotency-Key": key})
 
 
-def test_a_bad_or_reused_key_is_the_clients_error(service):
+def test_a_bad_key_is_the_clients_error(service):
     with served(service["app"]) as http:
-        assert order(http, b"\xff" * 200).json() == {"left": 99}
-        for key in ("k" * 201, "k" * 5000, ""):
+        for key in ("k" * 201, "k" * 5000, "", "a\tb", b"\xff"):
             assert order(http, key).status_code == 422
         assert http.post("/orders/tea").status_code == 422
-        assert order(http, "a").json() == {"left": 98}
-        assert order(http, "a", "coffee").status_code == 422
-        assert order(http, "{item}").json() == {"left": 97}
+        assert order(http, "k" * 200).json() == {"left": 99}
 
 
-def test_a_sale_that_was_not_recorded_is_not_repeated_and_stock_runs_out(service):
+@pytest.mark.parametrize("engine", ["redis", pytest.param("zookeeper", marks=pytest.mark.slow)])
+def test_every_key_that_the_shop_accepts_can_be_stored(request, engine, service, monkeypatch):
+    monkeypatch.setenv("HOLDFAST_URL", request.getfixturevalue(f"{engine}_url"))
+    keys = ["".join(map(chr, range(ord("!"), ord("~") + 1))), "%" * 200, "{item}", "/", ".", ".."]
+    with served(service["app"]) as http:
+        for _ in range(2):
+            assert [order(http, key).json()["left"] for key in keys] == [99, 98, 97, 96, 95, 94]
+
+
+def test_a_repeated_order_gets_its_first_answer_even_after_the_stock_has_run_out(service):
     service["STOCK"] = 1
-    with served(service["app"]) as http, holdfast.connect() as hf:
-        assert order(http, "a").json() == {"left": 0}
-        hf.once("order:a").forget()
+    with served(service["app"]) as http:
         assert order(http, "a").json() == {"left": 0}
         assert order(http, "b").status_code == 410
+        assert order(http, "a").json() == {"left": 0}
+        assert order(http, "b", "coffee").json() == {"left": 0}
+
+
+def test_a_burst_with_duplicates_sells_out_exactly_in_a_few_batches(service):
+    sell = service["sell"]
+    batches = []
+
+    async def recorded(lease, keys, *arguments):
+        batches.append(keys)
+        return await sell(lease, keys, *arguments)
+
+    service["sell"] = recorded
+    posts = [Post("/orders/tea", {"Idempotency-Key": f"order-{number}"}) for number in range(120) for _ in range(2)]
+    answers = burst_at(service["app"], posts, ["stock:tea"])
+    assert answers[::2] == answers[1::2]
+    assert sorted(answer.json()["left"] for answer in answers[::2] if answer.status != 410) == list(range(100))
+    assert any(len(set(keys)) < len(keys) for keys in batches)
 
 
 def test_orders_beyond_the_bound_are_refused_for_their_item_until_there_is_room(service):
     service["MAX_WAITERS"] = 2
-    with served(service["app"]) as http, holdfast.connect() as hf, ThreadPoolExecutor(2) as pool:
-        lock = hf.lock("stock:tea")
-        with lock:
-            waiting = [pool.submit(order, http, key) for key in "ab"]
-            eventually(lambda: len(lock.waiters()) == 2)
-            refused = order(http, "c")
-            assert (refused.status_code, refused.headers["Retry-After"]) == (503, "1")
+    with served(service["app"]) as http, holdfast.connect() as hf, ThreadPoolExecutor(3) as pool:
+        with hf.lock("stock:tea"):
+            keys = {pool.submit(order, http, key): key for key in "abc"}
+            refused = next(as_completed(keys))
+            assert refused.result().status_code == 503
+            assert int(refused.result().headers["Retry-After"]) >= 1
             assert order(http, "d", "coffee").json() == {"left": 99}
-        assert {answer.result().json()["left"] for answer in waiting} == {98, 99}
-        assert order(http, "c").json() == {"left": 97}
+        assert {answer.result().json()["left"] for answer in keys.keys() - {refused}} == {98, 99}
+        assert order(http, keys[refused]).json() == {"left": 97}
 
 
 @pytest.mark.parametrize("busy_items", [1, 4, THREADS + 8])
@@ -134,32 +156,68 @@ def test_a_price_is_looked_up_once_for_many_requests(service):
     assert lookups == ["tea"]
 
 
+# The worker that sells the 50th unit is killed at the worst moment: it has written its batch, and answered nobody.
+KILL_AFTER_A_WRITE = """
+import json, os, pathlib, signal
+
+sell_and_survive = sell
+
+async def sell(lease, keys, *arguments):
+    outcomes = await sell_and_survive(lease, keys, *arguments)
+    unanswered = pathlib.Path("unanswered.json")
+    if 50 in outcomes and not unanswered.exists():
+        unanswered.write_text(json.dumps({key: left for key, left in zip(keys, outcomes) if isinstance(left, int)}))
+        os.kill(os.getpid(), signal.SIGKILL)
+    return outcomes
+"""
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("engine", ["redis", "zookeeper"])
-def test_each_order_counts_once_though_the_leading_worker_is_killed(request, engine, tmp_path, monkeypatch):
+def test_the_shop_sells_out_exactly_with_duplicate_orders_and_killed_workers(request, engine, tmp_path, monkeypatch):
     url = request.getfixturevalue(f"{engine}_url")
-    monkeypatch.setenv("HOLDFAST_URL", url)
-    keys = [f"order-{number}" for number in range(60)]
+    keys = [f"order-{number}" for number in range(150)]
 
     def until_answered(key):
-        while True:
+        """Return the stock that the order has left, or None if the item is sold out."""
+        deadline = time.monotonic() + PATIENCE_S
+        while time.monotonic() < deadline:
             with contextlib.suppress(httpx.TransportError):
-                if "Retry-After" not in (response := order(http, key)).headers:
+                response = order(http, key)
+                if response.status_code == 410:
+                    return None
+                if "Retry-After" not in response.headers:
                     return response.raise_for_status().json()["left"]
             time.sleep(0.1)
+        raise AssertionError(f"the order {key} got no answer")
 
-    server = Served(tmp_path, url, SERVICE, "uvicorn", "served:app", "--port", "PORT", "--workers", "2")
-    http = httpx.Client(base_url=f"http://127.0.0.1:{server.port}", timeout=50, headers={"Connection": "close"})
-    with contextlib.closing(server), http, holdfast.connect(url) as hf, ThreadPoolExecutor(8) as pool:
-        election = hf.election("report")
-        eventually(lambda: election.leader() and election.candidates(), 90)
-        answers = pool.map(until_answered, [key for key in keys for _ in range(2)])
-        lefts = [next(answers) for _ in range(20)]
-        os.kill(int(election.leader().owner.rpartition(":")[2]), signal.SIGKILL)
-        lefts += answers
-        assert lefts[::2] == lefts[1::2]
-        assert sorted(lefts[::2]) == list(range(40, 100))
-        eventually(lambda: http.get("/report").json() == {"sold": 60}, 90)
-        assert http.get("/prices/coffee").json() == {"cents": 600}
-        server.close()
-        assert election.leader() is None
+    with holdfast.connect(url) as hf:
+        monkeypatch.setenv("HOLDFAST_URL", url)
+        monkeypatch.setenv("HOLDFAST_LIVENESS_DIR", str(tmp_path / "liveness"))  # spares the wait for dead leases
+        command = ("uvicorn", "served:app", "--port", "PORT", "--workers", "2")
+        server = Served(tmp_path, url, SERVICE + KILL_AFTER_A_WRITE, *command)
+        http = httpx.Client(base_url=f"http://127.0.0.1:{server.port}", timeout=50, headers={"Connection": "close"})
+        with contextlib.closing(server), http, ThreadPoolExecutor(24) as pool:
+            election = hf.election("report")
+            eventually(lambda: election.leader() and election.candidates(), PATIENCE_S)
+            leader_pid = int(election.leader().owner.rpartition(":")[2])
+            twice = [key for key in keys for _ in range(2)]
+            # The first 40 orders cannot reach the 50th unit, so the leader is still alive when it is killed.
+            first_answers = pool.map(until_answered, twice[:80])
+            lefts = [next(first_answers) for _ in range(20)]
+            os.kill(leader_pid, signal.SIGKILL)
+            later_answers = pool.map(until_answered, twice[80:])
+            lefts += [*first_answers, *later_answers]
+
+            assert lefts[::2] == lefts[1::2]
+            sales = {key: left for key, left in zip(keys, lefts[::2], strict=True) if left is not None}
+            assert sorted(sales.values()) == list(range(100))
+            assert json.loads((tmp_path / "unanswered.json").read_text()).items() <= sales.items()
+            stock = hf.cell("stock:tea").read()
+            assert stock.value == b"0"
+            assert {key: int(left) for key, left in stock.entries.items()} == sales
+
+            eventually(lambda: http.get("/report").json() == {"sold": 100}, PATIENCE_S)
+            assert http.get("/prices/coffee").json() == {"cents": 600}
+            server.close()
+            assert election.leader() is None
