@@ -1,4 +1,5 @@
 import logging
+import math
 
 from django.http import HttpResponse
 from django.utils.deprecation import MiddlewareMixin
@@ -14,4 +15,5 @@ class RetryLater(MiddlewareMixin):
             return None
         log.warning("%s was rolled back: %r", request.path, error)
         is_busy = isinstance(error, AcquireTimeout) and not error.held_back_s  # a recovery delay is an outage
-        return HttpResponse(status=409 if is_busy else 503, headers={"Retry-After": "1"})
+        delay_s = getattr(error, "retry_after_s", 1)  # TooManyWaiters and RateLimited say when to return
+        return HttpResponse(status=409 if is_busy else 503, headers={"Retry-After": math.ceil(delay_s)})
