@@ -43,9 +43,9 @@ def callers() -> Callers:
     return Callers()
 
 
-def test_the_delay_grows_by_a_second_for_every_hundred_refused_callers(callers):
-    for ahead, delay_s in enumerate(callers.refuse(2900)):
-        longest_s = 1 + ahead / 100
+def test_the_delay_grows_by_a_second_for_every_fifty_refused_callers(callers):
+    for ahead, delay_s in enumerate(callers.refuse(1450)):
+        longest_s = 1 + ahead / 50
         assert longest_s / 2 <= delay_s <= longest_s
 
 
@@ -57,10 +57,10 @@ def test_the_delays_of_a_huge_backlog_are_spread_evenly_up_to_thirty_seconds(cal
 
 
 def test_each_freed_place_shortens_the_backlog_until_it_is_gone(callers):
-    callers.refuse(1000)
-    callers.serve(600)
-    assert callers.longest_delay_s() == pytest.approx(5, abs=0.3)
-    callers.serve(420)
+    callers.refuse(500)
+    callers.serve(300)
+    assert callers.longest_delay_s() == pytest.approx(5, abs=0.4)
+    callers.serve(220)
     assert not callers.waiters.backlogs
 
 
@@ -73,28 +73,28 @@ def test_a_call_that_leaves_twice_frees_one_place(callers):
 
 
 def test_a_call_that_is_refused_while_it_is_listed_stays_in_the_backlog(callers):
-    for _ in range(400):
+    for _ in range(200):
         call = callers.call().join()
         call.is_excess = True
         with pytest.raises(TooManyWaiters):
             call.raise_if_excess()
         call.leave()
-    assert callers.longest_delay_s() == pytest.approx(5, abs=0.3)
+    assert callers.longest_delay_s() == pytest.approx(5, abs=0.4)
 
 
 def test_a_backlog_is_forgotten_once_all_its_callers_were_due(callers):
-    callers.refuse(900)
+    callers.refuse(450)
     callers.now += 9.9
     assert callers.longest_delay_s() > 9
-    callers.now += 10.3
-    assert callers.longest_delay_s() < 1.2
+    callers.now += 10.5
+    assert callers.longest_delay_s() < 1.4
 
 
 def test_each_lock_has_a_backlog_of_its_own(callers):
-    callers.refuse(400)
-    callers.serve(400, "other")
-    assert callers.longest_delay_s("other") < 1.2
-    assert callers.longest_delay_s() == pytest.approx(5, abs=0.3)
+    callers.refuse(200)
+    callers.serve(200, "other")
+    assert callers.longest_delay_s("other") < 1.4
+    assert callers.longest_delay_s() == pytest.approx(5, abs=0.4)
 
 
 def test_names_that_are_refused_once_do_not_fill_the_memory(callers):
@@ -148,7 +148,7 @@ def test_every_refused_caller_of_a_burst_adds_to_the_backlog_once(kind):
         delays_s = [delay_s for delay_s in await asyncio.gather(*calls) if delay_s is not None]
         assert len(delays_s) == 300
         assert min(delays_s) < 1
-        assert 3.5 < max(delays_s) < 4
+        assert 6 < max(delays_s) < 7
 
     slow_server.run(burst)
 
@@ -160,6 +160,6 @@ def test_a_caller_that_would_not_wait_is_also_told_when_to_return():
             await asyncio.sleep(1)
             delays_s = [await delay_of(hf.lock("x", max_waiters=1, on_busy="raise")) for _ in range(300)]
         assert await waiter is None
-        assert 3.5 < max(delays_s) < 4
+        assert 6 < max(delays_s) < 7
 
     slow_server.run(refuse)

@@ -97,7 +97,7 @@ async def get(app: Starlette, path: str) -> dict[str, Any]:
 
 
 def test_refused_buyers_that_return_after_one_second_starve_the_holder():
-    assert Sale({"max_waiters": 20}, FIXED_DELAY).sold_within(20) < 30
+    assert Sale({"max_waiters": 20}, FIXED_DELAY).sold_within(30) < 30
 
 
 @pytest.mark.parametrize(
@@ -110,16 +110,18 @@ def test_refused_buyers_that_return_after_one_second_starve_the_holder():
     ],
 )
 def test_the_shop_sells_out_if_refused_buyers_return_when_they_are_told(sale):
-    assert sale.sold_within(20) == sale.buyers
+    assert sale.sold_within(30) == sale.buyers
 
 
 def test_the_shop_recovers_even_if_a_hundred_requests_a_second_saturate_it():
     sale = Sale({"max_waiters": 20}, request_s=0.01)
+    assert sale.sold_within(10) > 30  # the first requests alone take 6 s
     assert sale.sold_within(40) == sale.buyers
 
 
-def test_with_the_manuals_bound_the_shop_keeps_up_with_one_that_has_no_bound():
+def test_the_manuals_bound_costs_few_sales_in_a_rush_that_needs_no_bound():
     acquisitions_per_s = 1 / (STATEMENTS * STATEMENT_S)
-    for options in ({}, {"max_waiters": int(acquisitions_per_s * TIMEOUT_S / 2)}):
-        sale = Sale(options)
-        assert sale.sold_within(10) == sale.buyers
+    advised = int(acquisitions_per_s * TIMEOUT_S / 2)
+    sold = Sale({"max_waiters": advised}).sold_within(10)
+    assert sold > 0.8 * Sale({}).sold_within(10)
+    assert sold > 1.1 * Sale({"max_waiters": advised // 5}).sold_within(10)

@@ -29,8 +29,11 @@ from ..model import UNBOUNDED, Signal, Turnstile
 
 T = TypeVar("T")
 
-RETRIES_PER_S = 100
-"""For so many callers in the backlog, the retries are spread over one more second."""
+RETRIES_PER_S = 50
+"""For so many callers in the backlog, the retries are spread over one more second.
+
+If this is too low, the lock is idle now and then. If it is too high, the first retries saturate a slow process again.
+"""
 
 LONGEST_RETRY_S = 30
 
@@ -131,7 +134,7 @@ class Waiters:
     # Threads share this object without a mutex: a signal handler may wait for a lock while the code that it has
     # interrupted has the mutex, and the waiters ahead of the handler could then never leave.
 
-    def __init__(self, strand: Callable[[], Strand], now: Callable[[], float] = float) -> None:
+    def __init__(self, strand: Callable[[], Strand], now: Callable[[], float]) -> None:
         self.strand = strand
         self.now = now
         self.lines: dict[tuple[str, bool], _Line] = {}
