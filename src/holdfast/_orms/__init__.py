@@ -3,6 +3,7 @@
 `once` records a key when the caller's transaction commits. It finds that with `transaction_of`, and knows it only by
 the types in `interface`. `sqlalchemy_writes` finds the sessions that it was not given.
 `rows` reads and makes the rows that `once` stores as results.
+`django_batches` looks after the connections of a batch's thread.
 """
 
 from __future__ import annotations

@@ -6,9 +6,12 @@
 from __future__ import annotations
 
 import functools
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Concatenate
 
+from .._orms.django_batches import like_request
+from .._orms.django_blocks import refuse_batch_in_atomic
 from .._runtime.blocks import Block
 from .._runtime.threads import drive
 from ..core.group_commit.batch import Batch
@@ -54,7 +57,10 @@ class _BatchLock(Lock):
             batch.end(None)
 
     def _call(self, function: Callable[[], object]) -> object:
-        return check_result(function, function(), is_recorded=True)
+        if "django" not in sys.modules:
+            return check_result(function, function(), is_recorded=True)
+        with like_request():
+            return check_result(function, function(), is_recorded=True)
 
 
 class Batched:
@@ -86,6 +92,9 @@ class Batched:
       returned and only the release has found the lease lost, ``LeaseLost.result`` has the caller's result.
     - Any other error is the cause of a `BatchFailed`, since it may be about another caller's item.
     - If the function returns anything but a list or tuple with one result for each item, all callers get `Misuse`.
+
+    **In Django**, the function has its own database connections, which are closed as those of a request are. A call
+    inside ``atomic()`` raises `Misuse`, unless the transaction is that of a ``TestCase``.
 
     A call by the lock's holder raises `Misuse`, and so does a call by the function itself. When the client is closed,
     the callers of a running batch get `LeaseLost`, and waiting callers get `Misuse`.
@@ -142,6 +151,8 @@ class Batched:
     def _submit(
         self, spec: LockSpec, function: Callable[..., Any], item: object, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
+        if "django" in sys.modules:
+            refuse_batch_in_atomic(spec.turnstile.address)
         work = work_of(function, args, kwargs, self._max_size, (spec.ttl_s, spec.max_hold_s))
         call = Call(self._client.session, spec, Lease, functools.partial(self._start, spec))
         return drive(call.submit(work, item))

@@ -191,7 +191,9 @@ class FakeTasks(AsyncioRuntime):
         return await super().call(request, timeout_s)
 
     async def wait_signal(self, mailbox: Any, deadline: float) -> Signal | None:
-        ours = asyncio.current_task() in self._background
+        task = asyncio.current_task()
+        # A batch's task runs the test's own function, whose timeouts have to expire like those of the test.
+        ours = task is not None and task in self._background and task.get_name() != "holdfast-batch"
         ends_by_time = deadline == NEVER_S and awaits_rate_limit(self.claim_states, mailbox)
         return await self._clock.wait(mailbox, deadline, NEVER_S if ours else REAL_S, ends_by_time=ends_by_time)
 

@@ -17,6 +17,7 @@ from .._insides import other_stacks
 from .._runtime.threads import ThreadRuntime, drive
 from .._util.clock import in_seconds, monotonic, wall
 from .._util.contexts import BackgroundThread, in_context
+from .._util.worker_threads import WorkerThreads
 from ..contract import Request
 from ..core.claim_state import ClaimState
 from ..core.locks.lease import LeaseBase
@@ -171,6 +172,12 @@ class Clock:
             while thread.is_alive() and not self._is_idle(thread) and monotonic() < until:
                 self.changed.wait(0.0005)
 
+    def _start_user(self, thread: threading.Thread) -> None:
+        """Start a thread that runs the test's own code, and so may block on something other than this clock."""
+        with self.changed:
+            thread.start()
+            self._users.add(thread)
+
     @contextlib.contextmanager
     def _waiting(self, mailbox: FakeThreadMailbox, deadline: float) -> Generator[threading.Thread]:
         me = threading.current_thread()
@@ -255,6 +262,8 @@ class FakeThreads(ThreadRuntime):
     def __init__(self, engine: ScriptedEngine, clock: Clock) -> None:
         super().__init__(engine.blocking_link(), clock.now)
         self._clock = clock
+        # No thread stays idle, since the clock could not tell it from one whose function may still call `advance`.
+        self.batch_threads = WorkerThreads("holdfast-batch", idle_s=0.0, start=clock._start_user)  # pyright: ignore[reportPrivateUsage]
         self.claim_states: Mapping[str, ClaimState] = {}
 
     random = staticmethod(lambda: 0.5)
@@ -295,10 +304,6 @@ class FakeThreads(ThreadRuntime):
         thread = BackgroundThread(target=in_context, args=(context, drive, protocol), name=name, daemon=True)
         self._clock.start(thread)
         return thread
-
-    def run_batch(self, run: Callable[[], None]) -> None:
-        # A new thread each time, since the clock cannot tell an idle thread from one that is at work.
-        self._clock.start(BackgroundThread(target=in_context, args=(None, run), name="holdfast-batch", daemon=True))
 
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
         """Run a user's ``callback`` in a new thread, and wait until that thread ends."""
