@@ -166,18 +166,21 @@ class Waiters:
         A caller that is not ``is_blocked`` only waits for its turn to ask the engine. One that ``polls`` is not
         in the engine's queue. ``strand`` is the caller's, if it has looked that up already.
         """
-        own = ListedCall(self, turnstile, weight, None, strand)
-        waiter = own
+        line = self.lines.get((turnstile.address, weight == UNBOUNDED))
+        listed = None if line is None else line.calls.get(strand or self.strand())  # a call with a bound, for example
+        waiter = listed or ListedCall(self, turnstile, weight, None, strand)
         try:
-            waiter = own.join()  # a call with a bound is listed already, and stays so
+            if listed is None:
+                waiter.join()
             waiter.note_sleep(mailbox, is_blocked=is_blocked, polls=polls)
             return await sleep(waiter)
         finally:
             waiter.mailbox = None
             try:
-                own.leave()
+                if listed is None:
+                    waiter.leave()
             except BaseException:  # an interrupt must not leave the call listed for ever
-                own.leave()
+                waiter.leave()
                 raise
 
 
@@ -262,7 +265,9 @@ class ListedCall:
         A call that may wait joins first. So of two threads that come together, the second counts the first.
         """
         line = self._lines.get(self._key)
-        return line is not None and line.count_waiters(self._turnstile.capacity, self) >= self.max_waiters
+        if line is None or len(line.calls) < self.max_waiters:
+            return False
+        return line.count_waiters(self._turnstile.capacity, self) >= self.max_waiters
 
     def note_sleep(self, mailbox: Mailbox, *, is_blocked: bool, polls: bool = False) -> None:
         """Record that this call sleeps on ``mailbox``, and refuse the calls that are now known to be too many."""
