@@ -164,7 +164,7 @@ PAGES: dict[Page, list[Names]] = {
         within("integrations.sqlalchemy", "Fenced execute_fenced"),
     ],
     Page("hooks", "Hooks"): [
-        within("hooks", "log_events prometheus opentelemetry Hook Event* EventKind HeldBackEvent"),
+        within("hooks", "log_events prometheus opentelemetry Hook Event* EventKind HeldBackEvent BatchEvent"),
         within("hooks", "KINDS ENDS NOT_HELD"),
         top("model", "Turnstile* Claim*"),
     ],

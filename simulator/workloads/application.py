@@ -29,7 +29,7 @@ EXPECTED = (AcquireTimeout, LeaseLost, OutcomeUnknown, StaleToken, Unavailable, 
 """The errors that faults and rivals cause in a correct program."""
 
 LIFE = re.compile(
-    rf"((waiting|held_back|unsure) )*(held ((renewed|unsure|wanted) )*({'|'.join(ENDS)})|{'|'.join(NOT_HELD)})"
+    rf"((waiting|held_back|unsure) )*(held ((batch|renewed|unsure|wanted) )*({'|'.join(ENDS)})|{'|'.join(NOT_HELD)})"
 )
 """The order of one acquisition's events, as `holdfast.hooks.Event` documents it."""
 

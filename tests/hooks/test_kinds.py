@@ -14,7 +14,11 @@ from tests.support.lease_lives import LIFE
 
 
 def source_of(folder: str) -> str:
-    return "".join(file.read_text() for file in (ROOT / "src" / "holdfast" / folder).rglob("*.py"))
+    package = ROOT / "src" / "holdfast"
+    files = [*(package / folder).rglob("*.py")]
+    if folder == "core":
+        files.append(package / "hooks" / "batches.py")  # it reports for `core.group_commit`
+    return "".join(file.read_text() for file in files)
 
 
 @pytest.mark.parametrize(

@@ -33,6 +33,7 @@ def lives(events: Iterable[Event]) -> list[str]:
         assert LIFE.fullmatch("".join(f"{kind} " for kind in kinds)), kinds
         assert kinds.count("waiting") <= 1
         assert kinds.count("wanted") <= 1
+        assert kinds.count("batch") <= 1
     return found
 
 
@@ -93,7 +94,8 @@ class Observed:
             assert self.value("holdfast_leases_waiting", kind=kind) == 0
             of_kind = [event.kind for event in self.events if event.turnstile.kind == kind]
             for step in KINDS:
-                assert self.count(step, kind=kind) == of_kind.count(step)
+                has_counter = step != "batch" or step in of_kind
+                assert self.count(step, kind=kind) == (of_kind.count(step) if has_counter else None)
             holds = sum(one in ENDS for one in of_kind)
             waits = sum(one in ("held", "gave_up") for one in of_kind)
             assert self.value("holdfast_lease_held_seconds_count", kind=kind) == holds

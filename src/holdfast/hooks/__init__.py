@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from .._util import forks
 from ..errors import Misuse, needing
-from .event import ENDS, KINDS, NOT_HELD, Event, EventKind, HeldBackEvent, Hook
+from .event import ENDS, KINDS, NOT_HELD, BatchEvent, Event, EventKind, HeldBackEvent, Hook
 from .logs import log_events
 from .route_event import RouteEvent, RouteEventKind
 
@@ -28,6 +28,7 @@ __all__ = [
     "ENDS",
     "KINDS",
     "NOT_HELD",
+    "BatchEvent",
     "Event",
     "EventKind",
     "HeldBackEvent",
@@ -53,6 +54,7 @@ def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None
     | ``holdfast_unavailable_total`` | attempts that failed in an outage; its only label is ``engine`` |
     | ``holdfast_lease_wait_seconds`` | histogram of the time from the attempt to ``held`` or ``gave_up`` |
     | ``holdfast_lease_held_seconds`` | histogram of the time from ``held`` to the end of the lease |
+    | ``holdfast_batch_size`` | histogram of the number of items in each batch of ``batched`` |
     | ``holdfast_leases_held`` | leases that this process holds |
     | ``holdfast_leases_waiting`` | this process's waiters, in the engine's queue or inside their client |
     | ``holdfast_leases_waiting_inside`` | waiters inside their client; above 0 under ordinary contention |
@@ -67,6 +69,9 @@ def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None
     maps a lock's name to a category, such as "invoice:42" to "invoice". The category appears in the metrics as the
     label ``name``. Use few categories, because each creates time series that are never removed. Categories after the
     first 200 are reported as ``other``.
+
+    A batch of ``batched`` counts as one lease. Each item counts in ``holdfast_leases_waiting`` until a batch takes it,
+    and in ``holdfast_leases_waiting_inside`` until it leads a batch or its call ends.
 
     If several worker processes share one endpoint, use prometheus_client's multiprocess mode. Call
     ``multiprocess.mark_process_dead(worker.pid)`` in gunicorn's ``child_exit``, or a killed worker appears to hold its
@@ -96,10 +101,15 @@ def opentelemetry(
     | --- | --- | --- |
     | ``wait lock`` | an attempt that had to wait, or that gave up | the attempt gave up |
     | ``hold lock`` | the lease, with a span event for each renewal | the lease was lost |
+    | ``batch lock`` | the function of ``batched``, and the release | the whole batch failed |
 
-    Both are children of the current span, and your own spans do not nest inside them. They have the attributes
+    The first two are children of the current span, and your own spans do not nest inside them. They have the attributes
     ``holdfast.engine``, ``holdfast.kind``, ``holdfast.name``, ``holdfast.claim``, ``holdfast.token`` and
     ``holdfast.wait``, the wait in seconds. ``holdfast.end`` says how a lease ended.
+
+    A batch serves many requests, so its span begins a new trace, and links to the spans of its callers. It is the
+    current span inside the batch's function, and has ``holdfast.batch.size`` in place of ``holdfast.wait``. The SDK
+    keeps 128 links of a span, unless you raise ``OTEL_SPAN_LINK_COUNT_LIMIT``.
 
     | metric | meaning |
     | --- | --- |
@@ -107,6 +117,7 @@ def opentelemetry(
     | ``holdfast.unavailable`` | attempts that failed in an outage |
     | ``holdfast.lease.wait.duration`` | histogram of the time from the attempt to ``held`` or ``gave_up`` |
     | ``holdfast.lease.hold.duration`` | histogram of the time from ``held`` to the end of the lease |
+    | ``holdfast.batch.size`` | histogram of the number of items in each batch of ``batched`` |
     | ``holdfast.lease.count`` | this process's leases and waiters, by the attribute ``holdfast.state`` |
     | ``holdfast.lease.waiting_inside`` | waiters inside their client; above 0 under ordinary contention |
     | ``holdfast.lease.oldest.age`` | seconds since the oldest held lease was acquired, or 0 |

@@ -6,7 +6,7 @@ import logging
 
 from .._printable import printable
 from .._util.messages import get_logger
-from .event import Event, as_monitored
+from .event import BatchEvent, Event, as_monitored
 from .route_event import RouteEvent
 
 log = get_logger("holdfast.lease")
@@ -37,9 +37,9 @@ def log_events(event: Event | RouteEvent) -> None:
     ``lost`` is logged at the level ERROR, ``unsure`` at WARNING, ``gave_up`` at INFO, and all other events at DEBUG.
 
     For structured logs, the record has the fields ``holdfast_event``, ``holdfast_kind``, ``holdfast_name``,
-    ``holdfast_token``, ``holdfast_claim``, ``holdfast_engine``, ``holdfast_elapsed_s`` and ``holdfast_why``. Handlers
-    find the event itself as ``record.event``. To see the fields in structlog, add ``structlog.stdlib.ExtraAdder()`` to
-    its ``foreign_pre_chain``.
+    ``holdfast_token``, ``holdfast_claim``, ``holdfast_engine``, ``holdfast_elapsed_s`` and ``holdfast_why``. A
+    ``batch`` also has ``holdfast_batch_size``. Handlers find the event itself as ``record.event``. To see the fields in
+    structlog, add ``structlog.stdlib.ExtraAdder()`` to its ``foreign_pre_chain``.
 
     A `RouteEvent` goes to ``holdfast.route``: ``avoided`` and ``kept`` at WARNING, other changes of nodes at INFO.
     """
@@ -58,7 +58,7 @@ def log_events(event: Event | RouteEvent) -> None:
         event.token,
         event.claim.id,
         event.elapsed_s,
-        event.why and f": {event.why}",
+        f": size={event.size}" if isinstance(event, BatchEvent) else event.why and f": {event.why}",
     )
     message = "%s %s token=%d claim=%s after %.3f s%s"
     made = log.makeRecord(log.name, level, file, line, message, args, None, function, _fields(event))
@@ -70,7 +70,7 @@ def log_events(event: Event | RouteEvent) -> None:
 
 
 def _fields(event: Event) -> dict[str, object]:
-    return {
+    fields: dict[str, object] = {
         "holdfast_event": event.kind,
         "holdfast_kind": event.turnstile.kind,
         "holdfast_name": printable(event.turnstile.name),
@@ -80,3 +80,6 @@ def _fields(event: Event) -> dict[str, object]:
         "holdfast_elapsed_s": round(event.elapsed_s, 6),
         "holdfast_why": printable(event.why),
     }
+    if isinstance(event, BatchEvent):
+        fields["holdfast_batch_size"] = event.size
+    return fields

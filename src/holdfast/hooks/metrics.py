@@ -13,9 +13,10 @@ from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histo
 
 from .._util import clock, forks
 from ..errors import Misuse
-from .event import ENDS, KINDS, CountsInside, CountsSaves, Event, as_monitored
+from .batches import CountsItems
+from .event import ENDS, BatchEvent, CountsInside, CountsSaves, Event, as_monitored
 from .route_event import AVOIDS, ROUTE_KINDS, RouteEvent
-from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
+from .series import BATCH_BUCKETS, BUCKETS_S, COMMON_KINDS, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
 M = TypeVar("M", Counter, Gauge, Histogram)
 
@@ -76,7 +77,7 @@ class PrometheusSeries(NamedTuple):
     delay: DelayEnd
 
 
-class Prometheus(CountsInside, CountsSaves):
+class Prometheus(CountsInside, CountsItems, CountsSaves):
     """A hook that records metrics in one registry."""
 
     def __init__(self, registry: CollectorRegistry, label: Label | None) -> None:
@@ -106,6 +107,7 @@ class Prometheus(CountsInside, CountsSaves):
             self._held_s = histogram(
                 "holdfast_lease_held_seconds", "Time from acquiring a lease until it ends in any way."
             )
+            self._batch_size = histogram("holdfast_batch_size", "Items in a batch.", buckets=BATCH_BUCKETS)
             self._oldest = gauge(
                 "holdfast_oldest_lease_timestamp_seconds",
                 "When the oldest lease that this process holds was acquired; 0 if it holds none.",
@@ -155,6 +157,10 @@ class Prometheus(CountsInside, CountsSaves):
         key = self._keys(event)
         series = self._series.get(key) or self._make(key)
         kind = event.kind
+        if isinstance(event, BatchEvent):
+            self._events.labels(*key, kind).inc()
+            self._batch_size.labels(*key).observe(event.size)
+            return
         series.events[kind].inc()
         if kind == "held_back" or series.delay.lives:
             series.delay.note(event)
@@ -180,6 +186,10 @@ class Prometheus(CountsInside, CountsSaves):
         key = self._keys(event)
         (self._series.get(key) or self._make(key)).inside.inc(change)
 
+    def count_items(self, event: Event, change: int) -> None:
+        key = self._keys(event)
+        (self._series.get(key) or self._make(key)).waiting.inc(change)
+
     def count_save(self, event: Event, *, is_refused: bool) -> None:
         key = self._keys(event)
         if is_refused:
@@ -203,7 +213,7 @@ class Prometheus(CountsInside, CountsSaves):
             self._saved_at.labels(*key)
             self._refused_saves.labels(*key)
         series = PrometheusSeries(
-            events={kind: self._events.labels(*key, kind) for kind in KINDS},
+            events={kind: self._events.labels(*key, kind) for kind in COMMON_KINDS},
             waiting=self._waiting.labels(*key),
             inside=self._inside.labels(*key),
             held=self._held.labels(*key),

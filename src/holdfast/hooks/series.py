@@ -6,7 +6,10 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 from .._util import clock
-from .event import ENDS, NOT_HELD, Event, HeldBackEvent
+from .event import ENDS, KINDS, NOT_HELD, Event, HeldBackEvent
+
+COMMON_KINDS = tuple(kind for kind in KINDS if kind != "batch")
+"""The counters of these kinds start at 0 for every lock. Only a program that uses ``batched`` gets one for batches."""
 
 BUCKETS_S = (
     *(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5),
@@ -16,6 +19,9 @@ BUCKETS_S = (
 
 The smallest suits acquiring a free lock, and the largest suits holding a lock for a long job.
 """
+
+BATCH_BUCKETS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1000)
+"""The bucket bounds for the histogram of how many items a batch has."""
 
 MAX_LABELS = 200
 OTHER = "other"

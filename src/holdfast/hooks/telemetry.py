@@ -1,4 +1,4 @@
-"""A hook that reports leases to OpenTelemetry. It records metrics, and a span for each wait and each held lease.
+"""A hook that reports leases to OpenTelemetry. It records metrics, and a span for each wait, lease and batch.
 
 The counters of the OpenTelemetry SDK are slow: one update takes a quarter as long as acquiring a lock. So
 this hook counts events itself, and the SDK reads the counts when it collects metrics. Only the histograms
@@ -10,16 +10,31 @@ from __future__ import annotations
 import atexit
 import threading
 import time
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextvars import Context
 
+from opentelemetry.context import attach, detach
 from opentelemetry.metrics import CallbackOptions, MeterProvider, Observation, get_meter
-from opentelemetry.trace import Span, Status, StatusCode, TracerProvider, get_tracer
+from opentelemetry.trace import (
+    INVALID_SPAN,
+    Link,
+    Span,
+    Status,
+    StatusCode,
+    TracerProvider,
+    get_current_span,
+    get_tracer,
+    set_span_in_context,
+)
 
 from .._util import clock, forks
+from .._util.contexts import in_context
 from .._version import __version__
-from .event import ENDS, KINDS, NOT_HELD, CountsInside, CountsSaves, Event, as_monitored
+from .batches import CountsItems, EndTrace, TracesBatches
+from .event import ENDS, NOT_HELD, BatchEvent, CountsInside, CountsSaves, Event, as_monitored
 from .route_event import AVOIDS, RouteEvent
-from .series import BUCKETS_S, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
+from .series import BATCH_BUCKETS, BUCKETS_S, COMMON_KINDS, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
 ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
 
@@ -31,7 +46,7 @@ class OpenTelemetrySeries:
 
     def __init__(self, key: Key) -> None:
         self.attributes: dict[str, str] = dict(zip(ATTRIBUTES, key, strict=False))
-        self.events: dict[str, int] = dict.fromkeys(KINDS, 0)
+        self.events = defaultdict[str, int](int, dict.fromkeys(COMMON_KINDS, 0))
         self.waiting = 0
         self.unavailable = 0
         self.saved_at = 0.0
@@ -40,7 +55,7 @@ class OpenTelemetrySeries:
         self.delay = HeldBackUntil()
 
 
-class OpenTelemetry(CountsInside, CountsSaves):
+class OpenTelemetry(CountsInside, CountsItems, CountsSaves, TracesBatches):
     """A hook that records spans and metrics."""
 
     def __init__(
@@ -91,6 +106,9 @@ class OpenTelemetry(CountsInside, CountsSaves):
             "Time from acquiring a lease until it ends in any way.",
             explicit_bucket_boundaries_advisory=BUCKETS_S,
         )
+        self._batch_size = meter.create_histogram(
+            "holdfast.batch.size", "{item}", "Items in a batch.", explicit_bucket_boundaries_advisory=BATCH_BUCKETS
+        )
         self._inside = meter.create_up_down_counter(
             "holdfast.lease.waiting_inside", "{caller}", "Callers that wait inside the process."
         )
@@ -108,6 +126,31 @@ class OpenTelemetry(CountsInside, CountsSaves):
 
     def count_inside(self, event: Event, change: int) -> None:
         self._inside.add(change, dict(zip(ATTRIBUTES, self._keys(event), strict=False)))
+
+    def count_items(self, event: Event, change: int) -> None:
+        key = self._keys(event)
+        with self._lock:
+            series = self._series.get(key) or self._series.setdefault(key, OpenTelemetrySeries(key))
+            series.waiting += change
+
+    def trace_batch(self, event: BatchEvent, callers: Sequence[Context]) -> EndTrace:
+        span = self._tracer.start_span(
+            f"batch {event.turnstile.kind}",
+            context=set_span_in_context(INVALID_SPAN),  # it has no parent
+            attributes={**_span_attributes(event), "holdfast.batch.size": event.size},
+            links=_links_to(callers),
+        )
+        attached = attach(set_span_in_context(span))
+
+        def end(error: BaseException | None) -> None:
+            detach(attached)
+            if error is not None:
+                span.set_attribute("error.type", type(error).__qualname__)
+                span.set_status(Status(StatusCode.ERROR, type(error).__qualname__))
+                span.record_exception(error)
+            span.end()
+
+        return end
 
     def count_save(self, event: Event, *, is_refused: bool) -> None:
         key = self._keys(event)
@@ -147,10 +190,12 @@ class OpenTelemetry(CountsInside, CountsSaves):
         elif kind in ENDS:
             lost = {"error.type": kind} if kind == "lost" else {}
             self._hold_s.record(event.elapsed_s, {**attributes, **lost})
+        elif isinstance(event, BatchEvent):
+            self._batch_size.record(event.size, attributes)
 
     def _events(self, _: CallbackOptions) -> Iterator[Observation]:
         for series in list(self._series.values()):
-            for kind, count in series.events.items():
+            for kind, count in series.events.copy().items():  # the first batch adds a key
                 yield Observation(count, {**series.attributes, "holdfast.event": kind})
 
     def _unavailable(self, _: CallbackOptions) -> Iterator[Observation]:
@@ -221,16 +266,26 @@ class OpenTelemetry(CountsInside, CountsSaves):
 
     def _span(self, what: str, event: Event, start_ns: int) -> Span:
         """Start a span of a lease. Its parent is the span that is active in the code that acquires the lock."""
-        turnstile = event.turnstile
-        attributes: dict[str, str | int | float] = {
-            "holdfast.engine": event.engine,
-            "holdfast.kind": turnstile.kind,
-            "holdfast.name": turnstile.name,
-            "holdfast.claim": event.claim.id,
-            "holdfast.token": event.token,
-            "holdfast.wait": event.elapsed_s,
-        }
-        return self._tracer.start_span(f"{what} {turnstile.kind}", attributes=attributes, start_time=start_ns)
+        attributes = _span_attributes(event)
+        attributes["holdfast.wait"] = event.elapsed_s
+        return self._tracer.start_span(f"{what} {event.turnstile.kind}", attributes=attributes, start_time=start_ns)
+
+
+def _span_attributes(event: Event) -> dict[str, str | int | float]:
+    return {
+        "holdfast.engine": event.engine,
+        "holdfast.kind": event.turnstile.kind,
+        "holdfast.name": event.turnstile.name,
+        "holdfast.claim": event.claim.id,
+        "holdfast.token": event.token,
+    }
+
+
+def _links_to(callers: Sequence[Context]) -> list[Link]:
+    """Return a link to each caller's current span. A request that has submitted several items gets one link."""
+    spans = [in_context(caller, get_current_span).get_span_context() for caller in callers]
+    distinct = {(span.trace_id, span.span_id): span for span in spans if span.is_valid}
+    return [Link(span) for span in distinct.values()]
 
 
 def _fail(span: Span, event: Event) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 from ..._insides.strands import Strand
 from ..._util.messages import get_logger
 from ...errors import HoldfastError, LeaseLost, Misuse, Unavailable
+from ...hooks.batches import EndTrace, ItemReporter
 from ..claim_state import lost_message
 from ..locks.lease import LeaseBase
 from ..session import Session
@@ -21,7 +22,7 @@ log = get_logger("holdfast.lock")
 class Batch[L: LeaseBase]:
     """One lease, and the items that run under it. The leader makes it, and a *runner* calls all but `take_back`."""
 
-    __slots__ = ("_items", "_leader", "_race", "_results", "lease", "session")
+    __slots__ = ("_end_trace", "_items", "_leader", "_race", "_results", "lease", "session")
 
     def __init__(self, session: Session, leader: Item, lease: L) -> None:
         self.session = session
@@ -30,6 +31,7 @@ class Batch[L: LeaseBase]:
         self._race = Race()
         self._items: list[Item] = []
         self._results: Sequence[Any] | Misuse | None = None
+        self._end_trace: EndTrace | None = None
 
     def take_back(self) -> bool:
         """Return the claim to the leader, so that no runner begins. Return False if one has begun."""
@@ -47,6 +49,8 @@ class Batch[L: LeaseBase]:
         claim_state.context = copy_context()
         claim_state.users.add(runner)  # first, so that a closing client never finds the lease unused
         claim_state.users.discard(leader.strand)
+        if isinstance(claim_state.reporter, ItemReporter):
+            claim_state.reporter.take_over()
         is_usable = self.lease.is_held and not session.renewer.closing
         if is_usable:
             self._take_items(runner)
@@ -89,6 +93,9 @@ class Batch[L: LeaseBase]:
             item.turn_at = now  # its caller sleeps on, since a wake-up now would only be followed by a second one
             item.waiter.leave()
         local_queue.remove_inside(followers)
+        if self.session.hooks:
+            for reporter in _reporters_of(followers):
+                reporter.stop_counting()
 
     @property
     def _address(self) -> str:
@@ -96,6 +103,10 @@ class Batch[L: LeaseBase]:
 
     def call_function(self) -> Any:
         """Call the function with the lease, the items and the further arguments."""
+        claim_state = self._leader.claim_state
+        if isinstance(reporter := claim_state.reporter, ItemReporter):
+            reporters = _reporters_of(self._items)
+            self._end_trace = reporter.begin_batch(claim_state.claim, claim_state.holder_token, reporters)
         work = self._leader.work
         values = tuple([item.value for item in self._items])
         return work.function(self.lease, values, *work.args, **dict(work.keywords))
@@ -105,6 +116,8 @@ class Batch[L: LeaseBase]:
 
     def end(self, error: BaseException | None) -> None:
         """Answer all callers. The lease has been released, and ``error`` is that of the function or of the release."""
+        if self._end_trace is not None:
+            self._end_trace(self._results if error is None and isinstance(self._results, Misuse) else error)
         items = self._items
         if error is None:
             assert self._results is not None
@@ -122,3 +135,7 @@ class Batch[L: LeaseBase]:
         if isinstance(error, Exception) or self.lease.state != "LOST":
             return error
         return LeaseLost(lost_message(self._leader.claim_state))
+
+
+def _reporters_of(items: list[Item]) -> list[ItemReporter]:
+    return [reporter for item in items if isinstance(reporter := item.claim_state.reporter, ItemReporter)]

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ..._util.contexts import in_empty_context
 from ...errors import AcquireTimeout, HoldfastError, Misuse, add_wait
+from ...hooks.batches import ItemReporter
 from ...model import NEVER_S
 from ..claim_rules import NEW
 from ..claim_state import ClaimState
@@ -29,7 +29,7 @@ from .work import Work
 class Call[L: LeaseBase]:
     """One call of ``batched``. ``start`` has a batch run by another thread or task, which has an empty context."""
 
-    __slots__ = ("_batch", "_item", "_new_lease", "_reporter", "_session", "_spec", "_start")
+    __slots__ = ("_batch", "_item", "_new_lease", "_session", "_spec", "_start")
 
     def __init__(
         self,
@@ -54,9 +54,8 @@ class Call[L: LeaseBase]:
         if spec.max_waiters and not bounded.join(session, spec, waiter, may_wait=False):
             raise waiter.error()  # before a claim is made, since most calls of a spike may end here
         claim_state = leases.new_claim_state(session, spec)
-        # The hooks hear of a caller only if it gives up. Otherwise they see the one lease of its batch.
-        self._reporter = claim_state.reporter
-        claim_state.reporter = None
+        if session.hooks:
+            claim_state.reporter = _new_reporter(session, claim_state)
         deadline = lock_deadline(session.runtime, spec.timeout_s)
         item = self._item = Item(session, claim_state, waiter, deadline, work, value)
         try:
@@ -65,7 +64,7 @@ class Call[L: LeaseBase]:
             is_alone = may_wait_inside and leading.begin_alone(session, item)
             # An unbounded item is listed here too, so that its batch can take it off the list while it sleeps on.
             if (spec.max_waiters or not is_alone) and not bounded.join(session, spec, waiter, may_wait=True):
-                self._reporter = None  # the hooks have been told
+                claim_state.reporter = None  # the hooks have been told
                 raise waiter.error()
             if is_alone or not may_wait_inside or await self._gets_turn():
                 await self._lead(is_alone=is_alone)
@@ -130,8 +129,8 @@ class Call[L: LeaseBase]:
         item = self._item
         claim_state = item.claim_state
         item.shares = False  # no cohort may follow
-        claim_state.reporter = in_empty_context(session.new_reporter) if session.hooks else None
-        self._reporter = None
+        if session.hooks:
+            _start_reporting(session, claim_state)
         # The lease object comes before the request. If interrupts leave the claim to nobody, its finalizer releases it.
         batch = self._batch = Batch(session, item, self._new_lease(session, claim_state))
         local_queue = item.local_queue
@@ -158,9 +157,23 @@ class Call[L: LeaseBase]:
         leading.leave_queue(session, item, error)
         if isinstance(error, AcquireTimeout):
             add_wait(error, session.runtime.now() - item.arrived_at)
-        claim_state.reporter = claim_state.reporter or self._reporter
+        if session.hooks:
+            _start_reporting(session, claim_state)
+            if claim_state.ended:  # an inherited claim may have ended while nothing was reported
+                claim_state.report("gave_up")
         if not claim_state.ended:
             await withdrawal.withdraw(session, claim_state, error)
+
+
+def _new_reporter(session: Session, claim_state: ClaimState) -> ItemReporter:
+    engine = session.engine.capabilities.engine
+    return ItemReporter(session.hooks, engine, session.runtime.now, claim_state.turnstile, claim_state.claim)
+
+
+def _start_reporting(session: Session, claim_state: ClaimState) -> None:
+    """Let the hooks hear of a caller that leads or gives up. A forked child says nothing of its parent's callers."""
+    if isinstance(claim_state.reporter, ItemReporter) and not session.abandoned:
+        claim_state.reporter.start_reporting()
 
 
 class _Turn:
