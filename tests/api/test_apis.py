@@ -57,6 +57,7 @@ WITHOUT_IO = {
         "election",
         "group",
         "partitions",
+        "batched",
         "rate_limit",
         "barrier",
         "latch",

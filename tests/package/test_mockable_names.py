@@ -179,6 +179,7 @@ async def objects_of(api: Api, hf: Any, node: str) -> AsyncIterator[list[Any]]:
             partitions,
             share,
             share.owned[0],
+            hf.batched("batched"),
             hf.rate_limit("rate", 1),
             hf.once("once"),
             hf.once_per("period", 60),

@@ -20,6 +20,10 @@ async def work():
     return b"done"
 
 
+async def serve(lease, items):
+    return items
+
+
 async def use_lock(rig, lock):
     lease = await rig.cost(lock.acquire)
     await rig.extend(lease)
@@ -53,6 +57,7 @@ async def other_names(rig):
         await rig.cost(once.call, work)
         assert await rig.cost(once.forget)
         assert await rig.cost(client.once_per(f"job {number}", 86400, ttl_s=TTL_S).call, work)
+        assert await rig.cost(client.batched("batched", ttl_s=TTL_S).call, serve, "item")
         both = aio.Both(client.lock("old", ttl_s=TTL_S), lock)
         for acquire in (both.acquire, both.try_acquire):
             assert await rig.cost(acquire)
