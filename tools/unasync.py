@@ -68,7 +68,7 @@ PHRASES = {
     "AbstractAsyncContextManager": "AbstractContextManager",
     r"\b__a(?=enter__|exit__)": "__",
     r"\baclose\b": "close",
-    r"Awaitable\[([^][]*)\]": r"\1",
+    r"Awaitable\[((?:[^][]|\[[^][]*\])*)\]": r"\1",
     r"Coroutine\[Any, Any, ([^][]*)\]": r"\1",
     r"\btask(s?)\b": r"thread\1",
     r"self\._running\.get\(asyncio\.get_running_loop\(\)\)": "self._running",

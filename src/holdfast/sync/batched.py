@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Concatenate
 
 from .._orms.django_batches import like_request
@@ -109,7 +109,7 @@ class Batched:
 
     def call[I, R, **P](
         self,
-        function: Callable[Concatenate[Lease, tuple[I, ...], P], Awaitable[_Outcomes[R]]],
+        function: Callable[Concatenate[Lease, tuple[I, ...], P], _Outcomes[R]],
         item: I,
         /,
         *args: P.args,
@@ -126,7 +126,7 @@ class Batched:
         return result
 
     def __call__[I, R, **P](
-        self, function: Callable[Concatenate[Lease, tuple[I, ...], P], Awaitable[_Outcomes[R]]]
+        self, function: Callable[Concatenate[Lease, tuple[I, ...], P], _Outcomes[R]]
     ) -> Callable[Concatenate[I, P], R]:
         """Decorate a function, so that a call passes one item and the further arguments, and gets that item's result.
 
