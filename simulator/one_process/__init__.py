@@ -6,6 +6,7 @@
 * ``scheduler``, ``primitives``, ``event_loop`` and ``wire`` replace threads, time and sockets below holdfast.
 * ``interruptions`` raises exceptions, runs signal handlers and cancels tasks.
 * ``hand_overs`` has fixed programs, and disturbs each at one place after the other.
+* ``batches`` has random and fixed programs that call ``batched``, and ``items`` has their checks.
 * ``shrink`` simplifies a failing plan, and ``story`` describes it.
 
 Programs also pass acquisitions on. ``--help`` lists all features; these four are about that:
@@ -22,6 +23,10 @@ Programs also pass acquisitions on. ``--help`` lists all features; these four ar
 With the word ``crowd``, three to five more threads or tasks acquire or try the lock at once, and the thresholds of
 overload are lowered. Interruptions, signal handlers and closes then meet callers that wait inside the process, take
 over a place in the queue, or share an answer.
+
+With ``--words batched``, three to six callers submit items or take the lock, and some time out as it becomes free. Such
+a run also fails if an item runs twice or despite `AcquireTimeout`, if a caller gets another's result or is answered
+while its batch holds the lock, or if a patient caller is not served.
 
 A run fails if a lock has too many holders, a token does not rise, a release frees another acquisition, a reply is taken
 for another request's, anything is renewed after the program's end, or holdfast raises a foreign error or a needless

@@ -17,6 +17,7 @@ import holdfast
 from .event_loop import Task
 from .holders import Wrapper, async_stream, stream
 from .interruptions import INTERRUPTIONS, Interrupter
+from .items import Items
 from .ledger import SURE_S, Hold, Ledger
 from .plan import SHORT_S, TIMEOUT_S, TTL_S, Check, LockUse, Plan, Step
 from .scheduler import LIBRARY, Scheduler
@@ -38,8 +39,12 @@ def close(generator: Any) -> Any:
     return generator.aclose() if inspect.isasyncgen(generator) else generator.close()
 
 
+def options_of(use: LockUse) -> dict[str, object]:
+    return {"timeout_s": TIMEOUT_S, "ttl_s": TTL_S, **dict(use.options)}
+
+
 def new_lock(client: Any, use: LockUse) -> Any:
-    options = {"timeout_s": TIMEOUT_S, "ttl_s": TTL_S, **dict(use.options)}
+    options = options_of(use)
     if use.kind == "lock":
         return client.lock(use.name, **options)
     if use.kind == "semaphore":
@@ -61,6 +66,7 @@ class Stage:
     def __init__(self, plan: Plan, scheduler: Scheduler, ledger: Ledger, clients: list[Any]) -> None:
         self.plan, self.scheduler, self.ledger, self.clients = plan, scheduler, ledger, clients
         self.locks = [new_lock(clients[use.client], use) for use in plan.locks]
+        self.items = Items(scheduler, ledger)
         self.running: dict[str, Task | threading.Thread] = {}
 
     def start(self, name: str, steps: tuple[Step, ...]) -> str:
@@ -132,6 +138,8 @@ class Actor:
         # A handler may have interrupted an acquisition or a release, which the ledger does not show.
         if self._in_handler or self._ledger.closed:
             return True
+        if step.verb == "submit":
+            return False  # no program submits while it holds the lock
         if step.verb not in ("block", "acquire"):
             carries_its_lease = step.verb == "finish" or step.how in ("lease.release", "stack.close")
             return not carries_its_lease
@@ -334,6 +342,20 @@ class Actor:
         hold.needs_clean_up = True
         self._ledger.enter(hold)
         self._ledger.watch(hold)
+
+    async def _submit(self, step: Step) -> None:
+        items = self._stage.items
+        use = self._plan.locks[step.target]
+        batched = self._stage.clients[use.client].batched(use.name, max_size=step.amount, **options_of(use))
+        function = items.run_in_task if self._plan.is_async else items.run_in_thread
+        try:
+            # The further argument leaves out the options, so that hasty and patient callers share their batches.
+            result = await self._call(step, batched.call, function, step.lease, LockUse(use.name, use.client))
+        except holdfast.HoldfastError as error:
+            items.check_error(step.lease, use, error)
+            raise
+        self._scheduler.note(self._name, f"gets {result!r}")
+        items.check_result(step.lease, result)
 
     async def _read(self, step: Step) -> None:
         name = f"cell-{step.amount}"

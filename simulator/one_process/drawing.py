@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import replace
 from random import Random
 
+from . import batches
 from .plan import CELLS, SHORT_S, TIMEOUT_S, TTL_S, Disturbance, LockUse, Plan, Step
 
 HOSTS = {
@@ -56,6 +57,9 @@ PASSING_WORDS = {
 CROWD_WORDS = {"crowd": "several callers ask at once, and so few count as overload"}
 """This word is drawn by itself too, and more rarely, since its programs take longer."""
 
+BATCH_WORDS = {"batched": "callers submit items to batched; other words add only disturbances, crowd and close"}
+"""No seed draws this word. A program that needs it comes from `batches`."""
+
 NOTHING_ELSE = "nothing-else"
 """If a program needs this word, it has only the words that it needs, and a host."""
 
@@ -67,6 +71,7 @@ _ONLY_WITH = {
     "cancel": ("tasks",),
     "cancel-all": ("tasks",),
     "decorator": ("threads", "tasks"),
+    "batched": ("threads", "tasks"),
 }
 
 
@@ -86,6 +91,8 @@ def draw(seed: int, *, needs: Collection[str] = ()) -> Plan:
     words |= {word for word in PASSING_WORDS if passing.random() < 0.25}
     words |= {word for word in CROWD_WORDS if Random(f"{word} {seed}").random() < 0.1}
     words = {word for word in words if host in _ONLY_WITH.get(word, HOSTS) and NOTHING_ELSE not in needs}
+    if "batched" in needs:
+        return batches.draw(seed, frozenset({*words, host, *needs}))
     return _Author(random, frozenset({*words, host, *needs})).plan(seed)
 
 

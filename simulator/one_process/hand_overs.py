@@ -93,7 +93,7 @@ def sweep(
         plan = replace(plan_of(scene, place), prepare=prepare)
         outcome = finder.run(plan)
         yield plan, outcome if outcome.broken else _with_check_of_others(scene, outcome)
-        if not any(event.what.startswith(("gets a ", "is CANCELLED")) for event in outcome.events):
+        if not outcome.was_disturbed:
             return
 
 

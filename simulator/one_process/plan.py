@@ -16,6 +16,9 @@ SHORT_S = 1.0
 TIMEOUT_S = 2.0
 """The timeout of every acquisition, so that a program cannot deadlock by its own fault."""
 
+PATIENT_S = TTL_S / 5
+"""A call of ``batched`` with this timeout must be served, before a renewal or an expiry can repair anything."""
+
 STALL_S = 0.1
 """How long a stalled thread stands still. Another thread can begin and end a release meanwhile."""
 
@@ -37,6 +40,10 @@ class Check(StrEnum):
     NO_HANG = "no run hangs"
     ERRORS = "holdfast raises only its own errors"
     NO_REFUSAL = "Misuse is raised only for a wait that cannot end"
+    ONCE = "an item runs at most once"
+    REFUSED = "an item whose caller got AcquireTimeout never runs"
+    OWN_RESULT = "each caller of a batch gets its own item's result"
+    RELEASED = "a batch answers nobody while it holds its lease"
 
 
 @dataclass(frozen=True)
@@ -90,7 +97,7 @@ class Step:
     lease: int = 0
     """The variable that the step sets or uses."""
     amount: float = 0
-    """The seconds of a sleep, the number of a cell, or the variable whose detached lease is attached."""
+    """The seconds of a sleep, the number of a cell, a batch's ``max_size``, or the variable whose lease is attached."""
     bodies: tuple[tuple[Step, ...], ...] = ()
     disturbance: Disturbance | None = None
     is_wrapped: bool = False
@@ -161,3 +168,7 @@ class Outcome:
     events: tuple[Event, ...]
     switches: tuple[Switch, ...]
     lines: int
+
+    @property
+    def was_disturbed(self) -> bool:
+        return any(event.what.startswith(("gets a ", "is CANCELLED")) for event in self.events)

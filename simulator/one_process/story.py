@@ -74,6 +74,10 @@ def _lines(plan: Plan, step: Step) -> Iterator[str]:
 
 def _statement(plan: Plan, step: Step) -> str:
     wait, lease, client = "await " * plan.is_async, f"v{step.lease}", f"hf{step.target}"
+    if step.verb == "submit":
+        use = plan.locks[step.target]
+        options = "".join(f", {name}={value}" for name, value in (*use.options, ("max_size", step.amount)))
+        return f"{wait}hf{use.client}.batched({use.name!r}{options}).call(run, {step.lease})"
     if step.verb in ("block", "acquire"):
         use = plan.locks[step.target]
         lock = f"lock{step.target}" if use.is_shared else _making(use)

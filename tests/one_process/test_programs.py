@@ -27,6 +27,8 @@ HARD_MIXES = [
     "generator wrapper semaphore max-hold",
     "crowd ctrl-c time-limit handler",
     "crowd cancel close",
+    "batched ctrl-c time-limit handler stall close",
+    "batched crowd cancel close",
 ]
 """Words that are dangerous together, and that few programs would have by chance."""
 
