@@ -104,8 +104,8 @@ broken connection in a tame run. In a run of ``store-days`` with wrong clocks, n
 decide when that ends. The cells of a server that loses its locks are kept: they stand for data in another database.
 Only the rollbacks of ``services`` take writes from cells.
 
-Nor is a load drawn that the engine cannot carry: ``rush`` on a slow document store; and on any document store, so few
-parallel requests that renewing one member's partitions takes over a third of their TTL.
+Nor is a load drawn that the engine cannot carry: ``rush`` or ``batches`` on a slow document store; and on any document
+store, so few parallel requests that renewing one member's partitions takes over a third of their TTL.
 
 The checks also allow for the following:
 

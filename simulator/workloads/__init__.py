@@ -7,6 +7,7 @@ Each workload's class says what its hosts do. Besides the common checks, these a
 - ``lock-uses``, ``rwlock-uses``, ``threads``, ``extend``, ``claimants``, ``detach``: the API's promises; the order of
   hooks; whose work may reenter; how long leases last.
 - ``rush``: in cohorts and overload, each lease has its options, a process keeps its order, and no outage is made up.
+- ``batches``: an item runs at most once, and never if refused; its caller gets its outcome, after the release.
 - ``mistakes``: each is refused with its reason, and changes nothing.
 - ``pauses``: a free lock is withheld only after a loss, and until one deadline for all; a forgotten holder stops first.
 - ``hangs``: soon after a hang of several TTLs, no abandoned request keeps a free lock busy.

@@ -15,7 +15,15 @@ from tests.support.saved_plans import saved_plan
 MODELS = ("memory", "store")
 """The engines that are quick enough for 50 seeds of each workload. The others get 5."""
 
-LONG = {"store-progress": 15, "store-hours": 15, "store-days": 15, "store-fills": 15, "store-edits": 15, "rush": 25}
+LONG = {
+    "store-progress": 15,
+    "store-hours": 15,
+    "store-days": 15,
+    "store-fills": 15,
+    "store-edits": 15,
+    "rush": 25,
+    "batches": 25,
+}
 """The seeds of workloads with long runs. Twelve reach each chore of a store, by command and in the background."""
 
 BATCH = 5
