@@ -242,7 +242,7 @@ class ListedCall:
         line.blocked.discard(self)
         line.sleepers.discard(self)
         if line.calls.get(self.strand) is self:
-            del line.calls[self.strand]
+            line.calls.pop(self.strand, None)  # a batch's thread may be removing the same call
             if self._waiters.backlogs:
                 self._note_freed_place()
         # Python switches threads only at a call or a loop, so nobody joins between this test and the removal.

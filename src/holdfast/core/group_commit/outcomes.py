@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Sequence
 from types import TracebackType
 from typing import Any, NamedTuple, NoReturn, cast
@@ -42,12 +43,22 @@ def after_return(address: str, count: int, results: Sequence[Any] | Misuse) -> l
     """Return the outcomes of a batch whose function has returned, and whose lease has lasted."""
     if isinstance(results, Misuse):
         return [Failure(Misuse(*results.args)) for _ in range(count)]
-    return [_failure_for(address, result) if isinstance(result, BaseException) else result for result in results]
+    errors = {id(result): result for result in results if isinstance(result, BaseException)}
+    if not errors:
+        return [*results]
+    failures = {key: _failure_for(address, error) for key, error in errors.items()}
+    return [failures.get(id(result), result) for result in results]
 
 
 def _failure_for(address: str, error: BaseException) -> Failure:
-    # `gather(return_exceptions=True)` can return a cancellation, which must not cancel the caller.
-    return Failure(error, error.__traceback__) if isinstance(error, Exception) else Failure(_wrapped(address, error))
+    if not isinstance(error, Exception):
+        # `gather(return_exceptions=True)` can return a cancellation, which must not cancel the caller.
+        return Failure(_wrapped(address, error))
+    # A constant exception still has the traceback of a caller of the last batch. If that were kept, it would grow with
+    # each batch, and its frames would keep all those items alive.
+    found = error.__traceback__
+    is_of_caller = found is not None and any(entry.name == "raise_error" for entry in traceback.extract_tb(found))
+    return Failure(error, None if is_of_caller else found)
 
 
 def after_error(address: str, count: int, error: BaseException, results: Sequence[Any] | Misuse | None) -> list[Any]:

@@ -11,6 +11,11 @@ from ...errors import Misuse, shown
 class Work(NamedTuple):
     """The function of a batch, and all that the batch's callers have to agree on."""
 
+    args_hash: int
+    """This comes first, so that arguments are compared only if their hashes are equal, as in a `dict`.
+
+    An ``__eq__`` may raise for an object of another type. In a batch's thread, that would leave all callers waiting.
+    """
     function: Callable[..., Any]
     args: tuple[Any, ...]
     keywords: frozenset[tuple[str, Any]]
@@ -24,8 +29,7 @@ def work_of(
     """Return the work of one call. Raises `Misuse` for an argument that cannot be hashed."""
     # Such an argument is mutable. It could equal another caller's now, and differ by the time that the batch runs.
     try:
-        hash(args)
-        return Work(function, args, frozenset(keywords.items()), max_size, options)
+        return Work(hash(args), function, args, frozenset(keywords.items()), max_size, options)
     except TypeError as error:
         raise Misuse(
             f"calls share a batch if their further arguments are equal, so these must be hashable ({error}): put data "
