@@ -31,6 +31,8 @@ class Item(LocalCaller):
 
     __slots__ = ("_race", "is_abandoned", "local_queue", "outcome", "value", "waiter", "work")
 
+    keeps_turn = True
+
     def __init__(
         self, session: Session, claim_state: ClaimState, waiter: ListedCall, deadline: float, work: Work, value: Any
     ) -> None:
