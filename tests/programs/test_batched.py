@@ -148,3 +148,23 @@ def test_greenlets_share_batches_and_one_that_is_killed_harms_no_other(script, r
         assert len(batches) < 19
     """
     script(source, HOLDFAST_URL=redis_url)
+
+
+@posix_only
+def test_ctrl_c_ends_a_program_whose_batch_hangs_and_leaves_its_lock_to_expire(script, redis_url):
+    source = """
+        import holdfast, signal, threading
+
+        def hang(lease, items):
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+            threading.Event().wait()
+
+        signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job inherits an ignored SIGINT
+        try:
+            holdfast.connect().batched("x", ttl_s=600).call(hang, 1)
+        except KeyboardInterrupt:
+            print("interrupted")
+    """
+    assert script(source, HOLDFAST_URL=redis_url) == "interrupted\n"
+    with holdfast.connect(redis_url) as hf:
+        assert hf.lock("x").try_acquire() is None

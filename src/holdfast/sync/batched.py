@@ -98,6 +98,9 @@ class Batched:
 
     A call by the lock's holder raises `Misuse`, and so does a call by the function itself. When the client is closed,
     the callers of a running batch get `LeaseLost`, and waiting callers get `Misuse`.
+
+    **Exit.** A batch does not keep the process alive. If its callers have left, for example after Ctrl-C, the process
+    may end in the middle of the function. The lock may then stay taken until its lease expires.
     """
 
     __slots__ = ("__dict__", "_client", "_max_size", "_spec")
