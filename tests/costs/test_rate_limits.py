@@ -13,7 +13,7 @@ import pytest
 import redis
 
 import holdfast
-from holdfast.core import rate_limit
+from holdfast.core import rate_limit, rate_refusals
 from holdfast.engines.memory import MemoryEngine
 from holdfast.engines.postgres import schema
 from holdfast.engines.redis.engine import RedisEngine
@@ -213,7 +213,7 @@ def test_permits_expire_in_the_order_of_their_ends_and_not_of_their_calls(server
 
 
 def test_a_large_limit_names_the_time_to_retry_without_a_look(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(rate_limit, "MOST_READ", 0)
+    monkeypatch.setattr(rate_refusals, "MOST_READ", 0)
     monkeypatch.setattr(rate_limit, "PRACTICAL_CALLS", 0)
     engine = SqliteEngine(tmp_path / "locks.db")
     with holdfast.Client(engine) as hf:
