@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import threading
 import time
 import traceback
 import weakref
@@ -131,6 +132,35 @@ def test_an_answered_item_is_freed_without_the_garbage_collector(process):
         gc.enable()
 
 
+def test_an_item_that_is_taken_just_before_it_sleeps_does_not_count_as_a_waiter(process, monkeypatch):
+    is_about_to_sleep = threading.Event()
+    is_taken = threading.Event()
+    note_sleep = ListedCall.note_sleep
+
+    def note_sleep_late(call, *args, **kwargs):
+        if call.max_waiters == 7:
+            is_about_to_sleep.set()
+            assert is_taken.wait(LONG_S)
+        note_sleep(call, *args, **kwargs)
+
+    def sell(lease, items):
+        is_taken.set()
+        return items
+
+    monkeypatch.setattr(ListedCall, "note_sleep", note_sleep_late)
+    waiters = process.hf.session.waiters
+    # The line of a busy lock is never empty, so it is never dropped together with its stale entries.
+    bystander = ListedCall(waiters, process.hf.lock("x")._spec.turnstile, 1).join()
+    with process.other.lock("x"):
+        futures = [process.queue(process.hf.batched("x").call, sell, 0)]
+        futures.append(process.queue(process.hf.batched("x", max_waiters=7).call, sell, 1))
+        assert is_about_to_sleep.wait(LONG_S)
+    assert [future.result(LONG_S) for future in futures] == [0, 1]
+    (line,) = waiters.lines.values()
+    assert (line.sleepers, line.blocked) == (set(), set())
+    bystander.leave()
+
+
 def test_a_caller_and_its_batch_can_take_it_off_the_list_at_the_same_moment(process):
     waiters = process.hf.session.waiters
     call = ListedCall(waiters, process.hf.lock("x")._spec.turnstile, 1).join()
@@ -147,6 +177,21 @@ def test_a_caller_and_its_batch_can_take_it_off_the_list_at_the_same_moment(proc
     line.calls = SwitchesThreads(line.calls)
     call.leave()
     assert not waiters.lines
+
+
+def test_an_interrupt_during_a_timeout_does_not_leave_the_caller_on_the_list(process, monkeypatch):
+    leave = ListedCall.leave
+    interrupts = [KeyboardInterrupt()]
+
+    def interrupted_leave(call):
+        if call.max_waiters == 1 and interrupts:
+            raise interrupts.pop()
+        leave(call)
+
+    monkeypatch.setattr(ListedCall, "leave", interrupted_leave)
+    with process.other.lock("x"), pytest.raises(KeyboardInterrupt):
+        process.hf.batched("x", timeout_s=0.05, max_waiters=1).call(echo, 1)
+    assert not process.hf.session.waiters.lines
 
 
 def test_plain_sticky_and_batched_callers_of_one_lock_exclude_each_other(process):

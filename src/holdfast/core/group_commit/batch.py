@@ -20,7 +20,11 @@ log = get_logger("holdfast.lock")
 
 
 class Batch[L: LeaseBase]:
-    """One lease, and the items that run under it. The leader makes it, and a *runner* calls all but `take_back`."""
+    """One lease, and the items that run under it.
+
+    The leader makes the batch, and may `take_back` its claim until the batch begins. From `begin` on, the batch belongs
+    to its *runner*, the thread or task that calls the function.
+    """
 
     __slots__ = ("_end_trace", "_items", "_leader", "_race", "_results", "lease", "session")
 
@@ -54,7 +58,7 @@ class Batch[L: LeaseBase]:
         is_usable = self.lease.is_held and not session.renewer.closing
         if is_usable:
             self._take_items(runner)
-        # Only now, because the next item inside gets the leader's turn, and no batch takes an item that has a turn.
+        # The leader leaves last. Its turn goes to the next item, which this batch could then no longer take.
         leader.waiter.leave()
         leading.leave_queue(session, leader, None)
         if not is_usable:

@@ -73,7 +73,10 @@ class Call[L: LeaseBase]:
                     raise batch.why_not_begun()
                 await session.runtime.wait_in_crowd(item.mailbox, NEVER_S)
         except BaseException as error:
-            await self._give_up(error)
+            try:
+                await self._give_up(error)
+            finally:
+                waiter.leave()  # after a timeout, an interrupt may have cut the clean-up short
             raise
         if type(item.outcome) is Failure:
             item.outcome.raise_error()
@@ -116,8 +119,11 @@ class Call[L: LeaseBase]:
         return False
 
     def _leave_to_batch(self) -> None:
-        """Give up what a taken item may have got in the same moment, from another thread: a turn, or a claim."""
+        """Give up what an item may have got while another thread's batch took it, such as a turn or a claim."""
         item = self._item
+        # The batch has done this too. But if that came just before the caller's `note_sleep`, the caller would count
+        # against `max_waiters` for as long as the lock is busy.
+        item.waiter.leave()
         if item.local_queue is not None and item in item.local_queue.turns:
             item.local_queue.remove(item, self._session.runtime.now())
         if item.claim_state.phase is not NEW:
