@@ -28,7 +28,7 @@ from holdfast import (
     Unavailable,
     aio,
 )
-from holdfast.core.group_commit.batch import Batch
+from holdfast.core.group_commit.batch import ItemBatch
 from tests.support.batches import LONG_S, Gate, Shop, errors, results, until
 
 TENANT = contextvars.ContextVar("tenant", default=None)
@@ -50,14 +50,14 @@ def test_all_waiting_items_run_under_one_lease_the_oldest_first(shop):
 
 
 def test_a_sweep_between_the_admission_and_the_start_of_a_batch_leaves_no_item_behind(shop, monkeypatch):
-    begin = Batch.begin
+    begin = ItemBatch.begin
 
     def begin_after_sweep(batch):
         for local_queue in [*batch.session.local_queues.values()]:
             local_queue.sweep(batch.session.runtime.now())
         return begin(batch)
 
-    monkeypatch.setattr(Batch, "begin", begin_after_sweep)
+    monkeypatch.setattr(ItemBatch, "begin", begin_after_sweep)
     gate = Gate()
     results(shop.in_one_batch(gate.caller(shop), range(3)))
     assert gate.batches == [(0, 1, 2)]

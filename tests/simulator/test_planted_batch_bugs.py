@@ -10,8 +10,8 @@ import pytest
 from holdfast.aio.batched import _BatchLock
 from holdfast.core.contention.local_queue import LocalQueue
 from holdfast.core.group_commit import outcomes
-from holdfast.core.group_commit.batch import Batch
-from holdfast.core.group_commit.calls import Call
+from holdfast.core.group_commit.batch import ItemBatch
+from holdfast.core.group_commit.calls import BatchedCall
 from holdfast.core.locks import contended, queueing
 from simulator.protocols import plan_of
 from simulator.simulation import run
@@ -27,12 +27,14 @@ def a_failed_batch_is_retried(patch: pytest.MonkeyPatch) -> None:
 
 
 def a_taken_item_times_out(patch: pytest.MonkeyPatch) -> None:
-    rewrite(patch, Call, "_gets_turn", "if item.keep():  #", "if True:  #")
+    rewrite(patch, BatchedCall, "_gets_turn", "if item.keep():  #", "if True:  #")
 
 
 def a_cancelled_item_is_not_withdrawn(patch: pytest.MonkeyPatch) -> None:
     right = "item.is_abandoned = True"
-    rewrite(patch, Call, "_give_up", right, "if self._batch is None and not isinstance(error, Exception): return")
+    rewrite(
+        patch, BatchedCall, "_give_up", right, "if self._batch is None and not isinstance(error, Exception): return"
+    )
 
 
 def results_are_paired_in_reverse(patch: pytest.MonkeyPatch) -> None:
@@ -49,11 +51,11 @@ def callers_are_answered_before_the_release(patch: pytest.MonkeyPatch) -> None:
 
 
 def one_claim_serves_two_batches(patch: pytest.MonkeyPatch) -> None:
-    async def call_for_each_item(batch: Batch[Any]) -> list[object]:
+    async def call_for_each_item(batch: ItemBatch[Any]) -> list[object]:
         work = batch._leader.work
         return [(await work.function(batch.lease, (item.value,), *work.args))[0] for item in batch._items]
 
-    patch.setattr(Batch, "call_function", call_for_each_item)
+    patch.setattr(ItemBatch, "call_function", call_for_each_item)
 
 
 def the_function_is_skipped(patch: pytest.MonkeyPatch) -> None:
@@ -61,7 +63,7 @@ def the_function_is_skipped(patch: pytest.MonkeyPatch) -> None:
 
 
 def only_two_callers_are_answered(patch: pytest.MonkeyPatch) -> None:
-    rewrite(patch, Batch, "end", "zip(items, answers, strict=True)", "zip(items[:2], answers)")
+    rewrite(patch, ItemBatch, "end", "zip(items, answers, strict=True)", "zip(items[:2], answers)")
 
 
 def items_get_no_turns(patch: pytest.MonkeyPatch) -> None:
@@ -69,11 +71,11 @@ def items_get_no_turns(patch: pytest.MonkeyPatch) -> None:
 
 
 def a_batch_takes_other_work(patch: pytest.MonkeyPatch) -> None:
-    rewrite(patch, Batch, "_take_items", " and caller.work == leader.work", "")
+    rewrite(patch, ItemBatch, "_take_items", " and caller.work == leader.work", "")
 
 
 def a_batch_takes_one_item_too_many(patch: pytest.MonkeyPatch) -> None:
-    rewrite(patch, Batch, "_take_items", "max_size - 1", "max_size")
+    rewrite(patch, ItemBatch, "_take_items", "max_size - 1", "max_size")
 
 
 def a_leader_takes_its_place_for_the_lock(patch: pytest.MonkeyPatch) -> None:

@@ -12,8 +12,8 @@ from typing import Any, Concatenate
 from .._orms.django_batches import async_like_request
 from .._orms.django_blocks import async_refuse_batch_in_atomic
 from .._runtime.blocks import Block
-from ..core.group_commit.batch import Batch
-from ..core.group_commit.calls import Call
+from ..core.group_commit.batch import ItemBatch
+from ..core.group_commit.calls import BatchedCall
 from ..core.group_commit.decorating import BatchFunction
 from ..core.group_commit.work import check_max_size, work_of
 from ..core.locks.names import TEMPLATES, check_result, decorate_inside, is_method_object, refuse_template
@@ -31,7 +31,7 @@ class _BatchLock(Lock):
 
     __slots__ = ("_batch",)
 
-    def __init__(self, client: AsyncClientBase, spec: LockSpec, batch: Batch[Lease]) -> None:
+    def __init__(self, client: AsyncClientBase, spec: LockSpec, batch: ItemBatch[Lease]) -> None:
         self._client = client
         self._spec = spec
         self._batch = batch
@@ -156,10 +156,10 @@ class Batched:
         if "django" in sys.modules:
             await async_refuse_batch_in_atomic(spec.turnstile.address)
         work = work_of(function, args, kwargs, self._max_size, (spec.ttl_s, spec.max_hold_s))
-        call = Call(self._client.session, spec, Lease, functools.partial(self._start, spec))
+        call = BatchedCall(self._client.session, spec, Lease, functools.partial(self._start, spec))
         return await call.submit(work, item)
 
-    def _start(self, spec: LockSpec, batch: Batch[Lease]) -> None:
+    def _start(self, spec: LockSpec, batch: ItemBatch[Lease]) -> None:
         start_batch(batch.session, _BatchLock(self._client, spec, batch)._run_batch)
 
     def __repr__(self) -> str:

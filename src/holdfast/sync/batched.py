@@ -14,8 +14,8 @@ from .._orms.django_batches import like_request
 from .._orms.django_blocks import refuse_batch_in_atomic
 from .._runtime.blocks import Block
 from .._runtime.threads import drive
-from ..core.group_commit.batch import Batch
-from ..core.group_commit.calls import Call
+from ..core.group_commit.batch import ItemBatch
+from ..core.group_commit.calls import BatchedCall
 from ..core.group_commit.decorating import BatchFunction
 from ..core.group_commit.work import check_max_size, work_of
 from ..core.locks.names import TEMPLATES, check_result, decorate_inside, is_method_object, refuse_template
@@ -33,7 +33,7 @@ class _BatchLock(Lock):
 
     __slots__ = ("_batch",)
 
-    def __init__(self, client: ClientBase, spec: LockSpec, batch: Batch[Lease]) -> None:
+    def __init__(self, client: ClientBase, spec: LockSpec, batch: ItemBatch[Lease]) -> None:
         self._client = client
         self._spec = spec
         self._batch = batch
@@ -157,10 +157,10 @@ class Batched:
         if "django" in sys.modules:
             refuse_batch_in_atomic(spec.turnstile.address)
         work = work_of(function, args, kwargs, self._max_size, (spec.ttl_s, spec.max_hold_s))
-        call = Call(self._client.session, spec, Lease, functools.partial(self._start, spec))
+        call = BatchedCall(self._client.session, spec, Lease, functools.partial(self._start, spec))
         return drive(call.submit(work, item))
 
-    def _start(self, spec: LockSpec, batch: Batch[Lease]) -> None:
+    def _start(self, spec: LockSpec, batch: ItemBatch[Lease]) -> None:
         start_batch(batch.session, _BatchLock(self._client, spec, batch)._run_batch)
 
     def __repr__(self) -> str:

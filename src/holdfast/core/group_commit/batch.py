@@ -1,4 +1,4 @@
-"""`Batch`, which takes over an admitted claim and the items that wait for it, and answers their callers."""
+"""`ItemBatch`, which takes over an admitted claim and the items that wait for it, and answers their callers."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from ..claim_state import lost_message
 from ..locks.lease import LeaseBase
 from ..session import Session
 from . import leading, outcomes
-from .items import Item, Race
+from .items import FirstWins, Item
 
 log = get_logger("holdfast.lock")
 
 
-class Batch[L: LeaseBase]:
+class ItemBatch[L: LeaseBase]:
     """One lease, and the items that run under it.
 
     The leader makes the batch, and may `take_back` its claim until the batch begins. From `begin` on, the batch belongs
@@ -32,7 +32,7 @@ class Batch[L: LeaseBase]:
         self.session = session
         self.lease = lease
         self._leader = leader
-        self._race = Race()
+        self._race = FirstWins()
         self._items: list[Item] = []
         self._results: Sequence[Any] | Misuse | None = None
         self._end_trace: EndTrace | None = None
@@ -63,7 +63,7 @@ class Batch[L: LeaseBase]:
         leading.leave_queue(session, leader, None)
         if not is_usable:
             session.renewer.release_unused(claim_state)
-            leader.answer(outcomes.Failure(self.why_not_begun()))
+            leader.answer(outcomes.ItemError(self.why_not_begun()))
         return is_usable
 
     def why_not_begun(self) -> HoldfastError:

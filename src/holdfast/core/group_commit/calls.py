@@ -20,13 +20,13 @@ from ..ownership import nested_holds
 from ..patience import NO_WAIT
 from ..session import Session
 from . import leading
-from .batch import Batch
+from .batch import ItemBatch
 from .items import UNANSWERED, Item
-from .outcomes import Failure
-from .work import Work
+from .outcomes import ItemError
+from .work import BatchWork
 
 
-class Call[L: LeaseBase]:
+class BatchedCall[L: LeaseBase]:
     """One call of ``batched``. ``start`` has a batch run by another thread or task, which has an empty context."""
 
     __slots__ = ("_batch", "_item", "_new_lease", "_session", "_spec", "_start")
@@ -36,15 +36,15 @@ class Call[L: LeaseBase]:
         session: Session,
         spec: LockSpec,
         new_lease: Callable[[Session, ClaimState], L],
-        start: Callable[[Batch[L]], None],
+        start: Callable[[ItemBatch[L]], None],
     ) -> None:
         self._session = session
         self._spec = spec
         self._new_lease = new_lease
         self._start = start
-        self._batch: Batch[L] | None = None
+        self._batch: ItemBatch[L] | None = None
 
-    async def submit(self, work: Work, value: object) -> Any:
+    async def submit(self, work: BatchWork, value: object) -> Any:
         """Return the result of the item ``value``, or raise its error."""
         session = self._session
         spec = self._spec
@@ -78,7 +78,7 @@ class Call[L: LeaseBase]:
             finally:
                 waiter.leave()  # after a timeout, an interrupt may have cut the clean-up short
             raise
-        if type(item.outcome) is Failure:
+        if type(item.outcome) is ItemError:
             item.outcome.raise_error()
         return item.outcome
 
@@ -138,7 +138,7 @@ class Call[L: LeaseBase]:
         if session.hooks:
             _start_reporting(session, claim_state)
         # The lease object comes before the request. If interrupts leave the claim to nobody, its finalizer releases it.
-        batch = self._batch = Batch(session, item, self._new_lease(session, claim_state))
+        batch = self._batch = ItemBatch(session, item, self._new_lease(session, claim_state))
         local_queue = item.local_queue
         strategy = leading.Leading(session, item, is_alone=is_alone)
         is_new_call = local_queue is None or not local_queue.counts_as_queued(item)

@@ -10,12 +10,12 @@ from ..claim_state import ClaimState
 from ..contention.local_queue import NUDGE, LocalCaller, LocalQueue
 from ..session import Session
 from ..waiters import ListedCall
-from .work import Work
+from .work import BatchWork
 
 UNANSWERED = object()
 
 
-class Race(list[object]):
+class FirstWins(list[object]):
     """A race between threads, which needs no mutex. Asking again after an interrupt gives the same answer."""
 
     __slots__ = ()
@@ -34,7 +34,13 @@ class Item(LocalCaller):
     keeps_turn = True
 
     def __init__(
-        self, session: Session, claim_state: ClaimState, waiter: ListedCall, deadline: float, work: Work, value: Any
+        self,
+        session: Session,
+        claim_state: ClaimState,
+        waiter: ListedCall,
+        deadline: float,
+        work: BatchWork,
+        value: Any,
     ) -> None:
         runtime = session.runtime
         # The mailbox is not the claim's, since that goes to the heir if the item leads and gives up.
@@ -47,7 +53,7 @@ class Item(LocalCaller):
         self.outcome: Any = UNANSWERED
         self.is_abandoned = False
         """Whether the caller has left without its outcome."""
-        self._race = Race()
+        self._race = FirstWins()
 
     def keep(self) -> bool:
         """Keep the item from the batches of other leaders. Return False if one has taken it already."""

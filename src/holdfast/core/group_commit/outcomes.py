@@ -13,7 +13,7 @@ ABOUT_ALL_ITEMS = (LeaseLost, StaleToken, Unavailable, OutcomeUnknown)
 """These errors are true for each caller of a batch. Any other may be about one item, or about an inner wait."""
 
 
-class Failure(NamedTuple):
+class ItemError(NamedTuple):
     """An outcome that its caller raises. Any other outcome is returned."""
 
     error: Exception
@@ -42,7 +42,7 @@ def paired(address: str, count: int, returned: object) -> Sequence[Any] | Misuse
 def after_return(address: str, count: int, results: Sequence[Any] | Misuse) -> list[Any]:
     """Return the outcomes of a batch whose function has returned, and whose lease has lasted."""
     if isinstance(results, Misuse):
-        return [Failure(Misuse(*results.args)) for _ in range(count)]
+        return [ItemError(Misuse(*results.args)) for _ in range(count)]
     errors = {id(result): result for result in results if isinstance(result, BaseException)}
     if not errors:
         return [*results]
@@ -50,15 +50,15 @@ def after_return(address: str, count: int, results: Sequence[Any] | Misuse) -> l
     return [failures.get(id(result), result) for result in results]
 
 
-def _failure_for(address: str, error: BaseException) -> Failure:
+def _failure_for(address: str, error: BaseException) -> ItemError:
     if not isinstance(error, Exception):
         # `gather(return_exceptions=True)` can return a cancellation, which must not cancel the caller.
-        return Failure(_wrapped(address, error))
+        return ItemError(_wrapped(address, error))
     # A constant exception still has the traceback of a caller of the last batch. If that were kept, it would grow with
     # each batch, and its frames would keep all those items alive.
     found = error.__traceback__
     is_of_caller = found is not None and any(entry.name == "raise_error" for entry in traceback.extract_tb(found))
-    return Failure(error, None if is_of_caller else found)
+    return ItemError(error, None if is_of_caller else found)
 
 
 def after_error(address: str, count: int, error: BaseException, results: Sequence[Any] | Misuse | None) -> list[Any]:
@@ -69,7 +69,7 @@ def after_error(address: str, count: int, error: BaseException, results: Sequenc
             if isinstance(own, LeaseLost):
                 own.result = result
                 own.has_result = True
-    return [*map(Failure, errors)]
+    return [*map(ItemError, errors)]
 
 
 def _copy_for_caller(address: str, error: BaseException) -> HoldfastError:

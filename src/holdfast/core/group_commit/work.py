@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from ...errors import Misuse, shown
 
 
-class Work(NamedTuple):
+class BatchWork(NamedTuple):
     """The function of a batch, and all that the batch's callers have to agree on."""
 
     args_hash: int
@@ -25,11 +25,11 @@ class Work(NamedTuple):
 
 def work_of(
     function: Callable[..., Any], args: tuple[Any, ...], keywords: dict[str, Any], max_size: int, options: Hashable
-) -> Work:
+) -> BatchWork:
     """Return the work of one call. Raises `Misuse` for an argument that cannot be hashed."""
     # Such an argument is mutable. It could equal another caller's now, and differ by the time that the batch runs.
     try:
-        return Work(hash(args), function, args, frozenset(keywords.items()), max_size, options)
+        return BatchWork(hash(args), function, args, frozenset(keywords.items()), max_size, options)
     except TypeError as error:
         raise Misuse(
             f"calls share a batch if their further arguments are equal, so these must be hashable ({error}): put data "
