@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import gc
 import json
+import statistics
 import sys
 import uuid
 
@@ -16,20 +17,21 @@ from tests.support.bytecodes import TRIES, counting
 CACHES = 4
 
 
-def least(call):
+def usual(call):
+    """Return the most frequent count. After a stall of the machine, a single call can also take a shorter way."""
     totals = []
     for _ in range(TRIES):
         with counting() as counts:
             call()
         totals.append(counts.total())
-    return min(totals)
+    return statistics.mode(totals)
 
 
 def count(urls):
     with holdfast.ShardedStore.cache(urls, name=uuid.uuid4().hex, within_s=60, keep=False) as cache:
         if len(urls) == 1:
             cache.cas("founded", b"", version=None)  # a new server is not healthy before this returns
-        return {"set": least(lambda: cache.set("k", b"v", ttl_s=60)), "get": least(lambda: cache.get("k"))}
+        return {"set": usual(lambda: cache.set("k", b"v", ttl_s=60)), "get": usual(lambda: cache.get("k"))}
 
 
 def count_healthy(urls):
