@@ -13,6 +13,7 @@ import pytest
 import holdfast
 from holdfast import sync
 from holdfast.engines.memory import MemoryEngine
+from tests.core.test_interrupts_lines import small_heap  # noqa: F401 (it collects the coroutines that never began)
 from tests.support.interruption_points import SignalAt
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
