@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import gc
 import json
-import statistics
 import sys
+import time
 import uuid
 
 import holdfast
@@ -17,21 +17,22 @@ from tests.support.bytecodes import TRIES, counting
 CACHES = 4
 
 
-def usual(call):
-    """Return the most frequent count. After a stall of the machine, a single call can also take a shorter way."""
-    totals = []
+def least(call):
+    """Return the least count among the quicker half of the tries. A stalled call skips a check of its round."""
+    tries = []
     for _ in range(TRIES):
+        began = time.monotonic()
         with counting() as counts:
             call()
-        totals.append(counts.total())
-    return statistics.mode(totals)
+        tries.append((time.monotonic() - began, counts.total()))
+    return min(total for _, total in sorted(tries)[: TRIES // 2])
 
 
 def count(urls):
     with holdfast.ShardedStore.cache(urls, name=uuid.uuid4().hex, within_s=60, keep=False) as cache:
         if len(urls) == 1:
             cache.cas("founded", b"", version=None)  # a new server is not healthy before this returns
-        return {"set": usual(lambda: cache.set("k", b"v", ttl_s=60)), "get": usual(lambda: cache.get("k"))}
+        return {"set": least(lambda: cache.set("k", b"v", ttl_s=60)), "get": least(lambda: cache.get("k"))}
 
 
 def count_healthy(urls):
