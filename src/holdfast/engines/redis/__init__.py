@@ -98,6 +98,8 @@ serving clients until it is told. The checks below make this rare, but only fenc
 - With Sentinel or a cluster, the client uses ``WAIT`` to ask all replicas to acknowledge each acquisition, renewal and
   cell access. That proves that no replica has taken over. These calls wait for the slowest replica, a hand-over takes
   one more request, and a silent replica costs 0.1 s once a second. ``wait_replicas=0`` turns the checks off.
+- So that reads and refusals are acknowledged too, the client sends the replicas an empty message on ``holdfast:echo``
+  with each request. In a cluster, or without the right to publish, it sends a write that changes nothing.
 - If a replica does not acknowledge a request, the sentinels or another primary must confirm that the server is still
   the primary. A failover can still lose that write.
 - With ``wait_replicas=1``, one replica must acknowledge each grant and each write to a cell, or the call raises
