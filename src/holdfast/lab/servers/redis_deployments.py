@@ -1,4 +1,4 @@
-"""Redis on several servers: a primary with a replica and three sentinels, or a cluster of six nodes."""
+"""Redis on several servers: a primary with replicas and three sentinels, or a cluster of six nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SERVICE = "mymaster"
 
 
 class Sentinel(RedisServer):
-    """A Redis sentinel. It watches the primary, and promotes the replica if the primary fails."""
+    """A Redis sentinel. It watches the primary, and promotes a replica if the primary fails."""
 
     def __init__(self, folder: Path, primary_port: int, down_after_ms: int, *lines: str) -> None:
         super().__init__(folder)
@@ -59,14 +59,14 @@ def _folder(folder: Path) -> Path:
 
 
 class SentinelDeployment(ServerGroup[RedisServer]):
-    """A Redis primary, its replica, and three sentinels, for tests."""
+    """A Redis primary, its ``replicas``, and three sentinels, for tests."""
 
-    # Clients need the `password` for the primary and the replica, but not for the sentinels.
+    # Clients need the `password` for the primary and the replicas, but not for the sentinels.
 
-    def __init__(self, folder: Path, password: str = "", *, down_after_ms: int = 20000) -> None:
+    def __init__(self, folder: Path, password: str = "", *, down_after_ms: int = 20000, replicas: int = 1) -> None:
         secret = ["--requirepass", password, "--masterauth", password] if password else []
         quick = ["--repl-ping-replica-period", "1", "--repl-diskless-sync-delay", "0", "--repl-timeout", "5"]
-        self.servers = [RedisServer(_folder(folder / name), *quick, *secret) for name in ("first", "second")]
+        self.servers = [RedisServer(_folder(folder / f"r{n}"), *quick, *secret) for n in range(1 + replicas)]
         self.password = password
         self.down_after_ms = down_after_ms
         self._folder = folder
@@ -95,28 +95,31 @@ class SentinelDeployment(ServerGroup[RedisServer]):
 
     @property
     def replica(self) -> RedisServer:
-        """The Redis server that is not the primary."""
+        """The first Redis server that is not the primary."""
         primary = self.primary
         return next(server for server in self.servers if server is not primary)
 
     def is_settled(self) -> bool:
-        """Return whether the replica follows the primary, and all sentinels know the replica and each other."""
+        """Return whether the replicas follow the primary, and all sentinels know the replicas and each other."""
         try:
             replication = info(self.primary.port, "INFO REPLICATION", self.password)
-            return "state=online" in replication.get("slave0", "") and all(map(self._knows_all, self.sentinels))
+            return self._all_replicas_show("state=online", replication) and all(map(self._knows_all, self.sentinels))
         except redis.RedisError:
             return False
+
+    def _all_replicas_show(self, text: str, replication: dict[str, str]) -> bool:
+        return all(text in replication.get(f"slave{n}", "") for n in range(len(self.servers) - 1))
 
     def _knows_all(self, sentinel: Sentinel) -> bool:
         flat = self.ask(sentinel, "SENTINEL", "MASTER", SERVICE)
         state = dict(zip(flat[::2], flat[1::2], strict=True))
-        wanted = {b"num-slaves": b"1", b"num-other-sentinels": b"2", b"flags": b"master"}
+        wanted = {b"num-slaves": b"%d" % (len(self.servers) - 1), b"num-other-sentinels": b"2", b"flags": b"master"}
         return all(state[name] == value for name, value in wanted.items())
 
     def has_caught_up(self) -> bool:
-        """Return whether the replica has received all writes of the primary."""
+        """Return whether the replicas have received all writes of the primary."""
         replication = info(self.primary.port, "INFO REPLICATION", self.password)
-        return f"offset={replication['master_repl_offset']}," in replication.get("slave0", "")
+        return self._all_replicas_show(f"offset={replication['master_repl_offset']},", replication)
 
     def fails_over(self, before: RedisServer, timeout_s: float = 40) -> None:
         """Wait for a failover: return once a Redis server other than ``before`` has become the
@@ -133,10 +136,11 @@ class SentinelDeployment(ServerGroup[RedisServer]):
 
     def start(self) -> None:
         """Start all Redis servers and sentinels, and wait until the sentinels know each other."""
-        first, second = self.servers
+        first, *replicas = self.servers
         first.start()
-        second.arguments += ("--replicaof", "127.0.0.1", str(first.port))
-        second.start()
+        for replica in replicas:
+            replica.arguments += ("--replicaof", "127.0.0.1", str(first.port))
+            replica.start()
         lines = [f"sentinel auth-pass {SERVICE} {self.password}"] if self.password else []
         self.sentinels = [
             Sentinel(_folder(self._folder / f"s{n}"), first.port, self.down_after_ms, *lines) for n in (1, 2, 3)
