@@ -46,7 +46,7 @@ PYTEST   = $(BIN)/python -m pytest $(PYTEST_OPTIONS)
 # Allow .pyc files. The tests start hundreds of processes, and each would otherwise recompile all of holdfast.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help help-more venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-busy-lock bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
+.PHONY: help help-more venv demo test test-rest test-ci long mutants one-process test-all test-newest test-lowest test-servers test-newest-redis test-clusters test-network test-python test-traced test-windows test-without-linux sanitize servers generate blocking reference compile-tests check bench bench-choosing bench-placement bench-fleet bench-rush bench-busy-lock bench-availability rehearsal bench-store sim storm clusters soak pictures release-check evidence report dist docs clean
 .NOTPARALLEL:
 
 # Prints the targets that have a description, under their headings. The argument is awk's condition on a heading.
@@ -143,6 +143,10 @@ test-servers: $(VENV)/.ready-test ## install the newest and oldest servers in bu
 	  echo "$$servers"; sh tools/with_servers.sh "$$servers" $(PYTEST) tests/contract \
 	    --junitxml="build/results/$$(basename "$$servers")-servers.xml" $(PYTEST_ARGS) || exit 1; \
 	done
+
+test-newest-redis: $(VENV)/.ready-test build/servers/newest/redis/bin ## test on the newest Redis that Sentinel and a cluster confirm replies; its WAIT differs from Debian's
+	@sh tools/with_servers.sh build/servers/newest $(PYTEST) -m "not slow" \
+	  tests/engines/redis/test_witness.py tests/engines/redis/test_confirmed_reads.py $(PYTEST_ARGS)
 
 test-clusters: $(VENV)/.ready-test ## put clusters of the newest and oldest servers through failovers, restarts and cuts; about an hour
 	@sh tools/server_versions.sh build/servers
@@ -244,6 +248,9 @@ $(VENV)-traced/.ready: $(VENV)/.ready-test tests/traced/requirements.txt tools/l
 build/python/.ready: tools/newest_python.sh tests/programs/requirements.txt
 	@sh tools/newest_python.sh build/python
 	@touch '$@'
+
+build/servers/newest/redis/bin:
+	@sh tools/server_versions.sh build/servers newest/redis
 
 build/windows/.ready: .python-version tools/windows.sh tests/platforms/requirements.txt | $(VENV)/.ready-test
 	@sh tools/windows.sh build/windows '$(BIN)/python'

@@ -1,11 +1,13 @@
 #!/bin/sh
-# Usage: tools/server_versions.sh FOLDER
+# Usage: tools/server_versions.sh FOLDER [NAME]
 # Install the newest and the oldest supported versions of the servers that holdfast works with. Each gets its own
 # folder, such as FOLDER/newest/redis/bin. Servers that are already installed there are skipped.
+# With a NAME such as newest/redis, install only that server.
 set -eu
 
 mkdir -p "$1"
 root=$(cd "$1" && pwd)
+only=${2:-}
 
 say() { echo "holdfast: $*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
@@ -15,6 +17,7 @@ has() { command -v "$1" >/dev/null 2>&1; }
 install() {
     how=$1 name=$2
     shift 2
+    [ "${only:-$name}" = "$name" ] || return 0
     [ ! -e "$root/$name/bin" ] || return 0
     say "installing $name"
     if ! "$how" "$root/$name" "$@" >"$root/log" 2>&1; then
@@ -62,7 +65,12 @@ END
     )
 }
 
-for program in micromamba mvn; do
+case $only in
+    "") programs="micromamba mvn" ;;
+    */zookeeper) programs=mvn ;;
+    *) programs=micromamba ;;
+esac
+for program in $programs; do
     has "$program" || missing="${missing:-} $program"
 done
 if [ -n "${missing:-}" ]; then
@@ -81,3 +89,4 @@ install conda oldest/redis redis-server=6.2
 install conda oldest/etcd etcd=3.4
 install maven oldest/zookeeper 3.5.3-beta
 [ -z "${failed:-}" ] || { say "could not be installed (see above):$failed"; exit 1; }
+[ -z "$only" ] || [ -e "$root/$only/bin" ] || { say "there is no server named $only; try newest/redis"; exit 1; }
