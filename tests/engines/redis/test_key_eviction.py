@@ -219,11 +219,12 @@ def test_a_pickle_has_the_option_only_if_it_was_given(evicting: RedisServer, mon
         (b"maxmemory:100\r\nmaxmemory_policy:allkeys-lru\r\n", "allkeys-lru"),
         (b"maxmemory:0\r\nmaxmemory_policy:allkeys-lru\r\n", ""),
         (b"maxmemory:100\r\nmaxmemory_policy:noeviction\r\n", ""),
-        (b"maxmemory_policy:allkeys-lru\r\n", ""),
+        (b"maxmemory_policy:allkeys-lru\r\n", "allkeys-lru"),
+        (b"maxmemory_policy:noeviction\r\n", ""),
         (b"maxmemory:100\r\n", ""),
     ],
 )
-def test_only_a_limit_together_with_a_policy_evicts(info: bytes, policy: str) -> None:
+def test_a_policy_evicts_unless_the_server_says_that_it_has_no_limit(info: bytes, policy: str) -> None:
     assert eviction_policy(info) == policy
 
 

@@ -33,10 +33,11 @@ def guard_against_eviction(engine: Engine, allow_eviction: object) -> None:
 
 
 def eviction_policy(info: bytes) -> str:
-    """Return the policy by which a server evicts keys, or "" if its reply to INFO has no such policy, or no limit."""
-    has_limit = re.search(rb"^maxmemory:[1-9]", info, re.MULTILINE)
+    """Return the policy by which a server evicts keys, or "" if INFO names none, or says that there is no limit."""
+    # Redis Enterprise names its policy, but not its limit.
+    is_unlimited = re.search(rb"^maxmemory:0\b", info, re.MULTILINE)
     policy = re.search(rb"^maxmemory_policy:([\w-]+)", info, re.MULTILINE)
-    return policy[1].decode() if has_limit and policy and policy[1] != b"noeviction" else ""
+    return policy[1].decode() if policy and policy[1] != b"noeviction" and not is_unlimited else ""
 
 
 class EvictionGuard:

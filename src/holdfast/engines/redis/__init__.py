@@ -50,7 +50,8 @@ if their locks are on a shard that has room.
 
 A server that has a ``maxmemory`` and any policy other than ``noeviction`` can delete a held lock or a record of
 ``once``. A client's first lock therefore raises `Misuse` on such a server, unless you pass ``allow_eviction=True`` to
-`connect`. In a cluster or a quorum, one such primary is enough for the error.
+`connect`. That includes a server that names such a policy but hides its ``maxmemory``, such as Redis Enterprise. In a
+cluster or a quorum, one such primary is enough for the error.
 
 - Celery beat, APScheduler, ``running()`` and ``holdfast lead`` raise the error when they start. If the server is down
   then, the first three start anyway. When it answers, Celery beat exits with the error. APScheduler and ``running()``
