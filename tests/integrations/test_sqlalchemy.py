@@ -116,6 +116,12 @@ UNCHECKED: dict[str, Callable[[Session], Any]] = {
     "bulk_update_mappings": lambda session: session.bulk_update_mappings(Invoice, [{"id": 1, "paid": 0}]),  # type: ignore[arg-type]
     "bulk_save_objects": lambda session: session.bulk_save_objects(iter([session.get(Invoice, 1)])),
     "upsert": lambda session: session.execute(UPSERT.on_conflict_do_update(set_={"paid": 0})),
+    "upsert in the first clause": lambda session: session.execute(
+        UPSERT.on_conflict_do_update(index_elements=["id"], set_={"paid": 0}).on_conflict_do_nothing()
+    ),
+    "upsert in the last clause": lambda session: session.execute(
+        UPSERT.on_conflict_do_nothing(index_elements=["id"]).on_conflict_do_update(set_={"paid": 0})
+    ),
     "upsert in a select": lambda session: session.scalars(
         select(Invoice).from_statement(UPSERT.on_conflict_do_update(set_={"paid": 0}).returning(Invoice))
     ),
@@ -183,6 +189,13 @@ def test_the_search_for_writes_takes_linear_work_in_a_chain_of_ctes(engine: Engi
 def test_a_write_at_the_start_of_a_chain_of_ctes_is_refused(engine: Engine) -> None:
     with Session(engine) as session, pytest.raises(Misuse, match="execute_fenced"):
         session.execute(chain_of_ctes(PAID.returning(Invoice.id), 15))
+
+
+def test_an_insert_is_accepted_if_all_its_conflict_clauses_do_nothing(engine: Engine) -> None:
+    rows = sqlite.insert(Invoice).values([{"id": 1, "paid": 0}, {"id": 3, "paid": 5}])
+    with Session(engine) as session, session.begin():
+        session.execute(rows.on_conflict_do_nothing(index_elements=["id"]).on_conflict_do_nothing())
+    assert stored(engine) == [(100, 7), (100, 7), (5, 0)]
 
 
 def test_new_rows_tables_and_other_classes_need_no_check(engine: Engine) -> None:

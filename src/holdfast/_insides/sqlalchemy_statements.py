@@ -22,10 +22,17 @@ def changed_by(statement: Any) -> Iterator[Any]:
 
 def replaces_rows(statement: Any) -> bool:
     """Return whether an INSERT also changes rows that exist: ON CONFLICT DO UPDATE and its like."""
-    on_conflict = statement._post_values_clause
     prefixes = " ".join(str(prefix) for prefix, _ in statement._prefixes)
-    updates_on_conflict = on_conflict is not None and type(on_conflict).__name__ != "OnConflictDoNothing"
+    updates_on_conflict = any(type(clause).__name__ != "OnConflictDoNothing" for clause in _conflict_clauses(statement))
     return "REPLACE" in prefixes.upper() or updates_on_conflict
+
+
+def _conflict_clauses(statement: Any) -> list[Any]:
+    """Return the clauses after an INSERT's values. SQLite allows several, which SQLAlchemy wraps in one element."""
+    element = statement._post_values_clause
+    if element is None:
+        return []
+    return list(element.clauses) if type(element).__name__ == "ElementList" else [element]
 
 
 def with_condition(statement: Any, condition: Any) -> Any:
