@@ -180,7 +180,7 @@ UNSAFE_OR_RISKY: list[tuple[str, Say, Say, tuple[str, str], str]] = [
     ("postgres", {"fsync": "off"}, {}, ("unsafe", "fsync"), "fsync = on"),
     ("postgres", {"full_page_writes": "off"}, {}, ("unsafe", "full_page_writes"), "= on"),
     ("postgres", {"synchronous_commit": "off"}, {}, ("risky", "synchronous_commit"), "in the URL"),
-    ("postgres", {"synchronous_commit": "local"}, {}, ("risky", "synchronous_commit"), "= on"),
+    ("postgres", {"synchronous_commit": "local"}, {}, ("risky", "synchronous_commit"), "in the URL"),
     ("postgres", {"synchronous_standby_names": ""}, {}, ("risky", "standbys"), "synchronous_standby_names"),
     ("postgres", {"standbys": "0", "sync_standbys": "0"}, {}, ("risky", "standbys"), "start the standby"),
     ("postgres", {"sync_standbys": "0", "hidden_standbys": "1"}, {}, ("unknown", "standbys"), "pg_monitor"),

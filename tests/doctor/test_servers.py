@@ -422,6 +422,10 @@ def test_what_is_unsafe_on_a_postgres_is_found_for_the_role_that_asks(
         assert found == {"fsync": "unsafe", "rights": "unsafe", "timeouts": "risky"}
         assert "holdfast turns it on" in of(report, "synchronous_commit").what
         assert bad(look(f"{postgres_url}?options=-csynchronous_commit%3Doff"))["synchronous_commit"] == "risky"
+        local = as_role(synchronous_commit="local")
+        assert "local by default, but holdfast turns it on" in of(look(local), "synchronous_commit").what
+        asked = look(f"{postgres_url}?options=-csynchronous_commit%3Dlocal")
+        assert of(asked, "synchronous_commit").what == "synchronous_commit is local"
         assert "USAGE on the schema" in of(report, "rights").what
         assert bad(look(as_role(default_transaction_read_only="on")))["primary"] == "unsafe"
         assert len(look(postgres_url).facts.nodes[0].pairs_s) > 0

@@ -4,7 +4,7 @@
 | --- | --- | --- |
 | fsync | unsafe | ``fsync`` is off. |
 | full_page_writes | unsafe | ``full_page_writes`` is off. |
-| synchronous_commit | risky | The URL turns it off, or it is ``local`` although there are synchronous standbys. |
+| synchronous_commit | risky | The URL turns it off, or sets it to ``local`` although there are synchronous standbys. |
 | standbys | risky | Replication is asynchronous, or commits wait for a standby and none is connected. |
 | standbys | unknown | The user may not read whether the standbys are synchronous. |
 | standbys | note | There is no standby. |
@@ -118,7 +118,7 @@ def synchronous_commit(node: NodeFacts) -> Finding:
     setting = node.says["synchronous_commit"]
     standby_names = node.says["synchronous_standby_names"]
     if "turns_commits_on" in node.says:
-        return fine("synchronous_commit is off by default, but holdfast turns it on for its own commits")
+        return fine(f"synchronous_commit is {setting} by default, but holdfast turns it on for its own commits")
     if setting == "off":
         window_s = 3 * number(node, "wal_writer_delay", 200) / 1000
         return risky(
@@ -132,10 +132,10 @@ def synchronous_commit(node: NodeFacts) -> Finding:
         )
     if setting == "local" and standby_names:
         return risky(
-            "synchronous_commit is local, so commits do not wait for the synchronous standbys",
+            "the URL sets synchronous_commit to local, so commits do not wait for the synchronous standbys",
             "after a failover, the newest locks may be missing, and another client can acquire a lock that is still "
             "held",
-            "set synchronous_commit = on",
+            "remove synchronous_commit from the options in the URL",
         )
     return fine(f"synchronous_commit is {setting}")
 

@@ -1,4 +1,4 @@
-"""holdfast's own commits wait for the disk whatever the server's default is, unless the URL turns that off."""
+"""holdfast's own commits wait for the disk and the standby whatever the default is, unless the URL asks for less."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from typing import Any
 
 import psycopg
 import pytest
+from psycopg_pool import ConnectionPool
 
 import holdfast
+from holdfast import OutcomeUnknown, Unavailable
 from holdfast.engines.postgres.target import Postgres
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PgBouncer
@@ -20,7 +22,7 @@ pytestmark = pytest.mark.live
 
 Connect = Callable[..., Any]
 
-OFF = "options=-csynchronous_commit%3Doff"
+LOCAL = "options=-csynchronous_commit%3Dlocal"
 
 # A deferred trigger runs at the commit, and so sees the level that counts.
 RECORD_LEVELS = """
@@ -62,6 +64,15 @@ def take_levels(server: LivePostgres) -> set[str]:
     return {level for (level,) in server.sql("DELETE FROM public.levels RETURNING level")}
 
 
+def level_with(server: LivePostgres, source: str | Postgres) -> set[str]:
+    """Return the levels at which a client of ``source`` commits a grant."""
+    with holdfast.connect(source) as client:
+        client.ping()
+        take_levels(server)
+        with client.lock("x"):
+            return take_levels(server)
+
+
 @pytest.mark.quick_on("sync", "aio")
 def test_a_crash_loses_no_lock_and_no_finished_key_and_delays_nobody(
     server: LivePostgres, url: str, connect: Connect
@@ -81,8 +92,8 @@ def test_a_crash_loses_no_lock_and_no_finished_key_and_delays_nobody(
     assert client.lock("free", ttl_s=600).try_acquire() is not None
 
 
-@pytest.mark.parametrize(("default", "level"), [("off", "on"), ("local", "local"), ("remote_apply", "remote_apply")])
-def test_only_the_level_off_is_raised_and_a_release_still_does_not_wait(
+@pytest.mark.parametrize(("default", "level"), [("off", "on"), ("local", "on"), ("remote_apply", "remote_apply")])
+def test_only_off_and_local_are_raised_and_a_release_still_does_not_wait(
     server: LivePostgres, url: str, default: str, level: str
 ) -> None:
     set_default(server, default)
@@ -93,50 +104,71 @@ def test_only_the_level_off_is_raised_and_a_release_still_does_not_wait(
         assert take_levels(server) == {"off"}
 
 
-def test_a_reload_does_not_turn_off_the_commits_of_an_open_connection(server: LivePostgres, url: str) -> None:
+@pytest.mark.parametrize("owner", ["DATABASE", "ROLE"])
+def test_local_is_raised_as_the_default_of_a_database_or_role(server: LivePostgres, tmp_path: Path, owner: str) -> None:
+    server.sql(f"ALTER {owner} postgres SET synchronous_commit = local")
+    with PgBouncer(tmp_path, server) as pooler:
+        assert level_with(server, server.url) == level_with(server, pooler.url) == {"on"}
+
+
+def test_with_the_default_local_nothing_is_granted_without_the_standby(server: LivePostgres, url: str) -> None:
+    server.sql("ALTER SYSTEM SET synchronous_standby_names = 'absent'")
+    set_default(server, "local")
+    with holdfast.connect(url, patience_s=2) as client, pytest.raises((Unavailable, OutcomeUnknown)):
+        client.lock("x").try_acquire()
+    with holdfast.connect(f"{server.url}?{LOCAL}") as client:
+        assert client.lock("y").try_acquire() is not None
+
+
+@pytest.mark.parametrize(("before", "after"), [("on", "off"), ("on", "local"), ("remote_apply", "local")])
+def test_a_reload_does_not_weaken_the_commits_of_an_open_connection(
+    server: LivePostgres, url: str, before: str, after: str
+) -> None:
+    set_default(server, before)
     with holdfast.connect(url) as client:
         client.ping()
-        set_default(server, "off")
+        set_default(server, after)
         with client.lock("x"):
-            assert take_levels(server) == {"on"}
+            assert take_levels(server) in ({before}, {"on"})  # a pooler's session follows the reload, and is raised
 
 
-@pytest.mark.parametrize("isolation", ["read committed", "serializable"])
-def test_the_sessions_of_a_pooler_keep_their_default(server: LivePostgres, tmp_path: Path, isolation: str) -> None:
-    set_default(server, "off")
+@pytest.mark.parametrize(("default", "isolation"), [("off", "read committed"), ("local", "serializable")])
+def test_the_sessions_of_a_pooler_keep_their_default(
+    server: LivePostgres, tmp_path: Path, default: str, isolation: str
+) -> None:
+    set_default(server, default)
     server.sql(f"ALTER ROLE postgres SET default_transaction_isolation = '{isolation}'")
     with PgBouncer(tmp_path, server) as pooler, holdfast.connect(pooler.url) as client, client.lock("x"):
         assert take_levels(server) == {"on"}
         with ExitStack() as stack:  # an open transaction keeps its session, so these are all three of the pool
             others = [stack.enter_context(psycopg.connect(pooler.bare_url)) for _ in range(3)]
-            assert [other.execute("SHOW synchronous_commit").fetchone() for other in others] == [("off",)] * 3
+            assert [other.execute("SHOW synchronous_commit").fetchone() for other in others] == [(default,)] * 3
 
 
-def test_the_url_turns_it_off_but_the_applications_settings_do_not(
-    server: LivePostgres, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("level", ["off", "local"])
+def test_the_url_lowers_the_level_but_the_applications_settings_do_not(
+    server: LivePostgres, monkeypatch: pytest.MonkeyPatch, level: str
 ) -> None:
-    def level_with(source: Any) -> set[str]:
-        with holdfast.connect(source) as client:
-            client.ping()
-            take_levels(server)
-            with client.lock("x"):
-                return take_levels(server)
-
-    assert level_with(f"{server.url}?{OFF}") == {"off"}
-    assert level_with(Postgres(lambda: psycopg.connect(f"{server.url}?{OFF}"))) == {"on"}
-    monkeypatch.setenv("PGOPTIONS", "-c synchronous_commit=off")
-    assert level_with(server.url) == {"on"}
+    lowered = f"{server.url}?options=-csynchronous_commit%3D{level}"
+    assert level_with(server, lowered) == {level}
+    assert level_with(server, Postgres(lambda: psycopg.connect(lowered))) == {"on"}
+    with ConnectionPool(lowered, min_size=1, open=True) as pool:
+        assert level_with(server, Postgres(pool)) == {"on"}
+    monkeypatch.setenv("PGOPTIONS", f"-c synchronous_commit={level}")
+    assert level_with(server, server.url) == {"on"}
 
 
 @pytest.mark.parametrize(
-    ("options", "is_off"),
+    ("options", "raised"),
     [
-        ("-c%20synchronous_commit%3DOFF", True),
-        ("-cwork_mem%3D1MB%20--synchronous-commit%3Dfalse", True),
-        ("-csynchronous_commit%3Doff%20-csynchronous_commit%3Don", False),
-        ("-csynchronous_commit%3Dlocal", False),
-        ("-cmy.synchronous_commit%3Doff", False),
+        ("-c%20synchronous_commit%3DOFF", ()),
+        ("-cwork_mem%3D1MB%20--synchronous-commit%3Dfalse", ()),
+        ("-csynchronous_commit%3Doff%20-csynchronous_commit%3Don", ("off", "local")),
+        ("-csynchronous_commit%3Dlocal", ("off",)),
+        ("-cmy.synchronous_commit%3Doff", ("off", "local")),
     ],
 )
-def test_the_options_in_a_url_are_read_as_the_server_reads_them(options: str, is_off: bool) -> None:
-    assert Postgres(f"postgresql://db/shop?options={options}").commits_asynchronously is is_off
+def test_the_options_in_a_url_are_read_as_the_server_reads_them(options: str, raised: tuple[str, ...]) -> None:
+    assert Postgres(f"postgresql://db/shop?options={options}").raised_commit_levels == raised
+    with_listener = Postgres(f"postgresql://pooler/shop?options={options}", listen_url="postgresql://db/shop")
+    assert with_listener.listener.raised_commit_levels == raised

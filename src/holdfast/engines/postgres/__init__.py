@@ -61,7 +61,7 @@ Behind a pooler such as PgBouncer, notifications are unreliable, so waiters poll
   settings of shared sessions.
 - In transaction mode, give holdfast its own role. If another program leaves a shared session read-only, calls raise
   `Unavailable` with the message "takes no writes".
-- If the pooler rejects ``options``, use ``ALTER ROLE``. To turn ``synchronous_commit`` off behind a pooler, turn it off
+- If the pooler rejects ``options``, use ``ALTER ROLE``. To lower ``synchronous_commit`` behind a pooler, lower it
   both for the role and in the URL, and make the pooler ignore ``options``.
 - Some poolers drop replies to concurrent calls. The client then logs a warning, and sends one call at a time on each
   connection. A busy asyncio client that is far from the server may then need ``max_connections``.
@@ -108,6 +108,7 @@ Only these events cause a recovery delay:
 - The client finds another database, a new disk, a restored dump or a dropped schema.
 - A standby is promoted or a point-in-time recovery ends, and commits did not wait for a standby. This includes a clean
   switchover to an asynchronous standby, even with Patroni, because nothing proves that the standby had caught up.
+  A client learns that commits wait for a standby when it first connects, and from each grant and renewal.
 - A restored copy or a promoted standby lacks a transaction that the client has seen.
 - The server crashes, and the URL turns ``synchronous_commit`` off.
 
@@ -128,9 +129,11 @@ protects it.
 
 ### Commits and disk space
 
-- Acquiring a lock waits for the disk, even if the server's default is ``synchronous_commit = off``. Only the URL can
-  turn that off, with ``options=-csynchronous_commit%3Doff``; ``PGOPTIONS`` and a psycopg pool cannot. Turning it off is
-  faster, but a server crash can then lose held locks.
+- Acquiring a lock waits for the disk and for any synchronous standby, even if ``synchronous_commit`` is ``off`` or
+  ``local`` for the server, the database or the role. Only the URL can lower the level, as with
+  ``options=-csynchronous_commit%3Dlocal``; ``PGOPTIONS`` and a psycopg pool cannot. That is faster, but with ``local``
+  a failover can lose held locks, and with ``off`` a server crash can too. Give all clients the same level, because
+  each decides by its own commits whether a recovery delay is needed.
 - Releasing a lock does not wait for the disk, so a crash can undo a release. The next holder can then lose its lease,
   but nobody else gets the lock in the meantime.
 - Each hand-over normally waits for a commit. Waiters for a busy plain lock overlap their commits if they use the

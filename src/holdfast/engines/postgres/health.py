@@ -96,7 +96,7 @@ def read_facts(engine: PostgresEngine, timeout_s: float, measure_s: float) -> En
             unread["a lock's calls"] = "holdfast's schema does not exist yet, or this role may not use it"
     finally:
         queries.connection.close()
-    if says["synchronous_commit"] == "off" and not target.commits_asynchronously:
+    if says["synchronous_commit"] in target.raised_commit_levels:
         says["turns_commits_on"] = "yes"
     says["listens_elsewhere"] = "yes" if target.listens_elsewhere else "no"
     says["ends_with_connection"] = "yes" if target.ends_with_connection else "no"

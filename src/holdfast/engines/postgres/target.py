@@ -75,6 +75,9 @@ class Postgres:
     handshake_s = math.inf
     """How long the last connection took to open, without the look-up of its name."""
 
+    _listens_for: Postgres | None = None
+    """The target whose ``listen_url`` this is, if any."""
+
     def __init__(
         self,
         source: Any,
@@ -136,6 +139,8 @@ class Postgres:
         if "listen_url" in options:
             self.listener.credentials = Credentials(url, partial(_listeners_settings_in, self.listener._conninfo()))
         self.listens_elsewhere = listen_url is not None
+        if self.listens_elsewhere:
+            self.listener._listens_for = self
         # A call that times out closes its connection, which must not end the leases that are tied to the listener's.
         self.listens_with_calls = not self.listens_elsewhere and not ends_with_connection
         """Whether signals arrive on one of the connections for calls, and not on one of their own."""
@@ -159,14 +164,20 @@ class Postgres:
         return self.credentials is None
 
     @property
-    def commits_asynchronously(self) -> bool:
-        """Whether the URL turns ``synchronous_commit`` off.
+    def raised_commit_levels(self) -> tuple[str, ...]:
+        """The levels of ``synchronous_commit`` that holdfast raises to ``on``: those weaker than the URL asks for.
 
         The environment, a pool and a function do not count, since their settings are meant for the application.
         """
+        if self._listens_for is not None:
+            # `history` also learns the level from the listener, which must not make the calls seem replicated.
+            return self._listens_for.raised_commit_levels
         options = self.credentials.current.get("options", "") if self.credentials else ""
         levels = _COMMIT_OPTION.findall(options.lower())
-        return bool(levels) and levels[-1] in ("off", "false", "no", "0")
+        asked = levels[-1] if levels else "on"
+        if asked in ("off", "false", "no", "0"):
+            return ()
+        return ("off",) if asked == "local" else ("off", "local")
 
     @property
     def is_asynchronous(self) -> bool:
