@@ -30,12 +30,12 @@ class LivePostgres(PostgresServer, Observer):
         self.__exit__(None, None, None)
 
 
-def standby_of(server: LivePostgres, tmp_path: Path) -> LivePostgres:
+def standby_of(server: LivePostgres, tmp_path: Path, *settings: str) -> LivePostgres:
     """Start a standby that streams from ``server``."""
     folder = new_folder()
     prepare(binary("pg_basebackup"), "-D", str(folder / "data"), "-d", server.url, "-R", "-c", "fast", "--no-sync")
     (tmp_path / "standby").mkdir()
-    standby = LivePostgres(tmp_path / "standby", data=folder / "data")
+    standby = LivePostgres(tmp_path / "standby", *settings, data=folder / "data")
     shutil.rmtree(folder)
     return standby
 
