@@ -78,6 +78,10 @@ def test_tls_is_asked_for_by_the_scheme(scheme: str, asynchronous: bool) -> None
         ("rediss+cluster://h1?ssl=true", "it has no option ssl$"),
         ("rediss+cluster://h1?ssl_cert_reqs=CERT_MAYBE", "must be required, optional or none"),
         ("redis://h1?wait_replicas=-1", "wait_replicas"),
+        ("redis+sentinel://h1/service?wait_replicas=all", "a whole number or strict"),
+        ("redis://h1?wait_replicas=strict", "strict needs a redis.sentinel:// URL: this URL names one server"),
+        ("unix:///run/redis.sock?wait_replicas=strict", "strict needs a redis.sentinel:// URL"),
+        ("redis+cluster://h1,h2?wait_replicas=strict", "strict needs a redis.sentinel:// URL: in a cluster"),
         ("redis://h1?wait_replicas=1&wait_timeout_s=soon", "wait_timeout_s"),
     ],
 )
@@ -94,6 +98,7 @@ def test_a_password_that_looks_like_a_port_leads_to_no_other_server(url: str) ->
 
 def test_the_options_for_replicas_are_removed_from_the_url() -> None:
     assert split_acks("redis://h/1?a=b&wait_replicas=2&wait_timeout_s=0.5") == ("redis://h/1?a=b", ReplicaAcks(2, 0.5))
+    assert split_acks("redis+sentinel://h/s?wait_replicas=strict")[1] == ReplicaAcks(1, 1.0, is_strict=True)
     assert split_acks("redis://h/1") == ("redis://h/1", None)
 
 

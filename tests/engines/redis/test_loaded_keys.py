@@ -102,7 +102,7 @@ def first_sighting(persistence: str, keyspace: str, uptime_s: int) -> Sighting:
     unmarked = Marker({})
     server = f"run_id:a uptime_in_seconds:{uptime_s}"
     unmarked.server.command("MSET", "server", server, "persistence", persistence, "keyspace", keyspace)
-    return Sighting(*unmarked.call(COMPARE_WITH_INFO_IN_KEYS, 1, 0, 0))
+    return Sighting(*unmarked.call(COMPARE_WITH_INFO_IN_KEYS, 1, 0, 0, 0))
 
 
 @pytest.mark.parametrize("case", SIGNS)
