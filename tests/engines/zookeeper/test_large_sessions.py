@@ -82,14 +82,14 @@ def test_zookeeper_starts_again_after_the_end_of_a_full_session(servers: Any) ->
 
 def test_the_notes_of_failed_try_locks_give_way_to_locks(zookeeper_server: ZooKeeperServer) -> None:
     url = chroot_url(zookeeper_server)
-    with holdfast.connect(url) as latecomer:
+    with holdfast.connect(url) as latecomer, contextlib.ExitStack() as holders:
+        leases: list[holdfast.Lease] = []  # a note lasts only as long as its lock is held
         for batch in range(3):
-            with holdfast.connect(url) as holder:
-                names = [f"{batch}:{number}{LONG_NAME}" for number in range(500)]
-                leases = [holder.lock(name).acquire() for name in names]
-                assert not any(latecomer.lock(lease.name).try_acquire() for lease in leases)
+            holder = holders.enter_context(holdfast.connect(url))
+            leases += [holder.lock(f"{batch}:{number}{LONG_NAME}").acquire() for number in range(500)]
+        assert not any(latecomer.lock(lease.name).try_acquire() for lease in leases)
         assert 0.98 * READABLE_BYTES < kept_bytes(zookeeper_server) <= READABLE_BYTES
-        leases = [latecomer.lock(f"own:{number}{LONG_NAME}").acquire() for number in range(100)]
+        leases += [latecomer.lock(f"own:{number}{LONG_NAME}").acquire() for number in range(100)]
         assert kept_bytes(zookeeper_server) <= READABLE_BYTES
 
 

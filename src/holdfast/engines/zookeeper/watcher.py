@@ -18,6 +18,7 @@ from .queue import ClaimQueue
 from .requests import CONTAINER, CreateContainer, GetChildren, GetData, NodeExistsError, NoNodeError, ignore, states
 from .session import ZooKeeperSession
 from .state import Operation, OwnClaim
+from .want_notes import WantNotes
 
 
 class NodeWatch:
@@ -40,6 +41,7 @@ class ClaimWatcher:
 
     def __init__(self, session: ZooKeeperSession) -> None:
         self.resync: Callable[[], None] = lambda: None
+        self.want_notes = WantNotes(session)
         self._session = session
         self._state = session.state
         # The turnstiles whose every change is signaled, by address.
@@ -242,10 +244,12 @@ class ClaimWatcher:
             own.watched.clear()
             own.checking = False
             self.check(own)
+        self.want_notes.check_all()
         self.resync()
 
     def reset(self) -> None:
         """Forget all watches, in a forked child process."""
+        self.want_notes.reset()
         self._turnstiles.clear()
         self._large_groups.clear()
         self._awaiting_look.clear()
