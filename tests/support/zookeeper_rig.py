@@ -17,6 +17,7 @@ from holdfast.engines.zookeeper.errors import exceptions
 from holdfast.engines.zookeeper.queue import claim_id_of
 from holdfast.engines.zookeeper.requests import EPHEMERAL, SEQUENTIAL
 from holdfast.engines.zookeeper.state import Operation, SessionState
+from holdfast.engines.zookeeper.target import STOCK_PUT_BYTES
 from holdfast.engines.zookeeper.turnstile import TurnstileOperations
 from holdfast.engines.zookeeper.watcher import ClaimWatcher
 from holdfast.model import Claim, ClaimStatus, Signal, Turnstile
@@ -124,6 +125,7 @@ class Keeper:
         self.signals: list[Signal] = []
         target: Any = SimpleNamespace(chroot="", acl=[], where="the model", who="anybody")
         target.extra_buffer_bytes = 0
+        target.max_put_bytes = STOCK_PUT_BYTES
         self.state = SessionState(target, "")
         self.state.session_id = next(server.ids)
         self.session: Any = SimpleNamespace(state=self.state, exchange=self._exchange)

@@ -42,7 +42,7 @@ The size of a cell depends on the engine. `hf.capabilities.max_value_bytes` give
 | PostgreSQL | 67,108,864 | |
 | SQLite | 67,108,864 | |
 | etcd | 700,000 | {engines.etcd.engine.MAX_PUT_BYTES} in one `put`, with up to 3,600 entries |
-| ZooKeeper | 500,000 | {engines.zookeeper.engine.MAX_PUT_BYTES} in one `put` |
+| ZooKeeper | 500,000 | {engines.zookeeper.target.STOCK_PUT_BYTES} in one `put`, [by default](urls.md#zookeeper) |
 | MySQL | 3,144,192 | 8,388,608 in a cell, as Base64 |
 | MongoDB | 3,144,192 | 8,388,608 in a cell, as Base64 |
 | S3 | 373,464 | 1,000,000 in a cell, as Base64 |

@@ -226,7 +226,7 @@ def test_a_put_beyond_what_a_server_takes_is_refused_and_the_connection_stands(
     most = client.capabilities.max_value_bytes
     with pytest.raises(Misuse, match=f"at most {most} bytes"):
         opened.put(b"x" * (most + 1))
-    with pytest.raises(Misuse, match="less than 1 MB"):
+    with pytest.raises(Misuse, match="at most 1,040,000: write these 3 entries in several puts"):
         opened.put(None, [Change(str(n), b"x" * most) for n in range(3)])
     opened.put(b"x" * most)
     assert lease.state == "HELD"

@@ -9,7 +9,7 @@ every server rather than a load balancer, so that clients can skip a silent or s
 | ``ttl_s`` | 15 | the default length of a lease, in seconds |
 | ``session_timeout_s`` | 24 | an alternative to ``ttl_s``: the session timeout is 1.5 times ``ttl_s``, plus 1.5 s |
 | ``acl`` | ``creator`` with a login, else ``open`` | who may access holdfast's znodes: this user, or everybody |
-| ``jute_maxbuffer`` | 1048575 | the servers' ``jute.maxbuffer``, which [limits a session](#locks-per-session) |
+| ``jute_maxbuffer`` | 1048575 | the servers' ``jute.maxbuffer``, which [limits sizes](#size-limits-on-zookeeper) |
 
 | option with TLS | default | meaning |
 | --- | --- | --- |
@@ -60,9 +60,22 @@ needs percent-encoding counts three times.
 - A member of a partition set keeps the partitions that fit, and logs a warning. Its other partitions have no owner
   until you add members.
 - While a client's session is full, its failed ``try_acquire()`` does not set the holder's ``lease.wanted``.
-- If you have changed ``jute.maxbuffer``, give the lowest value of any server as ``jute_maxbuffer``. The limit is then
-  almost twice that value. If you have set ``jute.maxbuffer.extrasize``, give the mean of the two settings. A value that
-  is too high leaves the servers unprotected. A ``KazooClient`` cannot carry this option.
+
+### Size limits on ZooKeeper
+
+A server hangs up at a request that exceeds its ``jute.maxbuffer``, so holdfast raises `Misuse` instead of sending one.
+If you have changed that setting, give the lowest value of any server as ``jute_maxbuffer``. If
+``jute.maxbuffer.extrasize`` is set lower than that, give the mean of the two settings. A value that is too high leaves
+the servers unprotected. A ``KazooClient`` cannot carry this option.
+
+| bytes in | by default | with ``jute_maxbuffer`` |
+| --- | --- | --- |
+| one ``put``, or a compressed record | 1,040,000 | 8,575 less than the option |
+| a cell's value or entry | 500,000 | rises in proportion, and is at most 90 % of a ``put`` |
+| a result of ``once`` | 262,144 | at most as much as a value |
+| the [locks of a session](#locks-per-session) | 2,080,000 | almost twice the option |
+
+Names, payloads and listings have the same limits with every buffer size.
 
 ### Large semaphores, groups and cells
 

@@ -13,11 +13,12 @@ from itertools import chain
 from typing import Any
 
 from ...contract import LAYOUT
-from ...errors import Misuse, Unavailable, other_layout
+from ...errors import Unavailable, other_layout
 from ...model import CellReply, CellSnapshot, Change, Fence
 from ..common import cell_change
 from ..common.batches import by_size
 from ..common.cell_change import CellHead, PutArguments
+from .errors import too_large
 from .pieces import Piece, read_in_pieces
 from .queue import node_name, unquote
 from .requests import (
@@ -40,8 +41,8 @@ TRIES = 16
 """The maximum number of attempts for a read or write that keeps conflicting with other clients' writes."""
 
 DELETED_AT_ONCE = 1000
-DELETED_BYTES_AT_ONCE = 900_000
-"""The maximum size of the paths that one transaction deletes. ZooKeeper accepts requests of up to 1 MB."""
+DELETION_BYTES = 17
+"""The size of one deletion in a transaction, without its path."""
 
 VALUE = "v"
 ENTRY = "e!"
@@ -164,7 +165,7 @@ class CellOperations:
                 return False
             # The cell's own node comes last, so that a drop that was interrupted can be repeated.
             paths = [*(f"{base}/{name}" for name in state.checked(children, wrote=False)), base]
-            for batch in by_size(paths, lambda path: len(path.encode()), DELETED_AT_ONCE, DELETED_BYTES_AT_ONCE):
+            for batch in by_size(paths, _deletion_size, DELETED_AT_ONCE, state.target.max_put_bytes):
                 (deleted,) = yield Piece([Transaction([Delete(path, -1) for path in batch])])
                 if not state.has_succeeded(deleted, *_CHANGED_MEANWHILE):
                     break
@@ -195,6 +196,10 @@ def _entry(base: str, key: str) -> str:
     return f"{base}/{ENTRY}{node_name(key)}"
 
 
+def _deletion_size(path: str) -> int:
+    return DELETION_BYTES + len(path.encode())
+
+
 def _pack(head: CellHead) -> bytes:
     op_id, applied = head.stored_put()
     fields = {"layout": LAYOUT, "fence": head.fence, "version": head.version, "op": op_id, "applied": applied}
@@ -209,8 +214,8 @@ def _changed_too_often(cell: str) -> Unavailable:
 
 def check_size(path: str, value: bytes | None, changes: Sequence[Change], max_bytes: int) -> None:
     """Raise `Misuse` if a write is too large for a single request to ZooKeeper."""
-    size = sum(len(node_name(change.key)) + len(change.value or b"") + len(path) + CHANGE_BYTES for change in changes)
-    if len(value or b"") + size > max_bytes:
-        raise Misuse(
-            f"a single put on ZooKeeper must be less than 1 MB: write these {len(changes)} entries in several puts"
-        )
+    overhead = len(path.encode()) + CHANGE_BYTES
+    size = len(value or b"")
+    size += sum(len(node_name(change.key)) + len(change.value or b"") + overhead for change in changes)
+    if size > max_bytes:
+        raise too_large("this put", size, max_bytes, advice=f"write these {len(changes)} entries in several puts")

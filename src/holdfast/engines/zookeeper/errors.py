@@ -16,6 +16,14 @@ class Overloaded(Unavailable):
     """The server has throttled a request, and has not executed it."""
 
 
+def too_large(what: str, size: int, max_bytes: int, *, advice: str) -> Misuse:
+    """Return the error for a write at which the server would hang up."""
+    return Misuse(
+        f"{what} has {size:,} bytes, but one request to ZooKeeper can write at most {max_bytes:,}: {advice}; if every "
+        "server has a higher jute.maxbuffer, give that value as the URL option jute_maxbuffer"
+    )
+
+
 def refused(error: Exception, target: ZooKeeperTarget, wrote: bool) -> HoldfastError:
     """Return holdfast's error for one of kazoo. ``wrote`` says whether the request may have changed something."""
     if isinstance(error, HoldfastError):

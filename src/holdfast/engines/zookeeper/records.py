@@ -7,8 +7,8 @@ The engine of the document stores keeps them, with each document in a persistent
   also deletes this znode, so it fails if the text is another. A znode's own version would not do: it repeats after the
   znode is deleted and created again, or restored from a backup.
 
-ZooKeeper lists all children of a znode in one reply, of at most 1 MB. So marks are spread over 1024 folders, and so are
-the other documents. ZooKeeper deletes the folders that become empty.
+ZooKeeper lists all children of a znode in one reply, and its own tools refuse a reply of over 1 MB. So marks are spread
+over 1024 folders, and so are the other documents. ZooKeeper deletes the folders that become empty.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from ..document.names import key_of, may_be_named, space
 from ..document.store import Document, DocumentStore
 from ..document.sweeper import FULL_LIST
 from ..document.timing import Timing
+from .errors import too_large
 from .links import ZooKeeperLink
 from .pieces import read_in_pieces
 from .requests import (
@@ -84,6 +85,8 @@ class RecordStore(DocumentStore):
         self._link = _BorrowedLink(session)
         self._state = session.state
         self._salt = os.urandom(8).hex()
+        # This limits the text. A small buffer limits only the compressed text, which `write` checks.
+        self.most_bytes = session.target.raised(DocumentStore.most_bytes)
 
     def _run(self, operation: Operation[T], timeout_s: float) -> T:
         def start(link: object) -> Operation[T]:
@@ -99,6 +102,9 @@ class RecordStore(DocumentStore):
         state = self._state
         path = _path(state, key)
         data = zlib.compress(text.encode(), 1)
+        if len(data) > state.target.max_put_bytes:
+            advice = "if it is a rate limit's, allow fewer calls in a shorter period"
+            raise too_large(f"the record {key}", len(data), state.target.max_put_bytes, advice=advice)
         new_version = _digest(text)
         add_version = Create(f"{path}/{new_version}", b"", state.target.acl, 0)
         if version is None:

@@ -24,6 +24,12 @@ KAZOO_NAMES = {"ca": "ca", "cert": "certfile", "key": "keyfile", "key_password":
 PORT = 2181
 MIN_TTL_S = 0.1
 STOCK_JUTE_MAXBUFFER = 1_048_575
+"""The size of the largest request that a stock server reads. It hangs up at a larger one."""
+
+STOCK_PUT_BYTES = 1_040_000
+"""How much one request may write on a stock server. The rest is for a cell's header, or the paths of a record."""
+
+STOCK_VALUE_BYTES = 500_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +55,21 @@ class ZooKeeperTarget:
     def is_open(self) -> bool:
         """Whether every client may read and change the ZooKeeper nodes that this client creates."""
         return bool(self.acl == security.OPEN_ACL_UNSAFE)
+
+    @property
+    def max_put_bytes(self) -> int:
+        """How much one request may write or delete."""
+        return STOCK_PUT_BYTES + self.extra_buffer_bytes
+
+    @property
+    def max_value_bytes(self) -> int:
+        """The size of the largest value or entry of a cell, which also limits a result of `once`."""
+        # A tenth of a request is left for an entry's path, or for what encoding adds to a result.
+        return min(self.raised(STOCK_VALUE_BYTES), self.max_put_bytes * 9 // 10)
+
+    def raised(self, stock_bytes: int) -> int:
+        """Return a limit of a stock server, raised in proportion if the servers' jute.maxbuffer is higher."""
+        return stock_bytes + stock_bytes * max(0, self.extra_buffer_bytes) // STOCK_JUTE_MAXBUFFER
 
     def with_ttl(self, ttl_s: float) -> ZooKeeperTarget:
         """Return a copy whose session timeout suits leases of ``ttl_s`` seconds."""
