@@ -17,7 +17,7 @@ the sentinels may ever watch several services.
 | option | default | meaning |
 | --- | --- | --- |
 | ``db``, ``username``, ``password`` | none | alternatives to those parts of the URL |
-| ``wait_replicas`` | none | how many [replicas](#redis-replicas) must acknowledge a write; not for a quorum |
+| ``wait_replicas`` | none | how many [replicas](#redis-replicas) must acknowledge, or ``strict``; not for a quorum |
 | ``wait_timeout_s`` | 1 | how many seconds to wait for those replicas |
 | ``client_name`` | none | the name of the connections in ``CLIENT LIST`` |
 | ``socket_connect_timeout``, ``socket_timeout`` | 15 | seconds to connect and to log in; can only be lowered |
@@ -122,6 +122,33 @@ that is cut off leads to a second holder.
 - If all servers use the same port, ``force_master_ip`` may still lead to the former primary after a failover. Calls
   then wait until a sentinel confirms that server, which can take ten seconds.
 
+### Strict replication
+
+With Sentinel, two replicas and ``wait_replicas=strict``, a failover causes no recovery delay. One replica must then
+acknowledge each grant, each renewal, and each write to a cell, including ``drop()``. A release needs no
+acknowledgement. While no replica answers, calls raise `Unavailable` and leases expire.
+
+Every five seconds, one active client notes the replicas' processes in the [marker](#data-loss-on-redis). After a
+failover, the first client checks that none of those replicas was ahead of the new primary. The delay stays if:
+
+- A client without the option has used the namespace in the last 15 minutes, even just to read. That includes
+  ``holdfast status``, and any client that was made from a redis-py client, which cannot have the option.
+- The promoted replica was behind the other one.
+- A replica is down, has needed a full resynchronisation, or was added or restarted since the last note. The sentinels
+  take up to ten seconds to report such a replica. If no client is active, the note is not renewed.
+- Half of the sentinels do not answer, or do not allow ``SENTINEL MASTER`` and ``SENTINEL SLAVES``.
+
+Further rules:
+
+- Give the option to every client. A client of this version that lacks it counts no grant until one replica has noted
+  that client, and repeats that every 7.5 minutes. A client of 0.7.0 does not, so it
+  [can cause a second holder](../guarantees.md#on-the-server).
+- A replica at a new address cannot acknowledge writes until it is in the note, which takes up to 15 s.
+- After you remove a replica, run ``SENTINEL RESET`` on each sentinel. Leave ``REPLICAOF`` to the sentinels, and do not
+  let one replica follow another.
+- Other URLs refuse the option with `Misuse`. A plain URL names no replicas. In a cluster, replicas and hash slots move
+  between shards, so a client cannot list all replicas that may have acknowledged a write.
+
 ### Redis Cluster
 
 List some of the nodes in the URL. If a proxy makes the cluster look like one server, use ``redis://``.
@@ -167,10 +194,10 @@ wait only if they have ``recovery_s``, and after a clock jump they never wait.
   whose own requests are missing from the snapshot counts the delay from the first request.
 
 **A planned failover** with Sentinel or a cluster causes no recovery delay if the former primary proves that its
-successor has every grant. Every server of the service or shard must answer, so a crash or a hang always causes a delay.
-Remove servers that are permanently gone, with ``SENTINEL RESET`` or ``CLUSTER FORGET``. About ten seconds after a
-failover, Sentinel replaces the former primary's data, and with it the proof. If no client has made a request by then,
-the first client waits for the rest of the 15 s.
+successor has every grant. Every server of the service or shard must answer, so a crash or a hang causes a delay, except
+with [``wait_replicas=strict``](#strict-replication). Remove servers that are permanently gone, with ``SENTINEL RESET``
+or ``CLUSTER FORGET``. About ten seconds after a failover, Sentinel replaces the former primary's data, and with it the
+proof. If no client has made a request by then, the first client waits for the rest of the 15 s.
 
 **Two events cause a delay although nothing was lost**, because Redis gives no proof: a clean restart without
 ``appendfsync always``, and a lossless failover behind ``redis://``. Only ``recovery_s=0`` removes that delay, and every
