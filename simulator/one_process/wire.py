@@ -15,11 +15,12 @@ from .plan import Check
 from .scheduler import Scheduler
 
 
-def _encode(reply: Any) -> bytes:
+def encode_reply(reply: Any) -> bytes:
+    """Return a parsed reply in the form in which Redis sends it."""
     if isinstance(reply, ErrorReply):
         return b"-%b\r\n" % reply.text.encode()
     if isinstance(reply, list):
-        return b"*%d\r\n%b" % (len(reply), b"".join(map(_encode, reply)))
+        return b"*%d\r\n%b" % (len(reply), b"".join(map(encode_reply, reply)))
     if isinstance(reply, bytes):
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
     return b"$-1\r\n" if reply is None else b":%d\r\n" % reply
@@ -45,19 +46,19 @@ class Network:
             if verb == b"CLIENT":
                 wire.answer(b"+OK\r\n")
             elif verb == b"PING":
-                wire.answer(_encode([b"pong", b""]) if wire.channels else b"+PONG\r\n")
+                wire.answer(encode_reply([b"pong", b""]) if wire.channels else b"+PONG\r\n")
             elif verb in (b"SUBSCRIBE", b"UNSUBSCRIBE"):
                 for channel in arguments:
                     (wire.channels.add if verb == b"SUBSCRIBE" else wire.channels.discard)(channel)
-                    wire.answer(_encode([verb.lower(), channel, len(wire.channels)]))
+                    wire.answer(encode_reply([verb.lower(), channel, len(wire.channels)]))
             else:
                 self.requests += 1
                 (reply,), published = self._database.execute(pack(*command), 1)
-                wire.answer(_encode(reply))
+                wire.answer(encode_reply(reply))
                 for channel, text in published:
                     for other in self._wires:
                         if channel in other.channels:
-                            other.answer(_encode([b"message", channel, text]))
+                            other.answer(encode_reply([b"message", channel, text]))
 
 
 class Wire:
