@@ -136,7 +136,10 @@ UNSAFE_OR_RISKY: list[tuple[str, Say, Say, tuple[str, str], str]] = [
     ("redis", {}, {"wait_replicas": None}, ("risky", "replicas"), "wait_replicas=1"),
     ("redis", {}, {"deployment": "standalone", "wait_replicas": None}, ("risky", "replicas"), "wait_replicas=1"),
     ("redis", {}, {"wait_replicas": "2"}, ("unsafe", "replicas"), "fewer"),
+    ("redis", {}, {"wait_replicas": "strict"}, ("unsafe", "replicas"), "two replicas"),
     ("redis", {"min-replicas-to-write": None}, {}, ("unknown", "replicas"), "config|get"),
+    ("redis", {"redis_version": "6.2.6", "connected_slaves": "0"}, STANDALONE, ("risky", "min_replicas"),
+     "wait_replicas=1"),
     ("redis", {"role": "slave"}, STANDALONE, ("unsafe", "role"), "primary"),
     ("redis", {"min-replicas-to-write": "2"}, {}, ("unsafe", "writes"), "start replicas"),
     ("redis", {"rdb_last_bgsave_status": "err", "save": "3600 1"}, {}, ("unsafe", "writes"), "room on its disk"),
@@ -238,6 +241,8 @@ NOTES: list[tuple[str, Say, Say, str]] = [
     ("redis", {"connected_slaves": "0"}, STANDALONE, "replicas"),
     ("redis", {"maxmemory-policy": "allkeys-lru", "maxmemory": "0"}, {}, "eviction"),
     ("redis", {"min-replicas-to-write": "0"}, {}, "replicas"),
+    ("redis", {"redis_version": "6.2.6"}, {}, "min_replicas"),
+    ("redis", {"connected_slaves": "2"}, {}, "strict"),
     ("redis", {"latest_fork_usec": "400000"}, {}, "forks"),
     ("redis", {"timeout": "10"}, {}, "idle"),
     ("redis", {"cluster_size": "1"}, {"deployment": "cluster"}, "shards"),
@@ -438,7 +443,7 @@ def test_the_page_names_no_check_that_there_is_not() -> None:
     known = {one.check for engine in SECTIONS for one in judge(good(engine))}
     known |= {found[1] for *_, found, _ in UNSAFE_OR_RISKY} | {check for *_, check in NOTES}
     named = {check for sections in SECTIONS.values() for check, _ in rows(*sections)}
-    assert named <= known | {"nodes", "status", "restart", "failover"}, named - known
+    assert named <= known | {"nodes", "status", "restart", "failover", "sync_delay"}, named - known
 
 
 def checks_of(module: ModuleType) -> Iterator[tuple[str, str]]:

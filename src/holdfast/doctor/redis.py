@@ -31,6 +31,7 @@ without CONFIG, ACL, PING, SCAN and UNSUBSCRIBE, and also if PUBLISH is forbidde
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 from .._transport.redis.protocol import ACL_ADDITIONS, ACL_COMMANDS
@@ -43,9 +44,14 @@ from .redis_failover import (
     delay_after_failover,
     delay_after_restart,
     is_replica,
+    min_replicas,
     replicas,
+    replicas_for_strict,
+    scripts_ignore_min_replicas,
     sentinels,
     shards,
+    strict,
+    sync_delay,
     unread_replicas,
 )
 from .shared import clock, reachable
@@ -77,13 +83,20 @@ def judge(facts: EngineFacts) -> list[Finding]:
         found += run(sentinels, facts)
     primaries = [node for node in facts.nodes if "follows" not in node.says]
     readable = [node for node in facts.nodes if "settings" not in node.unread]
-    replication = called("replicas")(partial(replicas, facts))
-    found += of_nodes(primaries, version, role, cluster, shards, writes, memory, replication, forks, idle)
-    found += of_nodes(primaries, delay_after_restart, called("failover")(partial(delay_after_failover, facts)))
-    found += of_nodes(readable, persistence, eviction, rights)
+    found += of_nodes(primaries, version, role, cluster, shards, writes, memory, *_given(facts, replicas), forks, idle)
+    found += of_nodes(primaries, delay_after_restart, *_given(facts, delay_after_failover))
+    found += of_nodes(primaries, *_given(facts, replicas_for_strict, strict, min_replicas))
+    found += of_nodes(readable, persistence, eviction, rights, *_given(facts, sync_delay))
     found += of_nodes(facts.nodes, unread_replicas)
     found += recovery_delay.judge(*_longest_delay(primaries))
     return found + run(clock, facts.nodes, CLOCK_WHY)
+
+
+def _given(
+    facts: EngineFacts, *checks: Callable[[EngineFacts, NodeFacts], Finding | None]
+) -> list[Callable[[NodeFacts], Finding | None]]:
+    """Turn checks that also need the ``facts`` of the whole deployment into checks of one server."""
+    return [called(check.__name__)(partial(check, facts)) for check in checks]
 
 
 def _longest_delay(primaries: list[NodeFacts]) -> tuple[RecoveryDelay | None, str]:
@@ -146,7 +159,8 @@ def writes(node: NodeFacts) -> Finding | None:
     """Return a finding if the server refuses writes."""
     needed = number(node, "min-replicas-to-write")
     present = number(node, "min_slaves_good_slaves")
-    if "min_slaves_good_slaves" in node.says and present < needed:
+    lacks_replicas = "min_slaves_good_slaves" in node.says and present < needed
+    if lacks_replicas and not scripts_ignore_min_replicas(node):
         return unsafe(
             (
                 f"the server refuses all writes: min-replicas-to-write is {needed:g}, but only {present:g} "
@@ -163,7 +177,9 @@ def writes(node: NodeFacts) -> Finding | None:
             "read the server's log, and make room on its disk and in its memory; or, if it has an append-only file, "
             "switch snapshots off: save ''",
         )
-    if "refuses_writes" in node.says and not is_replica(node):
+    # The doctor also tries writes outside a script, so this refusal may not apply to locks.
+    spares_locks = scripts_ignore_min_replicas(node) and node.says.get("refuses_writes", "").startswith("NOREPLICAS")
+    if "refuses_writes" in node.says and not is_replica(node) and not spares_locks:
         return unsafe(
             f"the server refuses writes: {node.says['refuses_writes']}",
             "no lock can be acquired",

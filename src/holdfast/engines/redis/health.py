@@ -49,6 +49,7 @@ INFO = (
 CONFIG = (
     "save", "appendonly", "appendfsync", "no-appendfsync-on-rewrite", "maxmemory", "maxmemory-policy",
     "min-replicas-to-write", "min-replicas-max-lag", "stop-writes-on-bgsave-error", "timeout", "cluster-node-timeout",
+    "repl-diskless-sync", "repl-diskless-sync-delay",
 )  # fmt: skip
 
 Commands = Sequence[tuple[str, ...]]
@@ -102,7 +103,8 @@ def read_facts(engine: RedisEngine, timeout_s: float, measure_s: float) -> Engin
         nodes = ask_each([(server.where, partial(_read_single, engine, server, probe))])
     nodes += [_read_replica(server, primary, host, probe) for primary in nodes for host in _replicas(primary)]
     if engine.acks is not None:
-        says |= {"wait_replicas": str(engine.acks.replicas), "wait_timeout_s": f"{engine.acks.timeout_s:g}"}
+        wait_replicas = "strict" if engine.acks.is_strict else str(engine.acks.replicas)
+        says |= {"wait_replicas": wait_replicas, "wait_timeout_s": f"{engine.acks.timeout_s:g}"}
     access = access_to([server], [node.where for node in nodes if node.says])
     return EngineFacts("redis", nodes, says, least_ttl_s=engine.capabilities.min_ttl_s, access=access)
 
