@@ -29,9 +29,11 @@ from holdfast.lab.servers.etcd import EtcdEnsemble
 from holdfast.lab.servers.postgres import PostgresServer, as_user, binary, new_folder
 from holdfast.lab.servers.quorum import SYNCED, QuorumServers
 from holdfast.lab.servers.redis import RedisServer
-from holdfast.lab.servers.redis_deployments import RedisCluster, SentinelDeployment
+from holdfast.lab.servers.redis_deployments import RedisCluster
 from holdfast.lab.servers.zookeeper import ZooKeeperEnsemble
 
+from ..availability.rehearsal import settings
+from ..availability.rehearsal.deployments import Sentinels
 from ..common import parts, shipped
 from ..common.tables import table
 from . import page, takeover
@@ -99,7 +101,7 @@ SERVERS: dict[str, Callable[[Path], AbstractContextManager[Any]]] = {
     "zookeeper": zookeeper,
     "quorum": lambda folder: QuorumServers(folder, *SYNCED),
     "postgres-standby": standby,
-    "sentinel": SentinelDeployment,
+    "sentinel": lambda folder: Sentinels(folder, settings.read()),
     "cluster": RedisCluster,
 }
 

@@ -1,8 +1,8 @@
 """Rehearse the guide's settings for production: ``python -m bench.availability.rehearsal``, or `make rehearsal`.
 
 A full run writes its table into bench/results/availability.md. The exit code is 1 if a verdict falls short:
-if a host has one of that table's errors, if its pages lose over 5 s, or if a planned failover, a restart or a killed
-worker costs its orders over 2 s more than the server is away.
+if a host has one of that table's errors, if its pages lose over 5 s, or if a planned failover, a restart, a killed
+worker or a killed primary costs its orders over 2 s more than the server is away.
 """
 
 from __future__ import annotations

@@ -34,16 +34,21 @@ def _seconds_until(condition: Callable[[], bool], failure: str) -> float:
 
 
 class Sentinels(SentinelDeployment):
-    """A Redis primary, its replica and three sentinels."""
+    """A Redis primary, two replicas and three sentinels."""
 
     title = "Sentinel"
     long_ttl_s = 600.0
 
     def __init__(self, folder: Path, settings: Settings) -> None:
-        super().__init__(folder)
+        super().__init__(folder, replicas=2)
+        self._url_options = settings.url_options
         self._sentinel_lines = (*SENTINEL_DEFAULTS, *settings.sentinel)
         for server in self.servers:
             server.arguments = tuple(word for line in settings.redis for word in f"--{line}".split())
+
+    @property
+    def url(self) -> str:
+        return f"{super().url}?{self._url_options}"
 
     def start(self) -> None:
         super().start()

@@ -68,7 +68,7 @@ FAULTS = {
     "planned": Fault("a planned failover", _fail_over, is_routine=True),
     "restarted": Fault("the primary restarts", _restart, is_routine=True),
     "worker": Fault("a worker is killed", _kill_workers, is_routine=True, stops_the_leader=True),
-    "killed": Fault("the primary is killed", _kill),
+    "killed": Fault("the primary is killed", _kill, is_routine=True),
     "silent": Fault("the primary is silent", _silence),
     "hang": Fault(f"all servers hang for {HANG_S} s", _hang, stops_the_leader=True),
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 from typing import NamedTuple
+from urllib.parse import urlsplit
 
 GUIDE = Path(__file__).parents[3] / "docs" / "high-availability.md"
 LEAD_GUIDE = GUIDE.with_name("command.md")
@@ -19,6 +20,11 @@ class Settings(NamedTuple):
     variables: dict[str, str]
     lead_options: list[str]
     timeout_s: float
+
+    @property
+    def url_options(self) -> str:
+        """The query string of the sentinels' URL."""
+        return urlsplit(self.variables["HOLDFAST_URL"]).query
 
 
 def _lead_options() -> list[str]:
@@ -46,7 +52,7 @@ def read(guide: Path = GUIDE, heading: str = "Production settings") -> Settings:
         redis=lines_of("redis.conf"),
         sentinel=lines_of("sentinel.conf"),
         zookeeper=lines_of("zoo.cfg"),
-        variables=dict(re.findall(r"^export (\w+)=(\S+)", section, re.MULTILINE)),
+        variables=dict(re.findall(r"^export (\w+)='?([^'\s]+)", section, re.MULTILINE)),
         lead_options=_lead_options(),
         timeout_s=float(find(r"`timeout_s=([\d.]+)`")),
     )
