@@ -11,11 +11,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from bench.availability.rehearsal import settings as production_settings
 from holdfast._commands.choose.deployments import BY_KEY, DEPLOYMENTS, FAULTS
 from holdfast._commands.choose.lock_figures import LockFigures, MeasuredLocks, shipped_lock_figures
 from holdfast._commands.choose.lock_questions import QUESTIONS, LockAnswers
 from holdfast._commands.choose.locking_modes import LockingMode, may_be_sticky
-from holdfast._commands.choose.locks import advise
+from holdfast._commands.choose.locks import LockAdvice, advise
 from holdfast._commands.choose.question import with_defaults
 from holdfast._commands.choose.shipped import FigureSource
 from tests.support.seeds import scaled
@@ -29,7 +30,8 @@ ONE = LockFigures(
 EQUAL = MeasuredLocks(dict.fromkeys(BY_KEY, ONE), FigureSource("a test", "no machine"), {})
 
 GOES_ON_WITHOUT_A_NODE = {"etcd", "zookeeper", "quorum", "postgres-standby", "sentinel", "cluster"}
-MAY_LOSE_A_NODE_AND_KEEP_ALL = GOES_ON_WITHOUT_A_NODE - {"sentinel", "cluster"}
+FAILS_OVER_TO_A_REPLICA = {"sentinel", "cluster"}
+MAY_LOSE_A_NODE_AND_KEEP_ALL = GOES_ON_WITHOUT_A_NODE - FAILS_OVER_TO_A_REPLICA
 KEEPS_ALL_WITHOUT_POWER = MAY_LOSE_A_NODE_AND_KEEP_ALL | {"redis-synced", "postgres"}
 WITHOUT_STICKY_TOKENS = {"etcd", "zookeeper", "quorum"}
 """Told once more, by hand: the test does not ask the rules what they ask."""
@@ -68,6 +70,8 @@ def test_a_candidate_that_does_not_meet_a_requirement_is_never_recommended(
 ) -> None:
     advice = advise(answers, figures)
     assert len(advice.choice.ranked) + len(advice.choice.refused) == len(DEPLOYMENTS)
+    fenced = FAILS_OVER_TO_A_REPLICA if answers.double == "token" else set[str]()
+    outlasts_a_node = GOES_ON_WITHOUT_A_NODE if answers.double == "waste" else MAY_LOSE_A_NODE_AND_KEEP_ALL | fenced
     for placed in advice.choice.ranked:
         key, one = placed.candidate.deployment.key, placed.candidate.deployment
         if answers.machines == "many":
@@ -75,14 +79,14 @@ def test_a_candidate_that_does_not_meet_a_requirement_is_never_recommended(
         if answers.recipe != "lock" or answers.fair == "yes":
             assert key != "quorum"
         if "node" in answers.survive:
-            assert key in (GOES_ON_WITHOUT_A_NODE if answers.double == "waste" else MAY_LOSE_A_NODE_AND_KEEP_ALL)
+            assert key in outlasts_a_node
         if answers.site_loss == "continue":
             assert answers.sites == "3", "two data centres have no majority"
-            assert key in (GOES_ON_WITHOUT_A_NODE if answers.double == "waste" else MAY_LOSE_A_NODE_AND_KEEP_ALL)
+            assert key in outlasts_a_node
         if "power" in answers.survive and answers.double != "waste":
-            assert key in KEEPS_ALL_WITHOUT_POWER
+            assert key in KEEPS_ALL_WITHOUT_POWER | fenced
         if "restart" in answers.survive and answers.double != "waste":
-            assert key in KEEPS_ALL_WITHOUT_POWER | {"sqlite"}
+            assert key in KEEPS_ALL_WITHOUT_POWER | fenced | {"sqlite"}
         if answers.contenders >= 1000:
             assert key not in ("etcd", "zookeeper")
         ttl_s = one.ttl_for(answers.takeover_s)
@@ -212,6 +216,19 @@ def test_an_engine_that_runs_already_comes_first_unless_speed_is_asked_for() -> 
         best = advise(answered("many", "waste", running=frozenset({key})), RELEASE).choice.best
         assert best is not None
         assert best.deployment.key == key
+
+
+def test_the_sentinels_of_the_guide_are_recommended_for_a_fenced_database_but_not_for_cells() -> None:
+    def advice_for(double: str) -> LockAdvice:
+        return advise(answered("many", double, survive=frozenset(FAULTS), running=frozenset({"sentinel"})), RELEASE)
+
+    fenced = advice_for("token")
+    assert fenced.choice.best is not None
+    assert fenced.choice.best.deployment.key == "sentinel"
+    assert fenced.choice.best.deployment.url.endswith(f"?{production_settings.read().url_options}")
+    assert any("a failover can lose the newest locks" in warning for warning in fenced.warnings)
+    for double in ("cell", "unguarded"):
+        assert "sentinel" in {refused.candidate.deployment.key for refused in advice_for(double).choice.refused}
 
 
 def test_a_redis_that_runs_is_a_setting_away_from_one_that_keeps_all() -> None:

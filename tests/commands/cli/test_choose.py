@@ -55,7 +55,7 @@ def test_a_lock_by_flags_comes_with_its_code_its_reasons_and_its_runner_up(on: C
         "Runner-up: ",
         "Note: keep the data in a cell",
         "Ruled out:\n",
-        "  Redis with Sentinel: restart: a replica takes over",
+        "  Redis with Sentinel: restart: if a replica that lags takes over",
         "How to take the lock:\n  wait in the queue each time: ",
         "polling is not recommended",
         "Other locks on this engine, in hand-overs per second when 8 processes",

@@ -32,6 +32,8 @@ class FaultOutcome(NamedTuple):
 
     kind: str
     explanation: str
+    is_covered_by_tokens: bool = False
+    """Whether the loss is acceptable if the user's own storage checks fencing tokens."""
 
 
 SHORTEST_TTL_S = 1.0
@@ -111,6 +113,13 @@ _FAILOVER = FaultOutcome(
     FORGETS,
     "a replica takes over, but it may lack the newest locks; two clients may hold the same lock until the "
     "first tries to renew its lease",
+    is_covered_by_tokens=True,
+)
+_STRICT_FAILOVER = FaultOutcome(
+    FORGETS,
+    "if a replica that lags takes over, the newest locks and writes to cells are lost, and clients wait for the "
+    "former holders to stop",
+    is_covered_by_tokens=True,
 )
 _ON_DISK = FaultOutcome(KEPT, "nothing is lost: every write is on disk before it is confirmed")
 
@@ -244,13 +253,14 @@ DEPLOYMENTS = (
     Deployment(
         "sentinel",
         "Redis with Sentinel",
-        "redis+sentinel://h1,h2,h3/service",
-        5,
-        dict.fromkeys(FAULTS, _FAILOVER),
+        "redis+sentinel://h1,h2,h3/service?wait_replicas=strict",
+        6,
+        dict.fromkeys(FAULTS, _STRICT_FAILOVER),
         engine="Redis",
         note=(
-            "needs a primary, a replica and three sentinels; with ?wait_replicas=1 in the URL, a failover loses "
-            "locks less often, but it still can"
+            "run a primary, two replicas and three sentinels, with the settings in "
+            "docs/high-availability.md#production-settings. Every client must have wait_replicas=strict in its URL. "
+            "With only one replica, leave that option out; a failover then causes a recovery delay"
         ),
     ),
     Deployment(

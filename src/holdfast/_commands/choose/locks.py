@@ -95,7 +95,9 @@ def objections(answers: LockAnswers, candidate: LockCandidate) -> Iterator[str]:
 
 def _harm(answers: LockAnswers, deployment: Deployment, fault: str) -> Iterator[str]:
     outcome = deployment.faults[fault]
-    if outcome.kind == STOPS or (outcome.kind != KEPT and answers.must_be_right):
+    is_fenced = answers.double == "token" and outcome.is_covered_by_tokens
+    loss_does_harm = answers.must_be_right and not is_fenced
+    if outcome.kind == STOPS or (outcome.kind != KEPT and loss_does_harm):
         yield f"{fault}: {outcome.explanation}"
 
 
@@ -195,6 +197,11 @@ def _warnings(answers: LockAnswers, best: Deployment, mode: ModeOnDeployment | N
             "send lease.token with each write, and let the storage refuse tokens lower than the highest that it has "
             "seen"
         )
+        if best.faults["node"].is_covered_by_tokens:
+            yield (
+                "a failover can lose the newest locks, so only that check protects your data. Tokens come from the "
+                "servers' clocks, so run NTP on the primary and the replicas"
+            )
         if mode is not None and mode.mode is not LockingMode.QUEUE:
             yield "with sticky=True, read lease.token while you hold the lock, not after its release"
     if answers.double == "unguarded":
