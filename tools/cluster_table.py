@@ -37,6 +37,9 @@ Row = dict[str, Any]
 LineOf = Callable[[ClusterFindings], tuple[str, str]]
 """Names the line of a table to which a scenario belongs: its deployment and its events."""
 
+OVERLOADED = 10
+"""The load average above which the page warns of a scenario's times."""
+
 HARMS = ("second holders", "writes lost", "leaders deposed")
 TIMES = ("away, s", "holdfast's gap, s", "own client's gap, s", "others' wait, s", "held back, s")
 COLUMNS = (*HARMS, *TIMES, "late tries refused")
@@ -114,6 +117,8 @@ def _kind(found: ClusterFindings) -> tuple[str, str]:
     title = CLUSTERS[found.cluster].title
     if event.loses_nothing:
         return title, "planned" if event.is_planned else "all restarted"
+    if (needs_delay := aims.needs_delay(found)) is not None:
+        return title, "faults that need the delay" if needs_delay else "faults that need no delay"
     if event.has_recovery:
         return title, "with `recovery_s`"
     return title, "data lost" if found.event in ("empty", "restore", "move") else "faults"
@@ -129,7 +134,7 @@ def _waits(runs: Sequence[ClusterFindings]) -> list[str]:
     longest = [found for found in measured if found.longest_wait_s >= (found.pause_s or 0.0)]
     return [
         _marked(longest, _seconds(measured, "longest_wait_s"), aims.PAUSED),
-        _marked(measured, _seconds(measured, "held_back_s"), aims.HELD_BACK),
+        _marked(measured, _seconds(measured, "held_back_s"), aims.HELD_BACK, aims.DELAYED, aims.UNDELAYED),
         _marked(measured, f"{refused} of {tries}", aims.LATE),
     ]
 
@@ -243,6 +248,11 @@ def run(rows: Sequence[Row]) -> str:
     measured = {(row["findings"]["cluster"], row["findings"]["event"]) for row in rows}
     if missing := [f"`{':'.join(scenario)}`" for scenario in scenarios() if scenario not in measured]:
         text += f"\nNot measured: {', '.join(missing)}."
+    if overloaded := [row for row in rows if row["load"] > OVERLOADED]:
+        loads = [row["load"] for row in overloaded]
+        names = ", ".join(dict.fromkeys(f"`{row['findings']['cluster']}`" for row in overloaded))
+        text += f"\n{len(loads)} scenarios of {names} ran at a load average of {min(loads):.0f} to {max(loads):.0f},"
+        text += " which lengthens their times."
     if stalls:
         text += f"\nIn {len(stalls)} scenarios, the machine held up the clients for 1 to {max(stalls):.1f} s."
     return text

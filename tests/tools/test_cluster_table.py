@@ -57,6 +57,13 @@ def test_a_needless_pause_a_long_wait_and_a_late_refusal_are_bold() -> None:
     assert "| 0.5 | 0.2 | **20.0** | **19.0** | **1 of 6** |" in table
 
 
+def test_the_page_names_the_deployments_that_were_measured_on_an_overloaded_machine() -> None:
+    found = dataclasses.asdict(ClusterFindings("etcd", "kill", 15.0, "3.4"))
+    rows = [{"findings": found, "machine": "Linux", "load": load} for load in (2.0, 30.2, 60.0)]
+    assert "2 scenarios of `etcd` ran at a load average of 30 to 60" in cluster_table.run(rows)
+    assert "load average" not in cluster_table.run(rows[:1])
+
+
 def test_a_result_without_the_waits_has_not_met_every_aim_and_is_measured_again() -> None:
     assert "Of 1 scenarios, 0 met every aim." in shown("kill", pause_s=1.0)
     good = ClusterFindings("etcd", "kill", 15.0, "3.4", pause_s=1.0, held_back_s=1.0)

@@ -83,6 +83,28 @@ def test_lost_data_excuses_a_wait_of_one_default_lease_and_no_late_refusal() -> 
     assert judged("empty", late_refusals=["idle, ttl_s=15"]) == ["late tries refused: 1"]
 
 
+@pytest.mark.parametrize(
+    ("cluster", "event", "delay_s", "failures"),
+    [
+        ("sentinel-strict", "kill", 1.5, []),
+        ("sentinel-strict", "kill", 14.0, ["seconds of recovery delay despite a proof: 14.0"]),
+        ("sentinel-strict", "lag-promoted", 14.0, []),
+        ("sentinel-strict", "lag-promoted", 1.5, ["recovery delays skipped without a proof: 1"]),
+        ("sentinel-strict", "kill-silent", 1.5, []),
+        ("sentinel-strict", "kill-silent", 14.0, []),
+        ("sentinel", "kill", 14.0, []),
+    ],
+)
+def test_strict_clients_must_wait_exactly_where_nothing_is_proven(
+    cluster: str, event: str, delay_s: float, failures: list[str]
+) -> None:
+    assert aims.failures(ClusterFindings(cluster, event, 15.0, pause_s=4.0 + delay_s, delay_s=delay_s)) == failures
+
+
+def test_each_expected_outcome_names_a_scenario_that_exists() -> None:
+    assert {*aims.PROVEN, *aims.UNPROVEN} <= set(CLUSTERS["sentinel-strict"].events)
+
+
 def note(at: float, text: str, **fields: Any) -> Event:
     return {"at": at, "what": "note", "who": "far", "text": text, **fields}
 
@@ -100,6 +122,13 @@ def test_a_client_is_held_back_only_while_the_deployment_is_there() -> None:
     assert waited(paused=range(1, 30), away=range(23, 28)).held_back_s == 22
     found = waited(note(2, HELD_BACK, id="a"), note(25, GRANTED, id="a"), away=range(1, 5))
     assert (found.longest_wait_s, found.held_back_s) == (23, 20)
+
+
+def test_a_recovery_delay_is_a_run_of_refusals_even_across_an_outage() -> None:
+    refusals = [note(at, RECORDED) for at in (5.5, 6.5, 18.5, 30.5)]
+    assert waited(*refusals, paused=range(1, 20), away=range(8, 15)).delay_s == 13
+    assert waited(*refusals).delay_s == 0  # locks were granted in between
+    assert waited(paused=range(1, 20)).delay_s == 0  # no answer is no refusal
 
 
 def test_a_wait_without_an_end_counts_until_the_scenario_is_over() -> None:

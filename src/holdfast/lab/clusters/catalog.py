@@ -3,6 +3,7 @@
 - ``redis``: one server behind a proxy; like all Redis servers here, with ``appendfsync always``.
 - ``sentinel``: a primary, a replica and three sentinels.
 - ``sentinel-wait``: the same, with ``wait_replicas=1`` in the URL; it is away while it has no replica.
+- ``sentinel-strict``: a primary, two replicas and three sentinels, with ``wait_replicas=strict`` in the URL.
 - ``redis-cluster``: three primaries; the first has a replica and all slots but two.
 - ``quorum``: three independent Redis servers, of which the first stands in for the primary.
 - ``etcd``, ``zookeeper``, ``mongodb``: three members.
@@ -19,7 +20,7 @@ from typing import Any, NamedTuple
 
 from ...errors import Misuse
 from .deployment import Ground, StormCluster
-from .events import EVENTS
+from .events import EVENTS, OF_TWO_REPLICAS
 
 
 class ClusterKind(NamedTuple):
@@ -40,7 +41,7 @@ class ClusterKind(NamedTuple):
 
 def _events(*more: str) -> tuple[str, ...]:
     """Return the events that need nothing special of a deployment, and ``more``, in the order of `EVENTS`."""
-    special = ("failover", "follower", "reshard", "login", "move", "move-recovery")
+    special = ("failover", "follower", "reshard", "login", "move", "move-recovery", *OF_TWO_REPLICAS)
     return tuple(name for name in EVENTS if name in more or name not in special)
 
 
@@ -55,6 +56,12 @@ CLUSTERS = {
         "redis-py",
         "on_redis:WaitingSentinels",
         ("failover", "rolling", "restart", "crash", "cut", "return", "wake"),
+    ),
+    "sentinel-strict": ClusterKind(
+        "Sentinel with wait_replicas=strict",
+        "redis-py",
+        "on_redis:StrictSentinels",
+        ("failover", "kill", "cut", "follower", *OF_TWO_REPLICAS),
     ),
     "redis-cluster": ClusterKind(
         "Redis Cluster", "redis-py", "on_redis:RedisShards", _events("failover", "follower", "reshard")

@@ -112,6 +112,22 @@ class StormCluster(Generic[S]):
         """Lead the clients' address to an empty server that has run for longer than a lease."""
         raise NotImplementedError
 
+    def prefer(self, follower: S) -> None:
+        """Have ``follower`` promoted in the next failover, however far it lags."""
+        raise NotImplementedError
+
+    def holding_back(self, followers: Sequence[S]) -> contextlib.AbstractContextManager[None]:
+        """Keep the primary's writes from ``followers`` during a block. They still answer everybody else."""
+        raise NotImplementedError
+
+    def take_snapshot(self, follower: S) -> None:
+        """Have ``follower`` come back from its next restart with only the data that it has now."""
+        raise NotImplementedError
+
+    def default_url(self) -> str:
+        """Return holdfast's URL without the options that this deployment's clients have."""
+        raise NotImplementedError
+
     def beside(self, primary: S) -> Sequence[ServerProcess]:
         """Return the servers that are cut off together with ``primary``, itself included."""
         return [primary]

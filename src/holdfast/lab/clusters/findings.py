@@ -57,6 +57,8 @@ class ClusterFindings:
     """The client and the TTL of each such try that failed."""
     second_holders_after_record: int = 0
     """The second holders that are due to newcomers which came after a busy client had recorded the loss."""
+    delay_s: float = 0.0
+    """The longest time for which a busy client was answered, and was refused every free lock: a recovery delay."""
 
     def measure(self, events: Sequence[Event], began: float, ended: float, *, was_cut: bool) -> None:
         """Fill in what the clients' history shows. The event came at ``began``, and was watched until ``ended``."""
@@ -95,7 +97,11 @@ class ClusterFindings:
         waits = [(note["at"], granted.get(note["id"], over)) for note in notes if note["text"] == HELD_BACK]
         self.longest_wait_s = round(max((until - since for since, until in waits), default=0.0), 2)
 
-        waits += _gaps(_turns(notes), watched)
+        pauses = _gaps(_turns(notes), watched)
+        refusals = [note["at"] for note in notes if note["text"] == RECORDED]
+        self.delay_s = round(max(_spread_s(refusals, pause) for pause in pauses), 2)
+
+        waits += pauses
         outages = [(since, until) for since, until in _gaps(confirmed, watched) if until - since > OUTAGE_S]
         self.held_back_s = round(max(_longest_part_s(wait, outages) for wait in waits), 2)
 
@@ -134,6 +140,13 @@ def _turns(notes: Iterable[Event]) -> list[float]:
 def _gaps(successes: Iterable[float], watched: Span) -> list[Span]:
     began, over = watched
     return list(itertools.pairwise([began, *sorted(at for at in successes if began < at < over), over]))
+
+
+def _spread_s(times: Iterable[float], span: Span) -> float:
+    """Return the time from the first to the last of the ``times`` that fall into ``span``."""
+    since, until = span
+    within = [at for at in times if since < at < until]
+    return max(within) - min(within) if within else 0.0
 
 
 def _longest_part_s(wait: Span, outages: Sequence[Span]) -> float:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -112,10 +112,11 @@ class Sentinels(_OnRedis[RedisServer]):
     """A primary, a replica and three sentinels."""
 
     options = ""
+    names: tuple[str, ...] = ("first", "second")
 
     def __init__(self, ground: Ground) -> None:
         super().__init__(ground)
-        for name in ("first", "second"):
+        for name in self.names:
             server = _RememberingRedis(self.new_folder(name), *SYNCED, "--repl-diskless-sync-delay", "0")
             server.arguments += ("--replica-announce-port", str(self.front(server.port)))
             self.members.append(self.own(server))
@@ -127,12 +128,13 @@ class Sentinels(_OnRedis[RedisServer]):
             self.sentinels.append(self.own(sentinel))
 
     def start(self) -> None:
-        first, second = self.members
-        (second.folder / "redis.conf").write_text(f"replicaof 127.0.0.1 {self.front(first.port)}\n")
+        first, *replicas = self.members
+        for replica in replicas:
+            (replica.folder / "redis.conf").write_text(f"replicaof 127.0.0.1 {self.front(first.port)}\n")
         for member in self.members:
             member.launch()
         # A sentinel that starts before the replica follows learns of it only ten seconds later.
-        self.wait("the replica to follow", lambda: self._follows(second))
+        self.wait("the replicas to follow", lambda: all(map(self._follows, replicas)))
         for sentinel in self.sentinels:
             sentinel.launch()
         self.settle()
@@ -145,14 +147,16 @@ class Sentinels(_OnRedis[RedisServer]):
         return named.count(b"%d" % self.front(member.port)) >= 2 and ask(member.port, "ROLE")[0] == b"master"
 
     def is_whole(self) -> bool:
+        followers = len(self.members) - 1
+
         def knows_all(sentinel: RedisServer) -> bool:
             primary = _fields(ask(sentinel.port, "SENTINEL", "MASTER", SERVICE))
             replicas = [_fields(replica) for replica in ask(sentinel.port, "SENTINEL", "REPLICAS", SERVICE)]
             flags = [fields[b"flags"] for fields in (primary, *replicas)]
-            return flags == [b"master", b"slave"] and primary[b"num-other-sentinels"] == b"2"
+            return flags == [b"master", *[b"slave"] * followers] and primary[b"num-other-sentinels"] == b"2"
 
         roles = sorted((self.leads(member), self._follows(member)) for member in self.members)
-        return roles == [(False, True), (True, False)] and all(map(knows_all, self.sentinels))
+        return roles == [*[(False, True)] * followers, (True, False)] and all(map(knows_all, self.sentinels))
 
     def client_write(self) -> Write:
         addresses = [("127.0.0.1", self.front(sentinel.port)) for sentinel in self.sentinels]
@@ -164,11 +168,13 @@ class Sentinels(_OnRedis[RedisServer]):
 
     def hand_over(self) -> None:
         old = self.primary()
-        replica = self.followers()[0]
+        replicas = self.followers()
         # Unlike a cluster, Sentinel promotes a replica that lags. One that has just synchronized counts as connected
         # for up to a second before it gets any write.
         offset = int(info(old.port, "INFO REPLICATION")["master_repl_offset"])
-        self.wait("the replica to catch up", lambda: ask(replica.port, "ROLE")[4] >= offset)
+        self.wait(
+            "the replicas to catch up", lambda: all(ask(replica.port, "ROLE")[4] >= offset for replica in replicas)
+        )
         self.wait(
             "a sentinel to begin a failover", lambda: ask(self.sentinels[0].port, "SENTINEL", "FAILOVER", SERVICE)
         )
@@ -192,6 +198,34 @@ class WaitingSentinels(Sentinels):
     def _write(self, client: Any) -> None:
         if not client.pipeline(transaction=False).set("probe", "1").wait(1, 500).execute()[1]:
             raise TimeoutError("the replica did not confirm the write")
+
+
+class StrictSentinels(WaitingSentinels):
+    """A primary, two replicas and three sentinels, for clients that count only what a replica has acknowledged."""
+
+    options = "?wait_replicas=strict"
+    names = ("first", "second", "third")
+
+    def prefer(self, follower: RedisServer) -> None:
+        ask(follower.port, "CONFIG", "SET", "replica-priority", 1)
+
+    @contextlib.contextmanager
+    def holding_back(self, followers: Sequence[RedisServer]) -> Generator[None]:
+        # A replica whose login fails keeps its data and its place in the primary's history, and tries again.
+        for follower in followers:
+            ask(follower.port, "CONFIG", "SET", "masterauth", "unknown")
+            ask(follower.port, "CLIENT", "KILL", "TYPE", "master")
+        yield
+        for follower in followers:
+            ask(follower.port, "CONFIG", "SET", "masterauth", "")
+
+    def take_snapshot(self, follower: RedisServer) -> None:
+        self.wait("a replica to save its data", lambda: ask(follower.port, "SAVE"))
+        # A replica that starts from a snapshot, unlike one with a log, can go on by a partial resynchronization.
+        follower.arguments += ("--appendonly", "no")
+
+    def default_url(self) -> str:
+        return self.url(0).removesuffix(self.options)
 
 
 def _fields(flat: list[bytes]) -> dict[bytes, bytes]:

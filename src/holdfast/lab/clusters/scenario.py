@@ -224,6 +224,8 @@ def run_scenarios(
             f"  {len(found.late_refusals)} of {found.late_tries} late tries refused"
             + "".join(f"; {refusal}" for refusal in found.late_refusals)
         )
+        if aims.needs_delay(found) is not None:
+            show(f"  free locks were refused for {seconds(found.delay_s)}")
         if found.stall_s:
             show(f"  the machine is too busy for exact figures: it held clients up for {seconds(found.stall_s)}")
         for aim in aims.shortfalls(found):
