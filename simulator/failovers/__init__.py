@@ -7,5 +7,5 @@ The `checks` have no excuses. Instead, these unsafe cases are never drawn:
 
 - A clock is wrong. A successor whose clock is ahead ends leases early.
 - A replica without data is promoted. A new client cannot notice such a loss.
-- A primary is replaced while it runs, and a client has made no call since a replica was added.
+- A new replica joins while another is disconnected, and that one is promoted while the primary runs.
 """

@@ -40,15 +40,6 @@ class Failover(NamedTuple):
     """How many sentinels no client reaches for some seconds after the primary's end. The informed ones come first."""
 
     @property
-    def must_show_new_replica(self) -> bool:
-        """Whether each client has to make a call between the new replica's start and the primary's end.
-
-        Otherwise a primary that is still running could get as many acknowledgements after the promotion as the client
-        knows of replicas. The guarantees list that case.
-        """
-        return self.adds_replica and self.ending in ("loses the sentinels", "is replaced by command")
-
-    @property
     def is_plain(self) -> bool:
         """Whether the primary dies among healthy replicas and sentinels."""
         are_others_healthy = set(self.troubles) == {"none"} and not self.adds_replica and not self.hidden_sentinels
@@ -89,7 +80,7 @@ def _draw_failover(random: Random, *, is_plain: bool) -> Failover:
     if not is_plain:
         troubles += random.choice(([], [], ["restarts"] * 4, ["is silent"] * 3))
         endings += "is killed", "crashes twice", "hangs", "loses the sentinels", "is replaced by command"
-    failover = Failover(
+    return Failover(
         calm_s=SETTLED_S if is_plain else random.choice((0.0, SETTLED_S)),
         troubles=tuple(random.choices(troubles, k=4)),
         adds_replica=not is_plain and random.random() < 0.25,
@@ -100,4 +91,3 @@ def _draw_failover(random: Random, *, is_plain: bool) -> Failover:
         promotes_any=random.random() < 0.6,
         hidden_sentinels=0 if is_plain else random.choice((0, 0, 0, 1, 2)),
     )
-    return failover._replace(troubled_s=6.0) if failover.must_show_new_replica else failover

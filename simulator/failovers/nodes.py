@@ -23,6 +23,7 @@ RECONNECT_S = 1.0
 
 _INFO = b"redis.pcall('INFO', name)"
 _SIMULATED_INFO = b"redis.call('HGET', 'info', name)"
+_SYNCS = "sync_full", "sync_partial_ok"
 _COUNT_CHANGES = pack("INFO", "persistence")
 
 
@@ -75,6 +76,7 @@ class Node(Server):
         self.replicas: dict[Node, int] = {}
         """The connected replicas, even if they are silent, with the offset that each has acknowledged."""
         self.is_in_step = False
+        self._syncs = dict.fromkeys(_SYNCS, 0)
         self._reconnect()
 
     def _new_id(self) -> str:
@@ -110,6 +112,7 @@ class Node(Server):
                 "connected_slaves": len(self.replicas),
                 **self.position._asdict(),
             },
+            "stats": {**self._syncs},
             "memory": {"maxmemory": 0, "maxmemory_policy": "noeviction"},
             "persistence": {"aof_enabled": 0},
         }
@@ -117,7 +120,9 @@ class Node(Server):
 
     def _execute_on_data(self, connection: Connection, words: list[bytes]) -> Any:
         info = self._info()
-        fill_info = pack("HSET", "info", "server", info["server"], "replication", info["replication"])
+        fill_info = pack(
+            "HSET", "info", "server", info["server"], "replication", info["replication"], "stats", info["stats"]
+        )
         command = pack(*words)
         (_, before, reply, after), published = self._data.execute(
             fill_info + _COUNT_CHANGES + command + _COUNT_CHANGES, 4
@@ -181,8 +186,10 @@ class Node(Server):
         history, offset, *_ = primary.position
         if primary.position.can_continue(self.position):
             self.position = self.position.continued_as(history)._replace(master_repl_offset=offset)
+            primary._syncs["sync_partial_ok"] += 1
         else:
             self.position = Position(history, offset)
+            primary._syncs["sync_full"] += 1
         self.is_in_step = True
         primary.replicas.setdefault(self, 0)
         primary._await_acknowledgement(self)
@@ -227,6 +234,7 @@ class Node(Server):
         """Start a new process from the last snapshot, or without data. A primary begins a new history."""
         self._disk.copy_to(self._data)
         self._data.restart()
+        self._syncs = dict.fromkeys(_SYNCS, 0)
         self.run = self._new_id()
         self._started_at = self._scheduler.now
         self.position = Position(*self._saved[:2])

@@ -104,10 +104,6 @@ class _Run:
             work_s = self._random.choice((0.0, 2 * TTL_S, 2 * TTL_S))
             holder.start_job(f"{key}/holder", key, after_s=self._random.uniform(*span_s), work_s=work_s, timeout_s=2.0)
         await self._scheduler.rest(0.5)
-        if failover.must_show_new_replica:
-            for name, client in (("holder", holder), ("rival", rival)):
-                id = f"{number}/{name}/look"
-                client.start_job(id, id, after_s=failover.troubled_s / 2, timeout_s=1.0)
         await self._deployment.disturb(failover)
         leader = await self._deployment.promote(failover)
         if leader is None:

@@ -10,6 +10,7 @@ import pytest
 
 from holdfast.engines.redis import succession
 from holdfast.engines.redis.engine import RedisEngine
+from holdfast.engines.redis.headcount import Headcount
 from holdfast.engines.redis.roll import RollKeeper
 from holdfast.engines.redis.sentinel import PrimarySearch
 from simulator.failovers.drawing import draw
@@ -60,6 +61,7 @@ BUGS = {
     "a client without the option does not announce itself": Bug(
         replacing(RollKeeper, "see", "has_strict_clients and not", "False and not"), 129
     ),
+    "a new replica makes up for the promoted one": Bug(replacing(Headcount, "expected", " + newcomers", ""), 443),
 }
 
 

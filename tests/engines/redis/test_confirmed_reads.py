@@ -172,3 +172,60 @@ def test_a_full_primary_of_a_cluster_answers_alone_but_not_once_its_replica_is_c
     for call in (client.call, client.call_async):
         with pytest.raises(HoldfastError):
             call(client.engine.read("cell", None), 2)
+
+
+# -- A new replica must not make up for one that has taken over
+
+
+def add_replica(primary: RedisServer, folder: Path, stack: contextlib.ExitStack) -> None:
+    """Start a replica, and wait until it acknowledges writes."""
+    folder.mkdir()
+    replica = stack.enter_context(RedisServer(folder, "--replicaof", "127.0.0.1", str(primary.port)))
+
+    def is_acknowledging() -> bool:
+        return any(int(port) == replica.port and int(offset) for _, port, offset in ask(primary.port, "ROLE")[2])
+
+    eventually(is_acknowledging, 60)
+
+
+def test_a_replica_that_the_client_has_not_noticed_does_not_stand_in_for_the_promoted_one(
+    service: SentinelDeployment, stack: contextlib.ExitStack, tmp_path: Path
+) -> None:
+    primary, promoted = service.servers
+    client = connect_to(service, stack, [])
+    kill_sentinels(service)
+    add_replica(primary, tmp_path / "new", stack)
+    ask(promoted.port, "REPLICAOF", "NO", "ONE")
+    assert client.answered() == []
+
+
+def test_after_a_replica_has_reconnected_the_sentinels_are_needed_only_until_they_have_vouched(
+    service: SentinelDeployment, stack: contextlib.ExitStack
+) -> None:
+    primary = service.primary
+    client = connect_to(service, stack, [])
+    assert ask(primary.port, "CLIENT", "KILL", "TYPE", "replica") == 1
+    eventually(lambda: has_acknowledged_all(primary), 60)
+    for _ in range(2):  # the first read's echo shows the attachment, and the second read comes with a check
+        assert client.read() == [b"old", b"old"]
+    kill_sentinels(service)
+    assert client.read() == [b"old", b"old"]
+
+
+def test_in_a_cluster_a_replica_that_the_client_has_not_noticed_does_not_stand_in_for_one_that_is_cut_off(
+    tmp_path: Path, stack: contextlib.ExitStack
+) -> None:
+    cluster = stack.enter_context(RedisCluster(tmp_path, timeout_ms=120_000))
+    primaries = cluster.servers[:3]
+    client = Client(cluster.url, stack)
+    (primary,) = (node for node in primaries if node.ask("KEYS", "holdfast:*cell*"))
+    for node in primaries:
+        if node is not primary:
+            node.ask("ACL", "SETUSER", "default", "-cluster")  # so it vouches for nobody
+    add_replica(primary, tmp_path / "new", stack)
+    replica = cluster.servers[primaries.index(primary) + 3]
+    replica.pause()
+    stack.callback(replica.resume)
+    for call in (client.call, client.call_async):
+        with pytest.raises(HoldfastError):
+            call(client.engine.read("cell", None), 2)

@@ -146,7 +146,7 @@ class RollKeeper:
         echoed, acknowledged, role = yield Query(None, [echo, wait_command(1, ANNOUNCE_WAIT_S), ROLE])
         # A user who may not send ROLE is not locked out for that.
         strangers = self._count_strangers(role) if type(role) is list else 0
-        if echoed != 1 or type(acknowledged) is not int or acknowledged <= strangers:
+        if type(echoed) is not int or type(acknowledged) is not int or acknowledged <= strangers:
             return OutcomeUnknown(
                 f"Redis at {where} has replied, but no replica has confirmed that. Other clients of this namespace use "
                 "wait_replicas=strict, and would not wait after a failover: start a replica, and give all clients the "

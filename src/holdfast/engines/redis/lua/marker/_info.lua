@@ -16,6 +16,11 @@ local function count_flushes(command_stats)
   return flushes
 end
 
+-- Return how often a replica has attached to this process, with or without loading a copy.
+local function count_attachments(stats)
+  return (stats:match('sync_full:(%d+)') or 0) + (stats:match('sync_partial_ok:(%d+)') or 0)
+end
+
 -- Return whether the server has started with keys from its disk. `has_loaded_keys` in handshake.py explains the signs.
 local function has_loaded_keys()
   local persistence = info_section('persistence')
@@ -36,8 +41,11 @@ local function read_info(asks_info)
   local UNKNOWN = -1
   local server = asks_info and info_section('server') or ''
   local run = server:match('run_id:(%x+)')
-  if not run then return {run = '', former = '', uptime = 0, replicas = UNKNOWN, evicted = 0, flushes = 0} end
+  if not run then
+    return {run = '', former = '', uptime = 0, replicas = UNKNOWN, evicted = 0, flushes = 0, attachments = 0}
+  end
   local replication = info_section('replication')
+  local stats = info_section('stats')
   return {
     run = run,
     history = replication:match('master_replid:0*(%x*)') or '',
@@ -47,6 +55,7 @@ local function read_info(asks_info)
     uptime = math.max(0, (server:match('uptime_in_seconds:(%d+)') or 0) - 1) * 1000,
     replicas = tonumber(replication:match('connected_slaves:(%d+)')) or UNKNOWN,
     flushes = count_flushes(info_section('commandstats')),
-    evicted = tonumber(info_section('stats'):match('evicted_keys:(%d+)')) or 0,
+    evicted = tonumber(stats:match('evicted_keys:(%d+)')) or 0,
+    attachments = count_attachments(stats),
   }
 end

@@ -1,0 +1,55 @@
+"""How many acknowledgements prove that no replica has taken over. No I/O.
+
+WAIT counts replicas, but names none. If a replica has joined and another one is promoted, the old count is reached all
+the same. Both can happen between two requests, so the number of connected replicas does not show it either. But a
+primary counts how often a replica has *attached*, and that count stays when the replica leaves.
+
+So each attachment stands for one more replica, until the overseer is asked again. Where INFO is refused, the count is
+always 0.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+
+class Census(NamedTuple):
+    """The replicas of the process ``run`` at one moment, and how often one had attached by then."""
+
+    run: bytes = b""
+    replicas: int = 0
+    attachments: int = 0
+
+
+class Headcount:
+    """What one link knows of the number of a primary's replicas."""
+
+    def __init__(self) -> None:
+        self.latest = Census()
+        """What the last check has found."""
+        self._settled = Census()  # the last one after which the overseer has vouched
+        self._most_connected = 0  # since then. The overseer may not have known of all.
+
+    def see(self, census: Census) -> None:
+        """Learn what a check has found."""
+        self.latest = census
+        self._most_connected = max(self._most_connected, census.replicas)
+
+    def settle(self, census: Census, listed: int) -> None:
+        """Learn that the overseer, which was asked after ``census``, has vouched and knows ``listed`` replicas."""
+        self._settled = census._replace(replicas=max(census.replicas, listed))
+        self._most_connected = self.latest.replicas
+
+    def expected(self, listed: int, attachments: int) -> float:
+        """Return how many replicas there may be, or infinity if only the overseer can tell.
+
+        The overseer has ``listed`` so many, and ``attachments`` is the primary's count at the time of the request.
+        """
+        # A client that is new to this process has to account for all its attachments.
+        settled = self._settled if self._settled.run == self.latest.run else Census()
+        was_count_reset = attachments < max(settled.attachments, self.latest.attachments)  # by CONFIG RESETSTAT
+        if was_count_reset:
+            return math.inf
+        newcomers = attachments - settled.attachments
+        return max(listed, self._most_connected, settled.replicas + newcomers)
