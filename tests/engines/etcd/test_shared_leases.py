@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import functools
 import time
 from collections.abc import Callable, Iterator
@@ -15,6 +16,7 @@ from holdfast.engines import resolve
 from holdfast.engines.etcd.engine import RENEW_BATCH
 from holdfast.engines.etcd.links import EtcdLink
 from holdfast.lab.servers import eventually
+from holdfast.lab.servers.etcd import EtcdServer
 from holdfast.model import Claim, ClaimStatus, State, Turnstile
 from tests.support.observer import Observer
 
@@ -114,3 +116,39 @@ def test_a_claim_that_entered_without_a_reply_is_removed_however_long_its_releas
     time.sleep(1.1 * ttl_s)
     monkeypatch.undo()
     eventually(lambda: look.claims("x") == ())
+
+
+def test_the_notes_of_a_free_lock_expire_while_their_client_stays_active(
+    direct: Direct, etcd_session: EtcdServer
+) -> None:
+    def enter(id: str, *, nowait: bool = False) -> State:
+        return direct.link.call(direct.engine.enter(LOCK, claim(id), nowait), 30.0).state
+
+    def claim(id: str) -> Claim:
+        return direct.claim(id)._replace(ttl_s=4.0)
+
+    def renew(id: str) -> ClaimStatus:
+        (request,) = direct.engine.renew([(LOCK, claim(id))])
+        return direct.link.call(request, 30.0)[id]
+
+    def leave(id: str) -> None:
+        assert direct.link.call(direct.engine.leave(LOCK, id, False), 30.0)
+
+    def keys() -> list[bytes]:
+        everything = etcd_session.request("kv/range", {"key": "AA==", "range_end": "AA=="})
+        return [base64.b64decode(found["key"]).rpartition(b"/")[2] for found in everything.get("kvs", [])]
+
+    assert [enter("first"), enter("waiter")] == [State.ADMITTED, State.WAITING]
+    leave("first")
+    assert not renew("waiter").wanted
+    assert enter("try", nowait=True) is State.BUSY
+    assert renew("waiter").wanted
+    leave("waiter")
+    assert keys() == [b"l", b"w"]
+    (claims_lease,) = direct.link.state.leases.values()
+
+    def keys_after_a_renewal() -> list[bytes]:
+        assert direct.send(next(direct.link.state.extend([claims_lease])))
+        return keys()
+
+    eventually(lambda: keys_after_a_renewal() == [], 30)

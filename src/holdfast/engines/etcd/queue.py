@@ -13,6 +13,8 @@ claims reuse the slots, because every key that ever existed slows etcd down unti
 
 Only a holder that had waited writes ``l``. A waiter that finds there the token of the claim just ahead knows that this
 claim was admitted and did not merely give up. So the waiter knows that it is admitted, without reading the whole queue.
+
+``w`` and ``l`` expire 1 to 1.5 times the holders' TTL after they were written.
 """
 
 from __future__ import annotations

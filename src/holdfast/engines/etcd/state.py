@@ -11,6 +11,9 @@ request renews all claims. The sharing needs four rules:
 - A claim that is handed over has an etcd lease of its own meanwhile, and then moves to one of the new client.
 - A restored snapshot can bring back a claim that was released since. So before an extension, the keys on the etcd lease
   are compared with the claims. If one is stray, the etcd lease is left to expire, and the claims move to another.
+
+Nobody deletes tombstones and notes. They are on etcd leases that are never extended, or an active client would keep
+them forever.
 """
 
 from __future__ import annotations
@@ -22,7 +25,6 @@ from typing import Any, NamedTuple, TypeVar
 
 from ..._insides.interruptions import raise_interruption
 from ..._util.clock import now as now
-from ...contract import TOMBSTONE_S
 from ...core.claim_state import DRIFT_SHARE
 from ...core.recovery import LOSS
 from ...errors import HoldfastError, Unavailable
@@ -44,12 +46,9 @@ changes a key that it has read.
 """
 
 MAX_KEYS = 512
-"""The most turnstiles whose keys a link caches."""
+"""The most turnstiles whose keys a link caches, and the most etcd leases that it keeps for tombstones and notes."""
 
 DELETED_AT_ONCE = 60
-
-# The etcd leases are kept by TTL. The one for tombstones has a key that no TTL can equal.
-_TOMBSTONE_LEASE_KEY = -1.0
 
 
 class EtcdLease:
@@ -172,6 +171,8 @@ class LinkState:
         self.leases: dict[int, EtcdLease] = {}
         # The etcd lease for new claims, by TTL.
         self._current: dict[float, EtcdLease] = {}
+        # The etcd lease for new tombstones and notes, by the seconds that they must last.
+        self._expiring: dict[float, EtcdLease] = {}
         self.vanished: set[EtcdLease] = set()
         """The etcd leases that have ended early. Nobody is admitted until they are explained."""
         self._loss_marks: Sequence[KeyValue] = ()
@@ -249,10 +250,14 @@ class LinkState:
             self.cluster.continuity.suspect()
             self._loss_marks = marks  # only now, or another thread could be admitted before the suspicion
 
-    def tombstone_lease(self) -> Operation[EtcdLease]:
-        lease = self._current.get(_TOMBSTONE_LEASE_KEY)
-        if lease is None or lease.end - now() < TOMBSTONE_S:
-            lease = self._current[_TOMBSTONE_LEASE_KEY] = yield from self.grant(int(1.5 * TOMBSTONE_S))
+    def expiring_lease(self, needed_s: float) -> Operation[EtcdLease]:
+        """Return an etcd lease that nobody extends. It has between 1 and 1.5 times ``needed_s`` left."""
+        lease = self._expiring.get(needed_s)
+        if lease is None or lease.end - now() < needed_s:
+            lease = yield from self.grant(math.ceil(1.5 * needed_s))
+            if len(self._expiring) >= MAX_KEYS:  # other clients' TTLs are among the keys
+                self._expiring.clear()
+            self._expiring[needed_s] = lease
         return lease
 
     def grant(self, length_s: int) -> Operation[EtcdLease]:
@@ -336,8 +341,9 @@ class LinkState:
             # After a loss of data, other clients may have raised the revision beyond the one that this client knows.
             # But an operator may also have revoked this lease alone.
             self.vanished.add(lease)
-        for ttl_s in [ttl_s for ttl_s, current in list(self._current.items()) if current is lease]:
-            self._current.pop(ttl_s, None)
+        for by_length in (self._current, self._expiring):
+            for length_s in [length_s for length_s, kept in list(by_length.items()) if kept is lease]:
+                by_length.pop(length_s, None)
         for claim in list(lease.claims.values()):
             self.remove(claim)
             self.deliver(Signal(GONE, claim.id))
@@ -349,6 +355,7 @@ class LinkState:
         still there, moves to a new etcd lease at its next renewal.
         """
         self._current.clear()
+        self._expiring.clear()
         self.leases.clear()
         for claim in list(self.claims.values()):
             self.remove(claim)

@@ -15,11 +15,12 @@ from typing import Any
 
 from ..._insides.interruptions import raise_interruption
 from ..._util.clock import wall
+from ...contract import TOMBSTONE_S
 from ...core import turnstile as rule
 from ...errors import HoldfastError, Misuse, Unavailable
 from ...model import Claim, ClaimStatus, State, Turnstile, WaitingPermit
 from . import permits
-from .errors import EtcdFull
+from .errors import EtcdFull, EtcdLeaseExpired
 from .queue import ClaimQueue, QueuedClaim, TurnstileKeys, queue_of
 from .replies import TxnResponse, checked
 from .requests import (
@@ -134,7 +135,7 @@ class TurnstileOperations:
             keys.free_slot(slot, reusable=queued is None)
             if tombstone.kvs:
                 return ClaimStatus(State.TOMBSTONED)
-            status = yield from self._refused(keys, turnstile, claim, queue, lease, nowait=nowait, resent=resent)
+            status = yield from self._refused(keys, turnstile, claim, queue, nowait=nowait, resent=resent)
             if status is not None:
                 return status
             slot = NO_SLOT
@@ -150,7 +151,6 @@ class TurnstileOperations:
         turnstile: Turnstile,
         claim: Claim,
         queue: ClaimQueue,
-        lease: EtcdLease,
         *,
         nowait: bool,
         resent: bool,
@@ -162,7 +162,7 @@ class TurnstileOperations:
         if queue.claims:
             rule.check_capacity(turnstile, queue.capacity_of(turnstile))
         if nowait and not queue.fits(claim.weight, turnstile.capacity):
-            yield from self._leave_want_note(keys, queue, lease)
+            yield from self._leave_want_note(keys, queue)
             return ClaimStatus(State.BUSY)
         return ClaimStatus(State.TOMBSTONED) if resent else None
 
@@ -196,10 +196,13 @@ class TurnstileOperations:
                 return None
         return self._status(own, queued, queue)
 
-    def _leave_want_note(self, keys: TurnstileKeys, queue: ClaimQueue, lease: EtcdLease) -> Operation[None]:
-        """Tell the holders of a failed try-lock, which leaves no claim, by a key that expires with ``lease``."""
-        if queue.admitted and not queue.has_want_note(last := queue.claims[queue.admitted - 1]):
-            (reply,) = yield [txn([], [put(keys.wanted, b"%d" % last.token, lease.id)])]
+    def _leave_want_note(self, keys: TurnstileKeys, queue: ClaimQueue) -> Operation[None]:
+        """Tell the holders of a failed try-lock, which leaves no claim, by a key that expires."""
+        holders = queue.claims[: queue.admitted]
+        if holders and not queue.has_want_note(holders[-1]):
+            # Each holder renews within its own TTL. It then reads the note, and remembers that it is wanted.
+            lease = yield from self.state.expiring_lease(max(holder.ttl_s for holder in holders))
+            (reply,) = yield [txn([], [put(keys.wanted, b"%d" % holders[-1].token, lease.id)])]
             self.state.has_expired(lease, reply)
 
     def _adopt(self, keys: TurnstileKeys, queued: QueuedClaim, claim: Claim) -> Operation[OwnClaim | None]:
@@ -266,11 +269,12 @@ class TurnstileOperations:
         # An earlier deletion that got no reply may have been executed.
         tried = own is not None and own.leaving
         if own is not None and not tombstone:
+            # The note lets the next waiter know that it is admitted without reading the queue: see `queue`.
+            note_lease = (yield from self._release_note_lease(own)) if own.admitted and own.waited else None
+            note = [put(keys.last_released.key, b"%d" % own.token, note_lease.id)] if note_lease else []
             # From now on a renewal must not confirm the claim, since the deletion may be executed at any time.
             own.leaving = True
             key = KeyRange(own.key)
-            # The note lets the next waiter know that it is admitted without reading the queue: see `queue`.
-            note = [put(keys.last_released.key, b"%d" % own.token, own.lease.id)] if own.admitted and own.waited else []
             # After a loss of data, another client's claim can have the same key and revision, but not this lease.
             is_own = [created_at(key, own.token), on_lease(key, own.lease.id)]
             (reply,) = yield [txn(is_own, [*note, delete(key)])]
@@ -278,13 +282,16 @@ class TurnstileOperations:
                 # A full etcd refuses the write in `note`. The deletion alone is enough to release.
                 tried = True
                 (reply,) = yield [txn(is_own, [delete(key)])]
+            elif note_lease and isinstance(reply, EtcdLeaseExpired):
+                # Only the note's etcd lease is gone, which says nothing about the claim.
+                state.forget_lease(note_lease)
+                (reply,) = yield [txn(is_own, [delete(key)])]
             if isinstance(reply, Unavailable):
                 # `Unavailable` guarantees that etcd did not execute the deletion.
                 own.leaving = tried
-            if not state.has_expired(own.lease, reply) and checked(reply).succeeded:
+            if checked(reply).succeeded:
                 state.remove(own)
                 return True
-            yield from state.explain_vanished()
         if own is None and not tombstone and (yield from self._evict(keys, claim_id)):
             state.forget_unanswered(keys, claim_id)
             return True
@@ -297,6 +304,13 @@ class TurnstileOperations:
         if own is not None:
             state.remove(own)
         return existed
+
+    def _release_note_lease(self, own: OwnClaim) -> Operation[EtcdLease | None]:
+        """Return the etcd lease for the note of a release, or None if etcd has no room for one."""
+        try:
+            return (yield from self.state.expiring_lease(own.lease.for_ttl_s))
+        except EtcdFull:
+            return None
 
     def _evict(self, keys: TurnstileKeys, claim_id: str) -> Operation[bool]:
         """Delete any client's claim by its id, and return whether it was in the queue."""
@@ -319,7 +333,7 @@ class TurnstileOperations:
             if earlier.kvs:
                 return bool(earlier.kvs[0].value == b"1")
             queued = queue_of([claims], keys, reply).find(claim_id)
-            lease = yield from state.tombstone_lease()
+            lease = yield from state.expiring_lease(TOMBSTONE_S)
             if queued is not None:
                 condition = created_at(KeyRange(queued.key), queued.token)
                 steps = [delete(KeyRange(queued.key))]

@@ -50,7 +50,7 @@ def test_threads_that_ask_for_a_lease_together_share_one(etcd: Etcd, me: EtcdCli
 def test_a_tombstones_lease_is_replaced_when_it_would_end_too_soon(etcd: Etcd, me: EtcdClient) -> None:
     for after_s, labels in [(0, ["grant"]), (TOMBSTONE_S / 2, []), (1, ["grant"])]:
         etcd.wait(after_s)
-        etcd.run(me.state.tombstone_lease())
+        etcd.run(me.state.expiring_lease(TOMBSTONE_S))
         assert etcd.labels == labels
 
 

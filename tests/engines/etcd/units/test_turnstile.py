@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from holdfast.engines.common.queue_change import QueueChange, QueueTime
-from holdfast.engines.etcd.errors import EtcdFull, EtcdLeaseExpired, RevisionMissing
+from holdfast.engines.etcd.errors import EtcdFull, EtcdLeaseExpired
 from holdfast.engines.etcd.listing import look
 from holdfast.engines.etcd.replies import ResponseHeader, TxnResponse
 from holdfast.engines.etcd.requests import put, txn
@@ -183,6 +183,30 @@ def test_only_a_holder_that_has_waited_notes_its_release(etcd: Etcd, me: EtcdCli
     assert [key.value for key in etcd.keys.values()] == ([] if is_full else [b"%d" % token])
 
 
+@pytest.mark.parametrize(("label", "error"), [("grant", EtcdFull("full")), ("write", EtcdLeaseExpired("revoked"))])
+def test_a_release_needs_no_etcd_lease_for_its_note(etcd: Etcd, me: EtcdClient, label: str, error: Exception) -> None:
+    for id in "abc":
+        me.enter(id)
+    me.leave("a")
+    me.renew("b")
+    etcd.on(label, error)
+    assert me.leave("b")
+    assert list(etcd.keys) == [me.own("c").key]
+    assert not me.signals
+    assert me.renew("c").state is State.ADMITTED
+    assert me.leave("c")
+    assert len(etcd.keys) == 1  # the next note is written
+
+
+def test_a_want_note_lasts_until_the_slowest_holder_renews(etcd: Etcd) -> None:
+    holders, me = EtcdClient(etcd, PAIR), EtcdClient(etcd, PAIR)
+    holders.enter("slow", ttl_s=600.0)
+    holders.enter("quick")
+    assert me.enter("a", nowait=True).state is State.BUSY
+    note = etcd.keys[me.state.keys_of(PAIR).wanted]
+    assert etcd.leases[note.lease] == 900
+
+
 def test_a_full_etcd_still_lets_a_claim_go_that_wants_a_tombstone(etcd: Etcd, me: EtcdClient) -> None:
     me.enter("a")
     etcd.on("write", EtcdFull("full"))
@@ -299,18 +323,6 @@ def test_the_first_waiter_looks_after_all_holders_and_others_after_the_one_ahead
     for id, ttl_s in zip("abcd", [4, 8, 12, 16], strict=True):
         me.enter(id, ttl_s=ttl_s)
     assert [EtcdClient(etcd, PAIR).renew(id).check_in_s for id in "cd"] == [4, 12]
-
-
-def test_a_release_that_finds_its_lease_vanished_asks_whether_data_was_lost(etcd: Etcd, me: EtcdClient) -> None:
-    me.enter("a")
-    me.enter("b")
-    me.leave("a")
-    me.renew("b")
-    etcd.revoke(1)
-    etcd.on("write", EtcdLeaseExpired("no such lease"))
-    etcd.on("read", RevisionMissing("future"))
-    assert not me.leave("b")
-    assert me.continuity.recovery_delay()
 
 
 def test_a_renewal_without_news_keeps_the_witness_ahead_of_compaction(etcd: Etcd, me: EtcdClient) -> None:
