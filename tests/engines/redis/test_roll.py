@@ -9,12 +9,12 @@ import pytest
 pytest.importorskip("redis")
 
 from holdfast._transport.operations import run
-from holdfast._transport.redis.protocol import ErrorReply, pack, wait_command
+from holdfast._transport.redis.protocol import ErrorReply, pack, to_resend, wait_command
 from holdfast._transport.redis.target import target_at
 from holdfast.continuity import Continuity
 from holdfast.engines.redis.keys import RedisKeys
 from holdfast.engines.redis.marker import Markers, Place
-from holdfast.engines.redis.marker_scripts import KEPT_S
+from holdfast.engines.redis.marker_scripts import KEPT_S, TOUCH
 from holdfast.engines.redis.marker_sighting import Sighting
 from holdfast.engines.redis.queries import Query
 from holdfast.engines.redis.roll import ListedServer, Roll, RollKeeper, roll_in
@@ -117,6 +117,13 @@ def role_with(*addresses: str) -> list[Any]:
 def test_only_replicas_on_the_roll_acknowledge(role: Any, acknowledged: int, counted: int) -> None:
     bodies = [pack("PING"), wait_command(1, 1.0)]
     assert keeper_after(FOUND).discount(bodies, [b"PONG", 1], acknowledged, role) == [b"PONG", counted]
+
+
+def test_the_replicas_are_listed_again_after_a_wait_that_is_resent() -> None:
+    script = Markers(RedisKeys("", False), Continuity()).call(TOUCH, None)
+    bodies = [script, wait_command(1, 1.0), pack("ROLE")]
+    assert list(to_resend(bodies, [ErrorReply("NOSCRIPT"), 0, role_with()])) == [0, 1, 2]
+    assert not to_resend(bodies, [1, 0, role_with()])
 
 
 def test_the_roll_is_not_written_while_a_proof_may_need_the_inherited_one() -> None:

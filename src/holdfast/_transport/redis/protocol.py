@@ -143,6 +143,7 @@ def wait_command(replicas: int, timeout_s: float) -> WaitCommand:
 
 
 ASKING = pack("ASKING")
+ROLE = pack("ROLE")
 
 
 def pack_body(body: Command) -> bytes:
@@ -174,7 +175,8 @@ def to_resend(bodies: list[Command], replies: Sequence[Any]) -> dict[int, bytes]
             # The first call by text loads the script for the later ones.
             again[i] = body.by_sha() if body.script in loaded else body.by_text()
             loaded.add(body.script)
-        elif type(body) is WaitCommand and again:  # WAIT applies to the requests before it, so it is resent with them
+        elif again and (type(body) is WaitCommand or body == ROLE):
+            # WAIT applies to the requests before it, and a ROLE after it names the replicas that it may have counted.
             again[i] = body
     return again
 
