@@ -15,7 +15,7 @@ from collections.abc import Generator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from ..._transport.names import is_numeric
-from ..._transport.redis.protocol import Command, WaitCommand, pack, wait_command
+from ..._transport.redis.protocol import ROLE, Command, WaitCommand, wait_command
 from ..._transport.redis.target import RedisTarget
 from ..._util.clock import monotonic
 from ...continuity import LONGEST_RECOVERY_DELAY_S
@@ -24,8 +24,6 @@ from .marker import Markers, Place
 from .marker_scripts import ECHO, KEPT_S, NOTE, MarkerField
 from .marker_sighting import Sighting
 from .queries import Query
-
-ROLE = pack("ROLE")
 
 ROLL_S = 5.0
 """How often one of the strict clients writes the roll. An outdated roll causes a recovery delay, and no other harm."""
@@ -116,7 +114,8 @@ class RollKeeper:
     def discount(self, bodies: Sequence[Command], replies: Sequence[Any], acknowledged: int, role: Any) -> list[Any]:
         """Return ``replies``, with each WAIT counting only the replicas on the roll.
 
-        A WAIT after all ``bodies`` has counted ``acknowledged``. WAIT names nobody, so all strangers may be among them.
+        A WAIT after all ``bodies`` has counted ``acknowledged``. WAIT does not say which replicas those were,
+        so each replica that is not on the roll is subtracted.
         """
         strangers = self._count_strangers(role)
         if not strangers:
