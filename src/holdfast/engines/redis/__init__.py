@@ -101,6 +101,7 @@ serving clients until it is told. The checks below make this rare, but only fenc
   one more request, and a silent replica costs 0.1 s once a second. ``wait_replicas=0`` turns the checks off.
 - So that reads and refusals are acknowledged too, the client sends the replicas an empty message on ``holdfast:echo``
   with each request. In a cluster, or without the right to publish, it sends a write that changes nothing.
+  With ``wait_replicas``, a write waits for the replicas twice: for itself, and then for that message.
 - If a replica does not acknowledge a request, the sentinels or another primary must confirm that the server is still
   the primary. A failover can still lose that write.
 - With ``wait_replicas=1``, one replica must acknowledge each grant and each write to a cell, or the call raises
