@@ -278,15 +278,15 @@ def eviction(node: NodeFacts) -> Finding:
         )
     if policy == "noeviction":
         return fine("the server never evicts keys")
-    if not number(node, "maxmemory"):
+    limit = node.says.get("maxmemory", "not reported")  # Redis Enterprise names its policy, but not its limit
+    if limit == "0":
         return note(
             f"maxmemory-policy is {policy}, but the memory has no limit (maxmemory 0)",
             "nothing is evicted now, but once somebody sets a limit, locks that are held can be deleted",
             "set maxmemory-policy noeviction",
         )
     return unsafe(
-        f"the server evicts keys when its memory is full (maxmemory-policy {policy}, maxmemory "
-        f"{node.says['maxmemory']})",
+        f"the server evicts keys when its memory is full (maxmemory-policy {policy}, maxmemory {limit})",
         "a lock is a key, too. If it is evicted while it is held, a second client can acquire it, and nobody is "
         "warned. So clients refuse locks here, unless they have allow_eviction=True. Values of a strict store get "
         "lost in the same way",

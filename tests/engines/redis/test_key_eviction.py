@@ -20,10 +20,13 @@ from celery import Celery
 
 import holdfast
 from holdfast import aio, compat
-from holdfast._transport.redis.protocol import exception_for
+from holdfast._transport.redis.protocol import ErrorReply, exception_for
+from holdfast.doctor.redis import eviction
 from holdfast.engines import engine_for
+from holdfast.engines.common.facts import NodeFacts
 from holdfast.engines.common.key_eviction import eviction_policy
 from holdfast.engines.redis.eviction_policies import read_policies
+from holdfast.engines.redis.health import _read_config
 from holdfast.integrations.apscheduler import LeaderOnly, candidate
 from holdfast.integrations.celery_beat import LeaderScheduler
 from holdfast.lab.servers.quorum import QuorumServers
@@ -226,6 +229,16 @@ def test_a_pickle_has_the_option_only_if_it_was_given(evicting: RedisServer, mon
 )
 def test_a_policy_evicts_unless_the_server_says_that_it_has_no_limit(info: bytes, policy: str) -> None:
     assert eviction_policy(info) == policy
+
+
+@pytest.mark.parametrize("config_reply", [ErrorReply("ERR unknown command"), []])
+@pytest.mark.parametrize(("limit", "severity"), [({}, "unsafe"), ({"maxmemory": "0"}, "note")])
+def test_the_doctor_does_not_take_a_hidden_limit_for_none(
+    config_reply: object, limit: dict[str, str], severity: str
+) -> None:
+    says: dict[str, str] = {}
+    _read_config(lambda *words: config_reply, {"maxmemory_policy": "volatile-lru", **limit}, says, {})
+    assert eviction(NodeFacts("h:1", says=says)).severity == severity
 
 
 def test_a_server_that_hides_info_is_not_refused(tmp_path: Path) -> None:

@@ -94,8 +94,9 @@ lacks this connection polls, and loses its place only if it cannot reach the ser
 Redis replies before it replicates, so a failover can lose a held lock. A primary that has been replaced also keeps
 serving clients until it is told. The checks below make this rare, but only fencing protects your data.
 
-- With ``redis://``, the client trusts every reply. If you run replicas yourself, set ``min-replicas-to-write 1``, and
-  point the DNS name at the new primary after a failover.
+- With ``redis://``, the client trusts every reply. If you run replicas yourself, give every client ``wait_replicas=1``,
+  and point the other replicas and the DNS name at the new primary after a failover. Before Redis 7, scripts ignore
+  ``min-replicas-to-write``.
 - With Sentinel or a cluster, the client uses ``WAIT`` to ask all replicas to acknowledge each acquisition, renewal and
   cell access. That proves that no replica has taken over. These calls wait for the slowest replica, a hand-over takes
   one more request, and a silent replica costs 0.1 s once a second. ``wait_replicas=0`` turns the checks off.

@@ -165,7 +165,7 @@ def _replicas_in(info: dict[str, str]) -> list[str]:
 def _read_config(
     execute: Callable[..., Any], info: dict[str, str], says: dict[str, str], unread: dict[str, str]
 ) -> None:
-    """Put the settings into ``says``, from INFO where CONFIG GET is refused, and the errors into ``unread``."""
+    """Put the settings into ``says``, from INFO where CONFIG GET lacks them, and the errors into ``unread``."""
     for name in CONFIG:
         reply = execute("CONFIG", "GET", name)
         if type(reply) is ErrorReply:
@@ -173,9 +173,9 @@ def _read_config(
         elif unwrap(reply):
             says[name] = reply[1].decode(errors="replace")
     for name, in_info in (("maxmemory", "maxmemory"), ("maxmemory-policy", "maxmemory_policy")):
-        if name in unread and in_info in info:
+        if name not in says and in_info in info:
             says[name] = info[in_info]
-            del unread[name]
+            unread.pop(name, None)
     if "appendonly" in unread and "aof_enabled" in info:
         says["appendonly"] = "yes" if info["aof_enabled"] == "1" else "no"
         del unread["appendonly"]
