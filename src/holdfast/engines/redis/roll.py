@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Generator, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from ..._transport.names import is_numeric
 from ..._transport.redis.protocol import ROLE, Command, WaitCommand, wait_command
@@ -130,7 +130,7 @@ class RollKeeper:
             return 0
         if type(role) is not list or role[0] != b"master":
             return math.inf
-        replicas: list[list[bytes]] = role[2]  # pyright: ignore[reportUnknownVariableType]
+        replicas = cast("list[list[bytes]]", role[2])
         addresses = [(host.decode(), int(port)) for host, port, _ in replicas]
         # The Sentinels may list a replica by its IP address although it announces a name. Those can only be counted.
         unlisted = sum(is_numeric(host) and not roll.has_address(f"{host}:{port}") for host, port in addresses)
