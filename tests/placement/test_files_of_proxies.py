@@ -26,7 +26,9 @@ def refusal(file: Path, text: str) -> str:
 def test_the_advice_for_a_twemproxy_pool_leads_to_its_servers(tmp_path, settings):
     file = tmp_path / "pool.yml"
     written = "".join(f'  {name}: "{value}"\n' for name, value in settings.items())
-    lines = re.findall(r"'(\w+: [^']+)'", refusal(file, f"cache:\n{written}  servers:\n{SERVERS}"))
+    lines = re.findall(
+        r"'(\w+: [^']+)'", refusal(file, f"cache:\n  listen: 127.0.0.1:22121\n{written}  servers:\n{SERVERS}")
+    )
     file.write_text("\n".join([*lines, "nodes:", SERVERS]))
     assert load(file).locate(KEYS) == ketama_twemproxy(WEIGHTS, **settings).locate(KEYS)
 
@@ -34,6 +36,13 @@ def test_the_advice_for_a_twemproxy_pool_leads_to_its_servers(tmp_path, settings
 @pytest.mark.parametrize("setting", ["distribution: modula", "hash: murmur"])
 def test_a_pool_that_no_algorithm_matches_gets_no_advice(tmp_path, setting):
     assert "no algorithm" in refusal(tmp_path / "pool.yml", f"cache:\n  {setting}\n  servers:\n{SERVERS}")
+
+
+@pytest.mark.parametrize("settings", ["", "  timeout: 1\n", "  namespace: shop\n", "  hash: md5\n  ttl: 600\n"])
+def test_servers_among_the_settings_of_another_program_are_not_called_a_pool(tmp_path, settings):
+    message = refusal(tmp_path / "memcached.yml", f"production:\n{settings}  servers:\n{SERVERS}")
+    assert "'production' has 'servers': keep only that list, and rename it to 'nodes'" in message
+    assert not re.search("twemproxy|ketama|fnv1a_64", message)
 
 
 @pytest.mark.parametrize("text", [UPSTREAM, f"http {{\n upstream app {{\n  hash $uri consistent;\n{UPSTREAM} }}\n}}\n"])

@@ -17,6 +17,25 @@ from .text import NamedText, Position
 USUAL_PORTS = {"2181", "2379", "3306", "5432", "6379", "6380", "8080", "11211", "26379", "27017"}
 """Numbers that are refused as weights in ``10.0.0.7: 6379``, because a port was probably meant."""
 
+_COMMON_SETTINGS = {"timeout", "backlog", "redis", "redis_db"}
+"""The settings of a twemproxy pool that are no sign of twemproxy, because many programs have them."""
+_POOL_SETTINGS = {
+    *_COMMON_SETTINGS,
+    "auto_eject_hosts",
+    "client_connections",
+    "distribution",
+    "hash",
+    "hash_tag",
+    "listen",
+    "preconnect",
+    "redis_auth",
+    "reuseport",
+    "server_connections",
+    "server_failure_limit",
+    "server_retry_timeout",
+    "tcpkeepalive",
+}
+
 _MORE_THAN_A_NAME = re.compile(rf"\s(?:{NUMBER.pattern}$|(?:weight|zone)=)")
 
 
@@ -70,8 +89,15 @@ def _is_url(value: object) -> bool:
 
 def _hint(fields: dict[str, Any]) -> str:
     for name, value in fields.items():
+        section = as_map(value)
+        if section is not None and _is_pool(section):
+            return f": {shown(name)} looks like a twemproxy pool; {_pool_hint(section)}"
+    for name, value in fields.items():
         if isinstance(value, dict) and "servers" in value:
-            return f": {shown(name)} looks like a twemproxy pool; {_pool_hint(fields[name])}"
+            return (
+                f", but {shown(name)} has 'servers': keep only that list, and rename it to 'nodes'. "
+                "If another program already places keys on these servers, also choose the algorithm that it uses"
+            )
     lists = [name for name, value in fields.items() if isinstance(value, list) or field_name(name) == "nodes"]
     if len(lists) == 1:
         return f", but {shown(lists[0])}: call it nodes"
@@ -79,6 +105,12 @@ def _hint(fields: dict[str, Any]) -> str:
         if isinstance(value, str) and name not in ("algorithm", "hash") and not NUMBER.fullmatch(value):
             return f"; if {shown(name)} is a node, its weight must be a number, not {shown(value)}"
     return ""
+
+
+def _is_pool(section: dict[str, Any]) -> bool:
+    """Return whether a section has servers and settings of twemproxy, which refuses unknown settings."""
+    settings = section.keys() - {"servers"}
+    return "servers" in section and settings <= _POOL_SETTINGS and not settings <= _COMMON_SETTINGS
 
 
 def _pool_hint(pool: dict[str, Any]) -> str:
