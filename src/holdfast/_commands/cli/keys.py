@@ -30,8 +30,8 @@ def stdin_keys() -> Iterator[list[bytes]]:
 
 def find_nodes(placement: Placement, keys: Sequence[Key], replicas: int, down: frozenset[str] = frozenset()) -> Columns:
     """Return ``replicas`` nodes for each key, skipping those that are ``down``."""
-    if replicas == 1 and not down:
-        return [placement.locate(keys)]
+    if replicas == 1:
+        return [placement.locate(keys, exclude=down)]
     rows = [placement.get_nodes(key, replicas, exclude=down) for key in keys]
     return [list(column) for column in zip(*rows, strict=True)]
 
