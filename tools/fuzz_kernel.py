@@ -213,12 +213,19 @@ def nonsense_is_survived(fuzz: Fuzz) -> None:
     calls: list[Callable[..., Any]] = [
         C.Ring, C.Table, C.hash_key, C.xxh64, C.points_of, C.mix, C.own_methods, ring.changed, ring.find, ring.walk,
         view.get_node, view.locate, view.locate_slots, view._table.hash, C.Finder, C.Lookup, type(ring.walk(1)),
+        view.get_nodes, view._table.rank_by,
     ]  # fmt: skip
     for kind in ("jump", "occupied", "entries", "nearest", "best", "anchor"):
         calls += [partial(C.native, kind)] * 2
         native = outcome(partial(C.native, kind, *nonsensical_state(fuzz, ring)))
         if native[0] == "answer":
             outcome(partial(placement(C, native[1], names, None).locate, range(20)))
+    # This detour need not fit the table: it may have other slots, and zones or rounds that make no sense.
+    slots = fuzz.size(30) + 1
+    zone_of = fuzz.chance.choice([None, fuzz.chance.choices(range(slots), k=slots)])
+    widths = [fuzz.size(4) for _ in range(fuzz.size(4) + 1)]
+    view._table.rank_by(C.native("detour", view._table, None, [0] * slots, zone_of, widths))
+    outcome(lambda: view.get_nodes(fuzz.key(), fuzz.size(20)))
     for _ in range(50):
         call = fuzz.chance.choice(calls)
         outcome(partial(call, *(fuzz.nonsense() for _ in range(fuzz.chance.randrange(5)))))

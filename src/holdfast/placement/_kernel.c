@@ -122,33 +122,44 @@ refuse_empty(PyObject *self)
     return NULL;
 }
 
-/* Parse the arguments of get_node. The usual call, with one positional key and nothing else, skips this function. */
+/* The parameters of a method. The first `required` ones may be passed by position. The others are keyword-only. */
+typedef struct {
+    const char *method;
+    Py_ssize_t required;
+    const char *words[5]; /* ends with NULL */
+} Parameters;
+
+/* Store the arguments of a call in `values`, in the order of the parameters. `values` must be all NULL. */
 static int
-get_node_arguments(PyObject *const *args, Py_ssize_t nargs, PyObject *kwnames, PyObject **key, PyObject **exclude)
+parse_arguments(const Parameters *wanted, PyObject *const *args, Py_ssize_t nargs, PyObject *kwnames, PyObject **values)
 {
-    if (nargs > 1) {
-        PyErr_SetString(PyExc_TypeError, "get_node takes one key; what follows it has a name: exclude=");
+    const char *const *words = wanted->words;
+    if (nargs > wanted->required) {
+        PyErr_Format(
+            PyExc_TypeError, "%s got too many arguments; what follows %s has a name: %s=", wanted->method,
+            words[wanted->required - 1], words[wanted->required]);
         return -1;
     }
-    if (nargs == 1) {
-        *key = args[0];
+    for (Py_ssize_t i = 0; i < nargs; i++) {
+        values[i] = args[i];
     }
     for (Py_ssize_t i = 0, count = kwnames ? PyTuple_Size(kwnames) : 0; i < count; i++) {
         PyObject *word = PyTuple_GetItem(kwnames, i);
-        if (PyUnicode_CompareWithASCIIString(word, "exclude") == 0) {
-            *exclude = args[nargs + i];
+        Py_ssize_t at = nargs;
+        while (words[at] != NULL && PyUnicode_CompareWithASCIIString(word, words[at]) != 0) {
+            at++;
         }
-        else if (*key == NULL && PyUnicode_CompareWithASCIIString(word, "key") == 0) {
-            *key = args[nargs + i];
-        }
-        else {
-            PyErr_Format(PyExc_TypeError, "get_node got an unexpected argument %R", word);
+        if (words[at] == NULL) {
+            PyErr_Format(PyExc_TypeError, "%s got an unexpected argument %R", wanted->method, word);
             return -1;
         }
+        values[at] = args[nargs + i];
     }
-    if (*key == NULL) {
-        PyErr_SetString(PyExc_TypeError, "get_node takes a key");
-        return -1;
+    for (Py_ssize_t i = nargs; i < wanted->required; i++) {
+        if (values[i] == NULL) {
+            PyErr_Format(PyExc_TypeError, "%s needs the argument '%s'", wanted->method, words[i]);
+            return -1;
+        }
     }
     return 0;
 }
@@ -187,8 +198,14 @@ lookup_get_node(PyObject *self, PyObject *const *args, Py_ssize_t nargs, PyObjec
     if (nargs == 1 && kwnames == NULL) {
         key = args[0];
     }
-    else if (get_node_arguments(args, nargs, kwnames, &key, &exclude) < 0) {
-        return NULL;
+    else {
+        static const Parameters wanted = {"get_node", 1, {"key", "exclude"}};
+        PyObject *values[2] = {NULL};
+        if (parse_arguments(&wanted, args, nargs, kwnames, values) < 0) {
+            return NULL;
+        }
+        key = values[0];
+        exclude = values[1];
     }
     int excludes = exclude ? PyObject_IsTrue(exclude) : 0;
     if (excludes) {
@@ -213,6 +230,69 @@ lookup_get_node(PyObject *self, PyObject *const *args, Py_ssize_t nargs, PyObjec
     }
     Py_DECREF(table);
     return name;
+}
+
+/* Each replica is found by a search that passes over the earlier ones. For more than this, Python's way is faster. */
+enum { MOST_RANKED = 16 };
+
+/* Return a new list of a key's first `n` nodes. Return NULL with no exception set if the table cannot find them: it has
+ * no ranking, or `n` is not a small number of nodes that it has. */
+static inline PyObject *
+ranked_names(Table *table, PyObject *key, PyObject *n)
+{
+    const Native *ranking;
+    LOCK((PyObject *)table);
+    ranking = (const Native *)table->ranking;
+    UNLOCK();
+    int overflow;
+    long count = PyLong_CheckExact(n) ? PyLong_AsLongAndOverflow(n, &overflow) : 0; /* -1 after an overflow */
+    if (ranking == NULL || count < 1 || count > MOST_RANKED || (uint32_t)count > table->size) {
+        return NULL;
+    }
+    uint64_t place;
+    uint32_t slots[MOST_RANKED];
+    if (place_of(table, key, &place) < 0 || !detour_rank(ranking, place, slots, (uint32_t)count)) {
+        return NULL;
+    }
+    PyObject *names = PyList_New(count);
+    for (long i = 0; names != NULL && i < count; i++) {
+        PyObject *name = name_at(table, slots[i]);
+        if (name == NULL || PyList_SetItem(names, i, name) < 0) {
+            Py_CLEAR(names);
+        }
+    }
+    return names;
+}
+
+/* Whatever `ranked_names` cannot answer goes to `_first_nodes` in Python, which also refuses wrong arguments. */
+static PyObject *
+lookup_get_nodes(PyObject *self, PyObject *const *args, Py_ssize_t nargs, PyObject *kwnames)
+{
+    enum { KEY, N, EXCLUDE, ALLOW_FEWER, COUNT };
+    static const Parameters wanted = {"get_nodes", 2, {"key", "n", "exclude", "allow_fewer"}};
+    PyObject *values[COUNT] = {NULL};
+    if (nargs == 2 && kwnames == NULL) {
+        values[KEY] = args[KEY];
+        values[N] = args[N];
+    }
+    else if (parse_arguments(&wanted, args, nargs, kwnames, values) < 0) {
+        return NULL;
+    }
+    int excludes = values[EXCLUDE] ? PyObject_IsTrue(values[EXCLUDE]) : 0;
+    if (excludes < 0) {
+        return NULL;
+    }
+    if (!excludes) {
+        Table *table = table_now(self);
+        PyObject *names = table ? ranked_names(table, values[KEY], values[N]) : NULL;
+        Py_XDECREF((PyObject *)table);
+        if (names != NULL || PyErr_Occurred()) {
+            return names;
+        }
+    }
+    PyObject *exclude = excludes ? values[EXCLUDE] : Py_GetConstantBorrowed(Py_CONSTANT_EMPTY_TUPLE);
+    PyObject *allow_fewer = values[ALLOW_FEWER] ? values[ALLOW_FEWER] : Py_False;
+    return PyObject_CallMethod(self, "_first_nodes", "OOOO", values[KEY], values[N], exclude, allow_fewer);
 }
 
 /* Return a new reference to a table whose lookups skip the nodes in `exclude`, which may be NULL. */
@@ -300,6 +380,18 @@ static PyMethodDef lookup_methods[] = {
      PyDoc_STR("get_node($self, /, key, *, exclude=())\n--\n\n"
                "Return the node that ``key`` lives on. If it is in ``exclude``, return the next node in the key's "
                "order.")},
+    {"get_nodes", (PyCFunction)(void (*)(void))lookup_get_nodes, METH_FASTCALL | METH_KEYWORDS,
+     PyDoc_STR("get_nodes($self, /, key, n, *, exclude=(), allow_fewer=False)\n--\n\n"
+               "Return the ``n`` distinct nodes that store the replicas of ``key``, with the primary first.\n\n"
+               "Increasing ``n`` only appends nodes to the list. With most algorithms, adding or removing a "
+               "node moves at most one replica of each key.\n\n"
+               "The nodes are spread evenly over as many zones (such as data centers) as possible. A node "
+               "without a zone counts as a zone of its own. Give zones similar sizes: if ``n`` is at least the "
+               "number of zones, a zone's only node gets a replica of every key.\n\n"
+               "``exclude`` names nodes to skip, such as those that are down. Other nodes take their places, "
+               "and the key's remaining nodes stay the same. Unknown names in ``exclude`` are ignored.\n\n"
+               "Raises `Misuse` if fewer than ``n`` nodes are left. With ``allow_fewer``, it returns the nodes "
+               "that are left, perhaps none.")},
     {"locate", (PyCFunction)(void (*)(void))lookup_locate, METH_VARARGS | METH_KEYWORDS,
      PyDoc_STR("locate($self, keys, /, *, exclude=())\n--\n\n"
                "Return the node of each key. All keys see the same state of the placement.\n\n"
@@ -489,6 +581,7 @@ static PyGetSetDef table_getset[] = {
 
 static PyMethodDef table_methods[] = {
     {"hash", table_hash, METH_O, PyDoc_STR("hash($self, key, /)\n--\n\nReturn the hash of a key.")},
+    {"rank_by", table_rank_by, METH_O, PyDoc_STR("rank_by($self, detour, /)\n--\n\n")},
     {NULL},
 };
 

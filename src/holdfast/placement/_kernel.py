@@ -154,6 +154,9 @@ class Table:
         self.state = state
         self.hash: Callable[[Key], int] = hash_key if hasher is None else lambda key: hasher(key_bytes(key))
 
+    def rank_by(self, detour: Finder | None) -> None:
+        """Do nothing. The C version keeps the first ``detour`` that it gets, and finds replicas with it."""
+
 
 class Lookup:
     """Distributes keys over nodes, and finds the node of a key."""
@@ -171,6 +174,24 @@ class Lookup:
         name = table.names[table.finder.find(table.hash(key))]
         assert name is not None
         return name
+
+    def get_nodes(self, key: Key, n: int, *, exclude: Iterable[str] = (), allow_fewer: bool = False) -> list[str]:
+        """Return the ``n`` distinct nodes that store the replicas of ``key``, with the primary first.
+
+        Increasing ``n`` only appends nodes to the list. With most algorithms, adding or removing a node moves at most
+        one replica of each key.
+
+        The nodes are spread evenly over as many zones (such as data centers) as possible. A node without a zone counts
+        as a zone of its own. Give zones similar sizes: if ``n`` is at least the number of zones, a zone's only node
+        gets a replica of every key.
+
+        ``exclude`` names nodes to skip, such as those that are down. Other nodes take their places, and the key's
+        remaining nodes stay the same. Unknown names in ``exclude`` are ignored.
+
+        Raises `Misuse` if fewer than ``n`` nodes are left. With ``allow_fewer``, it returns the nodes that are left,
+        perhaps none.
+        """
+        return self._first_nodes(key, n, exclude, allow_fewer)
 
     def locate(self, keys: Iterable[Key], *, exclude: Iterable[str] = ()) -> list[str]:
         """Return the node to which each key belongs.
@@ -199,6 +220,10 @@ class Lookup:
 
     def _first_but(self, key: Key, exclude: Iterable[str]) -> str:
         """Return the node that ``key`` is assigned to when the nodes in ``exclude`` are skipped."""
+        raise NotImplementedError
+
+    def _first_nodes(self, key: Key, n: int, exclude: Iterable[str], allow_fewer: bool) -> list[str]:
+        """Check the arguments of `get_nodes`, and return its result."""
         raise NotImplementedError
 
     def _table_but(self, exclude: Iterable[str]) -> Table:

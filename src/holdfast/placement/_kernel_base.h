@@ -56,8 +56,10 @@ typedef struct {
     uint32_t count;             /* the number of slots */
     const uint32_t *is_passed;  /* by slot */
     const uint32_t *zone_of;    /* by slot; NULL if zones do not matter */
-    const uint32_t *zone_turns; /* by zone: how many of its nodes have had their turn */
+    const uint32_t *zone_turns; /* by zone: how many of its nodes have had their turn; NULL if `taken` lists them */
     uint32_t round;             /* a zone that has had more turns than this is passed over too */
+    const uint32_t *taken;      /* a few slots that have had their turn, which saves clearing arrays for each key */
+    uint32_t taken_count;
 } Skip;
 
 static inline int
@@ -69,7 +71,14 @@ is_skipped(const Skip *skip, uint32_t slot)
     if (slot >= skip->count || skip->is_passed[slot]) {
         return 1;
     }
-    return skip->zone_of != NULL && skip->zone_turns[skip->zone_of[slot]] > skip->round;
+    uint32_t turns = skip->zone_turns != NULL ? skip->zone_turns[skip->zone_of[slot]] : 0;
+    for (uint32_t i = 0; i < skip->taken_count; i++) {
+        if (skip->taken[i] == slot) {
+            return 1;
+        }
+        turns += skip->zone_of != NULL && skip->zone_of[skip->taken[i]] == skip->zone_of[slot];
+    }
+    return turns > skip->round;
 }
 
 /* The base type of all finders, which are immutable. `find` is NULL if the finder is written in Python.

@@ -187,7 +187,10 @@ highest_find_but(const Finder *self, uint64_t place, const Skip *skip)
         }
     }
     for (uint32_t i = found; i < native->count; i++) {
-        uint64_t number = is_skipped(skip, native->narrow[i]) ? 0 : mixed(place ^ native->wide[i]);
+        uint64_t number = mixed(place ^ native->wide[i]);
+        if (skip != NULL && number > best && is_skipped(skip, native->narrow[i])) {
+            continue; /* few nodes beat the best so far, so only those are checked */
+        }
         found = number > best ? i : found;
         best = number > best ? number : best;
     }
@@ -276,13 +279,42 @@ anchor_find(const Finder *self, uint64_t place)
  * and `widths` has the number of nodes in each of the `rounds` that `zones.py` describes. */
 
 /* Return the first slot in a key's order that is not skipped. The slots that `first` does not rank come last, in the
- * order of their rendezvous scores. */
-static uint32_t
+ * order of their rendezvous scores. A detour without scores returns NO_SLOT instead of those. */
+static inline uint32_t
 detour_next(const Native *detour, uint64_t place, const Skip *skip)
 {
     const Finder *first = detour->first;
     uint32_t slot = first->find_but ? first->find_but(first, place, skip) : first->find(first, place);
-    return is_skipped(skip, slot) ? detour->scores->find_but(detour->scores, place, skip) : slot;
+    int is_found = first->find_but ? slot < skip->count : !is_skipped(skip, slot);
+    if (is_found) {
+        return slot;
+    }
+    return detour->scores ? detour->scores->find_but(detour->scores, place, skip) : NO_SLOT;
+}
+
+/* Store the first `count` slots of a key in `slots`, spread over the zones. The detour must exclude no node. Return
+ * whether that many were found. */
+static inline int
+detour_rank(const Native *detour, uint64_t place, uint32_t *slots, uint32_t count)
+{
+    const Finder *first = detour->first;
+    if (first->find == ring_find && detour->more == NULL) {
+        return ring_rank((const Ring *)first, place, slots, count); /* one search instead of one for each slot */
+    }
+    Skip skip = {.count = detour->count, .is_passed = detour->narrow, .zone_of = detour->more, .taken = slots};
+    uint32_t turn = 0;
+    while (skip.taken_count < count) {
+        uint32_t slot = skip.taken_count ? detour_next(detour, place, &skip) : first->find(first, place);
+        if (slot >= detour->count) {
+            return 0;
+        }
+        slots[skip.taken_count++] = slot;
+        if (skip.round < detour->rounds && ++turn == detour->widths[skip.round]) {
+            skip.round++;
+            turn = 0;
+        }
+    }
+    return 1;
 }
 
 /* Go through a key's nodes in rounds, one node of each zone in a round, and return the first that is not excluded. */
@@ -332,6 +364,22 @@ detour_find(const Finder *self, uint64_t place)
     uint32_t slot;
     detour_find_many(self, &place, &slot, 1);
     return slot;
+}
+
+/* Table.rank_by(detour): as in `_kernel.py`. The detour is never replaced, so a lookup needs no reference to it. */
+static PyObject *
+table_rank_by(PyObject *self, PyObject *detour)
+{
+    Table *table = (Table *)self;
+    if (!is_native(table->module, detour) || ((Finder *)detour)->find != detour_find) {
+        return PyErr_Format(PyExc_TypeError, "rank_by takes a detour, not %R", detour);
+    }
+    LOCK(self);
+    if (table->ranking == NULL) {
+        table->ranking = Py_NewRef(detour);
+    }
+    UNLOCK();
+    Py_RETURN_NONE;
 }
 
 /* -- making a finder */
@@ -518,23 +566,22 @@ native_anchor(Native *native, PyObject *args)
 }
 
 /* native("detour", table, scores, is_excluded, zone_of, widths): set up a detour for the finder of `table`. `scores` is
- * the result of native("best"). `zone_of` and `widths` are None if no node has a zone. */
+ * the result of native("best"), or None. `zone_of` and `widths` are None if no node has a zone. */
 static int
 native_detour(Native *native, PyObject *args, const Module *module)
 {
     Table *table;
-    Finder *scores;
-    PyObject *is_excluded, *zone_of, *widths;
-    if (!PyArg_ParseTuple(
-            args, "O!O!OOO:detour", module->table, &table, module->native, &scores, &is_excluded, &zone_of, &widths)) {
+    PyObject *scores, *is_excluded, *zone_of, *widths;
+    if (!PyArg_ParseTuple(args, "O!OOOO:detour", module->table, &table, &scores, &is_excluded, &zone_of, &widths)) {
         return -1;
     }
-    if (table->native == NULL || scores->find_but == NULL) {
+    int has_scores = PyObject_TypeCheck(scores, module->native) && ((Finder *)scores)->find_but != NULL;
+    if (table->native == NULL || (!has_scores && scores != Py_None)) {
         PyErr_SetString(PyExc_ValueError, "a detour needs a finder in C, and scores that order all slots");
         return -1;
     }
     native->first = (Finder *)Py_NewRef((PyObject *)table->native);
-    native->scores = (Finder *)Py_NewRef((PyObject *)scores);
+    native->scores = has_scores ? (Finder *)Py_NewRef(scores) : NULL;
     native->base.find = detour_find;
     native->base.find_many = detour_find_many;
     native->narrow = narrow_copy(is_excluded, &native->count, 2);

@@ -79,6 +79,25 @@ ring_find_but(const Finder *self, uint64_t place, const Skip *skip)
     return at == SIZE_MAX ? NO_SLOT : ring->owners[at];
 }
 
+/* Store the first `count` different owners from `place` on in `slots`. Return whether the ring has that many. */
+static inline int
+ring_rank(const Ring *ring, uint64_t place, uint32_t *slots, uint32_t count)
+{
+    size_t at = ring_position(ring, place);
+    uint32_t found = 0;
+    for (Py_ssize_t left = ring->count; left > 0 && found < count; left--, at++) {
+        at = at < (size_t)ring->count ? at : 0;
+        uint32_t owner = ring->owners[at];
+        int is_new = 1;
+        for (uint32_t i = 0; i < found; i++) {
+            is_new &= slots[i] != owner;
+        }
+        slots[found] = owner; /* the next point overwrites a repeated owner, which saves a mispredicted branch */
+        found += (uint32_t)is_new;
+    }
+    return found == count;
+}
+
 /* Look up many hashes. A large ring does not fit in the CPU cache, so prefetch the data for a group of hashes before
  * searching for any of them. */
 static void

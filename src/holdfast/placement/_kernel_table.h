@@ -75,6 +75,7 @@ typedef struct {
     const Finder *native;                      /* the finder in C, or NULL */
     PyObject *find;                            /* the method `find` of a finder in Python */
     PyObject *kept;                            /* the result of a Python finder's native(); keeps it alive */
+    PyObject *ranking;                         /* the detour that finds replicas, or NULL; set at most once */
     PyObject **name;                           /* the items of names, or NULL for an empty slot */
     uint32_t size;
     const Module *module; /* valid as long as the type of this object exists */
@@ -91,6 +92,7 @@ table_traverse(PyObject *op, visitproc visit, void *arg)
     Py_VISIT(table->state);
     Py_VISIT(table->find);
     Py_VISIT(table->kept);
+    Py_VISIT(table->ranking);
     return 0;
 }
 
@@ -106,6 +108,7 @@ table_dealloc(PyObject *op)
     Py_XDECREF(table->state);
     Py_XDECREF(table->find);
     Py_XDECREF(table->kept);
+    Py_XDECREF(table->ranking);
     free_object(op);
 }
 

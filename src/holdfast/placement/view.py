@@ -14,7 +14,7 @@ from types import MappingProxyType
 from typing import Any, ClassVar, NamedTuple, cast
 
 from ..errors import Misuse, Unsupported, shown
-from ._kernel import Lookup, Table, native, xxh64
+from ._kernel import Finder, Lookup, Table, native, xxh64
 from .data import VERSION, checked_exclude, node_data
 from .hashing import Key, is_whole, key_bytes
 from .node import Node
@@ -65,6 +65,8 @@ class PlacementState:
     """The rendezvous scores that order a key's replicas. None until they are first needed."""
     detour: Detour | None = None
     """The latest detour. It takes a pass over all nodes to make one, and an outage lasts for many batches."""
+    has_tried_ranking: bool = False
+    """Whether `_rank_in_c` has seen the table. It takes a pass over all nodes, so it waits for `get_nodes`."""
 
 
 class PlacementView(Lookup):
@@ -93,22 +95,7 @@ class PlacementView(Lookup):
 
     _hash: str
 
-    def get_nodes(self, key: Key, n: int, *, exclude: Iterable[str] = (), allow_fewer: bool = False) -> list[str]:
-        """Return the ``n`` distinct nodes that store the replicas of ``key``, with the primary first.
-
-        Increasing ``n`` only appends nodes to the list. With most algorithms, adding or removing a node moves at most
-        one replica of each key.
-
-        The nodes are spread evenly over as many zones (such as data centers) as possible. A node without a zone counts
-        as a zone of its own. Give zones similar sizes: if ``n`` is at least the number of zones, a zone's only node
-        gets a replica of every key.
-
-        ``exclude`` names nodes to skip, such as those that are down. Other nodes take their places, and the key's
-        remaining nodes stay the same. Unknown names in ``exclude`` are ignored.
-
-        Raises `Misuse` if fewer than ``n`` nodes are left. With ``allow_fewer``, it returns the nodes that are left,
-        perhaps none.
-        """
+    def _first_nodes(self, key: Key, n: int, exclude: Iterable[str], allow_fewer: bool) -> list[str]:
         if not is_whole(n):
             raise Misuse(f"n must be a whole number (how many nodes to return for the key), not {shown(n)}")
         table = self._table
@@ -130,6 +117,10 @@ class PlacementView(Lookup):
                 f"n must be from 1 to {left}, not {shown(n)}: ask for at least one node for the key, and at "
                 f"most the number of nodes{without}, which is {left}; allow_fewer=True returns as many as there are"
             )
+        if not state.has_tried_ranking:
+            # Another thread may do this at the same time, but makes an equal finder.
+            state.has_tried_ranking = True
+            _rank_in_c(table)
         return list(islice(self._preference(table, key, excluded), n))
 
     def iterate_nodes(self, key: Key) -> Iterator[str]:
@@ -347,14 +338,28 @@ def _scores_of(table: Table) -> Scores:
     return state.scores
 
 
+def _rank_in_c(table: Table) -> None:
+    """Let the kernel find the replicas of later keys by itself, if it can."""
+    state: PlacementState = table.state
+    # The kernel would read a key's order until it reaches a small zone, which `PlacementView._spread` avoids.
+    has_small_zones = state.zones is not None and bool(state.zones.small_nodes(state.nodes))
+    if table.is_native and not has_small_zones:
+        scores = None if hasattr(table.finder, "walk") else _scores_of(table).native()
+        table.rank_by(_detour_finder(table, scores, frozenset()))
+
+
 def _detour_in_c(table: Table, excluded: frozenset[str]) -> Table:
+    finder = _detour_finder(table, _scores_of(table).native(), excluded)
+    # The state keeps this table. A reference back would keep a replaced ring in memory until the next collection.
+    return Table(finder, table.names, table.hasher, None)
+
+
+def _detour_finder(table: Table, scores: Finder | None, excluded: frozenset[str]) -> Finder | None:
     zones: Zones | None = table.state.zones
     is_excluded = [name in excluded for name in table.names]
     zone_of = None if zones is None else zones.numbers(table.names)
     widths = None if zones is None else zones.widths()
-    finder = native("detour", table, _scores_of(table).native(), is_excluded, zone_of, widths)
-    # The state keeps this table. A reference back would keep a replaced ring in memory until the next collection.
-    return Table(finder, table.names, table.hasher, None)
+    return native("detour", table, scores, is_excluded, zone_of, widths)
 
 
 def _refuse_all_excluded() -> Misuse:
