@@ -11,13 +11,15 @@ from collections.abc import Callable
 from typing import Any
 
 import anyio
+import anyio.lowlevel
 import pytest
 
 import holdfast
 from holdfast import BatchFailed, HashRing, Maglev, Misuse, Node, RouteOutcome, aio
+from holdfast.routing.batch import EARLY_ROUNDS
 from holdfast.routing.health import MOST_REST_S
 from holdfast.routing.router import RouterBase
-from holdfast.routing.routes import FIRST_RETRIES
+from holdfast.routing.routes import FIRST_RETRIES, TRIES
 from tests.routing.fleet import FIVE, Fleet
 
 KEYS = list(range(60))
@@ -160,12 +162,70 @@ def test_only_an_unsent_group_fails_over_if_the_call_is_not_repeatable(fleet: Ba
 
 
 def test_a_key_gets_no_more_than_its_tries(fleet: BatchFleet) -> None:
-    fleet.open(tries=2)
-    fleet.errors = {node: ConnectionResetError() for node in FIVE}
+    nodes = [f"node{number}" for number in range(30)]  # so many that some have not failed when the tries are used up
+    fleet.open(nodes, tries=2)
+    fleet.errors = {node: ConnectionResetError() for node in nodes}
+    keys = [key for key in range(200) if fleet.ring.get_node(key) == "node0"]
     tries = Counter[int]()
-    error = fleet.failure(KEYS, lambda _, keys: tries.update(keys))
-    assert tries == dict.fromkeys(KEYS, 2)
-    assert (error.served, sorted(error.unserved)) == ([], KEYS)
+    error = fleet.failure(keys, lambda _, group: tries.update(group))
+    assert tries == dict.fromkeys(keys, 2)
+    assert (error.served, sorted(error.unserved)) == ([], keys)
+
+
+@pytest.mark.parametrize("failing", [1, 15, 29, 30])
+@pytest.mark.parametrize("error", [ConnectionRefusedError, ConnectionResetError])
+def test_a_failed_node_is_asked_once_and_any_other_twice(fleet: BatchFleet, failing: int, error: Any) -> None:
+    nodes = [f"node{number}" for number in range(30)]
+    keys = list(range(1000))
+    fleet.open(nodes)
+    fleet.errors = {node: error() for node in nodes[:failing]}
+    if failing == len(nodes):
+        assert sorted(fleet.failure(keys).unserved) == keys
+    else:
+        assert replies(fleet.call_many(keys)) == {key: fleet.ring.get_node(key, exclude=fleet.errors) for key in keys}
+    for node, requests in Counter(fleet.sent).items():
+        assert requests <= (1 if node in fleet.errors else 2)
+
+
+def test_keys_that_share_a_retry_keep_their_own_tries(fleet: BatchFleet) -> None:
+    fleet.open(judge=lambda _: RouteOutcome("healthy", "if_repeatable"))  # as for a miss
+    asked: dict[int, list[str]] = {key: [] for key in KEYS}
+    fleet.call_many(KEYS, lambda node, keys: [asked[key].append(node) for key in keys])
+    assert asked == {key: list(fleet.ring.get_nodes(key, TRIES)) for key in KEYS}
+
+
+def test_keys_keep_their_order_of_nodes_while_all_nodes_are_down(fleet: BatchFleet) -> None:
+    fleet.refuse(*FIVE)
+    for _ in range(3):
+        fleet.failure()
+    assert fleet.router._routes._health.is_outage
+    fleet.refuse("a")
+    expected = {key: fleet.ring.get_node(key, exclude=["a"]) for key in KEYS}
+    assert replies(fleet.call_many()) == expected
+
+
+@on_both_loops
+@pytest.mark.parametrize("steps_apart", [1, 2, 3, 10])
+def test_nodes_that_fail_one_after_another_cause_a_bounded_number_of_requests(backend: str, steps_apart: int) -> None:
+    nodes = [f"node{number}" for number in range(40)]
+    keys = list(range(2000))
+    requests = Counter[str]()
+    failed = set[str]()
+
+    async def send(node: str, group: list[int]) -> str:
+        assert node not in failed
+        requests[node] += 1
+        if (number := nodes.index(node)) >= 30:
+            return node
+        for _ in range(number * steps_apart):
+            await anyio.lowlevel.checkpoint()
+        failed.add(node)
+        raise ConnectionRefusedError
+
+    ring = HashRing(nodes)
+    served = replies(anyio.run(aio.Router(ring, repeatable=True).call_many, keys, send, backend=backend))
+    assert served == {key: ring.get_node(key, exclude=failed) for key in keys}
+    assert max(requests.values()) <= EARLY_ROUNDS + 2
 
 
 def test_a_failed_group_takes_one_retry_from_the_budget(fleet: BatchFleet) -> None:

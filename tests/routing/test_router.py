@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import contextvars
 import errno
+import gc
 import logging
 import os
 import pickle
@@ -309,6 +310,8 @@ def test_a_hedge_in_a_thread_answers_for_a_silent_node_which_is_avoided_after_th
         assert router.avoided() == {first: "TimeoutError: a hedge answered first"}
     finally:
         over.set()
+        del router
+        gc.collect()
         for thread in threads:
             thread.join()
 

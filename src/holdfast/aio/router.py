@@ -17,9 +17,9 @@ from ..errors import Misuse, Unsupported
 from ..placement.hashing import Key
 from ..routing.batch import Batch
 from ..routing.health import Try
+from ..routing.key_groups import KeyGroup
 from ..routing.outcomes import UNKNOWN
 from ..routing.router import KeyT, RouterBase, result_to_close, sending, with_keys
-from ..routing.routes import KeyGroup
 
 T = TypeVar("T")
 
@@ -80,6 +80,9 @@ class Router(RouterBase):
 
         ``send`` may run in other tasks, which all end before this call does. When ``timeout_s`` is over, ``send`` is
         cancelled, and `BatchFailed` is raised with a `TimeoutError` as its cause.
+
+        The first five failovers do not wait for the other groups, so a node can get five more requests than from the
+        blocking router. Later failovers wait until all running requests have ended.
         """
         batch = self._begin(self._begin_batch, keys, repeatable, timeout_s)
         try:
@@ -93,21 +96,24 @@ class Router(RouterBase):
         return batch.finish()
 
     async def _serve(self, send: Callable[[str, Any], Awaitable[object]], batch: Batch, group: KeyGroup) -> None:
-        """Send a group. If it fails, it fails over at once: a hung node must not use up the other groups' time."""
-        if not batch.start(group):
-            return
+        """Send a group, and then the next round of retries, if one is due."""
+        if batch.start(group):
+            await self._send_group(send, batch, group)
+        if batch.is_round_due():
+            await (_running_trio() or asyncio).sleep(0)  # so that groups that fail at the same moment share the round
+            groups = batch.next_round()
+            await _close_all(batch.take_unwanted())
+            await _for_each(groups, partial(self._serve, send, batch))
+
+    async def _send_group(self, send: Callable[[str, Any], Awaitable[object]], batch: Batch, group: KeyGroup) -> None:
         until = group.current.call.until
         try:
             async with contextlib.nullcontext() if until == math.inf else _timeout(until - self._now()):
                 reply = await self._send(with_keys(send, group), group.current)
         except BaseException as error:
-            failure = batch.end(group, error, is_result=False)
+            batch.end(group, error, is_result=False)
         else:
-            failure = batch.end(group, reply, is_result=True)
-        if failure is not None:
-            groups = batch.fail_over(failure)
-            await _close_all(batch.take_unwanted())
-            await _for_each(groups, partial(self._serve, send, batch))
+            batch.end(group, reply, is_result=True)
 
     async def _close_before(self, result: object, following: Try | None) -> None:
         try:
