@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import io
 import itertools
 import pickle
+import random
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
@@ -19,7 +21,7 @@ from holdfast import BatchFailed, HashRing, Maglev, Misuse, Node, RouteOutcome, 
 from holdfast.routing.batch import EARLY_ROUNDS
 from holdfast.routing.health import MOST_REST_S
 from holdfast.routing.router import RouterBase
-from holdfast.routing.routes import FIRST_RETRIES, TRIES
+from holdfast.routing.routes import _FULL_SEARCH, FIRST_RETRIES, TRIES, Routes
 from tests.routing.fleet import FIVE, Fleet
 
 KEYS = list(range(60))
@@ -372,3 +374,30 @@ def test_a_send_that_is_cancelled_by_itself_drops_no_keys_silently() -> None:
 
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(aio.Router(HashRing(FIVE), repeatable=True).call_many(KEYS, send))
+
+
+@pytest.mark.parametrize("options", [{}, {"zone": "east"}, {"max_load": 1.25}, {"max_avoided": 0.4}], ids=str)
+def test_a_shortened_search_chooses_the_node_of_a_full_one(
+    fleet: BatchFleet, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]
+) -> None:
+    choose = Routes._choose
+    shortened = []
+
+    def compare(routes: Routes, call: Any, now: float, search: Any) -> Any:
+        # A retry must skip the nodes that have failed. All else is only meant to save time.
+        full = _FULL_SEARCH._replace(skipped=search.skipped) if call.nodes else _FULL_SEARCH
+        shortened.append(search != full)
+        choice = choose(routes, call, now, search)
+        assert choice == choose(routes, call, now, full)
+        return choice
+
+    monkeypatch.setattr(Routes, "_choose", compare)
+    fleet.open(ZONED, failures=1, **options)
+    chance = random.Random(1)
+    for _ in range(30):
+        chance.choice([fleet.refuse, fleet.hang])(*chance.sample(FIVE, chance.choice([0, 2, 4, 5, 5])))
+        fleet.now += chance.choice([0, 0.1, 2])
+        with contextlib.suppress(BatchFailed):
+            fleet.call_many()
+        fleet.answer(chance.choice(KEYS))
+    assert any(shortened)
