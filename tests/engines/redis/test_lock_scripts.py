@@ -164,7 +164,8 @@ def test_a_lock_leaves_no_key_unless_it_is_reused_within_its_ttl(both: Both) -> 
     ("last_token", "own_last_token"),
     [
         ("1799999999000000 1799999999000000 ", None),
-        ("1799999999000000 1800000009000000 0", None),  # another lock has reserved tokens
+        ("1799999999000000 1800000009000001 ", None),  # another lock has reserved tokens
+        ("1799999999000000 1800000009000000 0", None),  # the same, as 0.6.1 stores it
         ("1799999999000000 1799999999000000 1799999999500000", None),  # 0.6.1 keeps the end of a flag
         ("1799999999000000 1799999999000000 1800000009000000", None),
         ("1800000001000000 1800000001000000 ", None),  # a token was issued in this microsecond
