@@ -49,6 +49,10 @@ ip                                  iproute2
 unshare                             util-linux
 openssl                             openssl
 "
+    # A test of costs counts the instructions of Redis.
+    servers="$servers
+valgrind                            valgrind
+"
 fi
 
 say() { echo "holdfast: $*" >&2; }
