@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import islice
 
 import pytest
 
@@ -77,13 +78,13 @@ def test_looking_up_an_owned_partition_costs_the_same_among_more(on_revoked):
 @pytest.mark.parametrize("replicas", [2, 3])
 @pytest.mark.parametrize("algorithm", [holdfast.Maglev, holdfast.Anchor, holdfast.Rendezvous])
 def test_replicas_cost_the_same_among_more_nodes(algorithm, replicas):
-    # Without an excluded node, the kernel would answer, and there would be no bytecodes to compare.
+    # With `get_nodes`, the kernel would answer, and there would be no bytecodes to compare.
     def cost(nodes):
         placement = algorithm([f"node{number}" for number in range(nodes)])
-        placement.get_nodes("first use", replicas, exclude={"node0"})
+        list(islice(placement.iterate_nodes("first use"), replicas))
         with counting() as counts:
             for key in range(100):
-                placement.get_nodes(key, replicas, exclude={"node0"})
+                list(islice(placement.iterate_nodes(key), replicas))
         return counts.total()
 
     assert cost(1000) < FLAT * cost(100)

@@ -28,6 +28,10 @@ def assert_same_nodes(placement, keys):
         order = list(placement.iterate_nodes(key))
         for n in range(1, len(order) + 2):
             assert placement.get_nodes(key, n, allow_fewer=True) == order[:n]
+            # The kernel leaves an iterator to Python.
+            down = names_of(20)[n % 3 :: 5]
+            expected = placement.get_nodes(key, n, exclude=iter(down), allow_fewer=True)
+            assert placement.get_nodes(key, n, exclude=set(down), allow_fewer=True) == expected
 
 
 @pytest.mark.parametrize("algorithm", ["ring", "rendezvous", "jump", "choose", "anchor", "maglev", "multiprobe"])
@@ -73,6 +77,12 @@ def test_arguments_may_be_named(ring):
 def test_a_wrong_number_of_nodes_is_refused(ring, n):
     with pytest.raises(Misuse, match="n must be"):
         ring.get_nodes("key", n)
+
+
+@pytest.mark.parametrize("exclude", ["unknown", [7], ("unknown", None), {b"unknown"}])
+def test_a_wrong_exclude_is_refused_although_it_hits_no_replica(ring, exclude):
+    with pytest.raises(Misuse, match="exclude must"):
+        ring.get_nodes("key", 2, exclude=exclude)
 
 
 @pytest.mark.parametrize("key", [None, 1.5, "\ud800"])

@@ -264,6 +264,27 @@ ranked_names(Table *table, PyObject *key, PyObject *n)
     return names;
 }
 
+/* Return 1 if `exclude` is a built-in collection of strings without any of the `names`, 0 if not, or -1 with an
+ * exception set. Any other iterable is left unread, because it may yield its items only once. */
+static int
+excludes_none_of(PyObject *exclude, PyObject *names)
+{
+    if (!PyAnySet_CheckExact(exclude) && !PyList_CheckExact(exclude) && !PyTuple_CheckExact(exclude)) {
+        return 0;
+    }
+    PyObject *excluded = PySequence_List(exclude); /* a snapshot, since another thread may change the collection */
+    if (excluded == NULL) {
+        return -1;
+    }
+    int conflict = 0;
+    for (Py_ssize_t i = 0; conflict == 0 && i < PyList_Size(excluded); i++) {
+        PyObject *name = PyList_GetItem(excluded, i);
+        conflict = PyUnicode_CheckExact(name) ? PySequence_Contains(names, name) : 1;
+    }
+    Py_DECREF(excluded);
+    return conflict < 0 ? -1 : !conflict;
+}
+
 /* Whatever `ranked_names` cannot answer goes to `_first_nodes` in Python, which also refuses wrong arguments. */
 static PyObject *
 lookup_get_nodes(PyObject *self, PyObject *const *args, Py_ssize_t nargs, PyObject *kwnames)
@@ -282,13 +303,16 @@ lookup_get_nodes(PyObject *self, PyObject *const *args, Py_ssize_t nargs, PyObje
     if (excludes < 0) {
         return NULL;
     }
-    if (!excludes) {
-        Table *table = table_now(self);
-        PyObject *names = table ? ranked_names(table, values[KEY], values[N]) : NULL;
-        Py_XDECREF((PyObject *)table);
-        if (names != NULL || PyErr_Occurred()) {
-            return names;
-        }
+    Table *table = table_now(self);
+    PyObject *names = table ? ranked_names(table, values[KEY], values[N]) : NULL;
+    Py_XDECREF((PyObject *)table);
+    /* Excluding nodes changes only the keys that have a replica on one of them. */
+    if (names != NULL && (!excludes || excludes_none_of(values[EXCLUDE], names) > 0)) {
+        return names;
+    }
+    Py_XDECREF(names);
+    if (PyErr_Occurred()) {
+        return NULL;
     }
     PyObject *exclude = excludes ? values[EXCLUDE] : Py_GetConstantBorrowed(Py_CONSTANT_EMPTY_TUPLE);
     PyObject *allow_fewer = values[ALLOW_FEWER] ? values[ALLOW_FEWER] : Py_False;
