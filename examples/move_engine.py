@@ -49,21 +49,24 @@ def move_checkpoints(old: holdfast.Client, new: holdfast.Client, name: str, coun
         raise CannotMove(f"the old engine has no set {name!r} of {count} partitions; check the name and the count")
     checkpoints = {number: old.cell(f"partition:{name}/{number}").read().value for number in range(count)}
     remaining = set(checkpoints)
+    conflicts: list[int] = []
 
     def copy(lease: holdfast.PartitionLease) -> bool:
         checkpoint = checkpoints[lease.partition]
         if lease.load() not in (None, checkpoint):
-            raise CannotMove(f"partition {lease.partition} of {name!r} has another checkpoint on the new engine")
-        if checkpoint is not None and lease.partition in remaining:
+            conflicts.append(lease.partition)  # run() would log an error with its traceback
+        elif checkpoint is not None and lease.partition in remaining:
             lease.save(checkpoint)
         remaining.discard(lease.partition)
-        if not remaining:
+        if conflicts or not remaining:
             share.stop()
         return False
 
     # A checkpoint belongs to its partition's own lock, which only a member can hold. The only member gets them all.
     with new.partitions(name, count).join() as share:
         share.run(copy)
+    if conflicts:
+        raise CannotMove(f"partition {conflicts[0]} of {name!r} has another checkpoint on the new engine")
     print(f"partitions {name}: copied {sum(value is not None for value in checkpoints.values())} checkpoints")
 
 

@@ -50,6 +50,7 @@ FILES = {
             "parties",
             "partitions",
             "rate_limit",
+            "running",
             "watch",
         )
     },

@@ -20,7 +20,7 @@ import holdfast
 from holdfast import LeaseLost, Misuse, StaleToken, Unavailable, aio, testing
 from holdfast._runtime.threads import drive
 from holdfast._util.pauses import GrowingPause
-from holdfast.core import leader_job
+from holdfast.core import leader_job, supervision
 from holdfast.lab.servers import eventually
 from tests.support.apis import go, held
 
@@ -30,10 +30,10 @@ pytestmark = pytest.mark.live
 class Scene:
     """A client of one API, and a blocking ``rival``. A scenario and its jobs are written once, as coroutines."""
 
-    def __init__(self, host, url):
+    def __init__(self, host, url, **options):
         self.host = host
         self.blocks = host == "threads"
-        self.hf = holdfast.connect(url) if self.blocks else aio.connect(url)
+        self.hf = (holdfast if self.blocks else aio).connect(url, **options)
         self.election = self.hf.election("e")
         self.rival = holdfast.connect(url)
         self.seen = self.rival.election("e")
@@ -239,7 +239,7 @@ def test_a_loss_is_no_cancellation_of_the_caller_after_a_task_group_has_failed(s
 
 
 def test_the_lease_is_renewed_until_a_stopping_job_has_ended(scene, monkeypatch, caplog):
-    monkeypatch.setattr(leader_job, "SLOW_STOP_S", 0.05)
+    monkeypatch.setattr(supervision, "SLOW_STOP_S", 0.05)
     monkeypatch.setattr("holdfast.core.claim_state.LEADERS_SHARE", 1 / 120)  # a lease outlasts a stall, yet renews soon
     steps = []
 

@@ -136,7 +136,7 @@ def test_the_block_stops_waiting_after_one_ttl_but_the_lease_goes_on(sqlite_url,
 
 
 def test_a_job_that_has_lost_starts_again_only_after_its_thread(sqlite_url, step, monkeypatch):
-    monkeypatch.setattr("holdfast.core.leader_job.GrowingPause.jittered_s", lambda *_: 0.0)
+    monkeypatch.setattr("holdfast._util.pauses.GrowingPause.jittered_s", lambda *_: 0.0)
 
     async def main():
         async with aio.connect(sqlite_url) as hf, hf.election("e").running(step.job):

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
 from datetime import timedelta
 from typing import Any, Self
 
@@ -15,13 +16,16 @@ from ..core.claim_state import ClaimState
 from ..core.locks import lease as leases
 from ..core.partitions import assigner, membership
 from ..core.partitions.assignment import Assignment
+from ..core.partitions.background import BackgroundMember
 from ..core.partitions.callbacks import PartitionEvent
+from ..core.partitions.consumer import check_step
 from ..core.partitions.membership import Participant
 from ..core.partitions.share import ShareBase
 from ..errors import LeaseLost, StaleToken
 from ..model import Turnstile
 from .lease import Lease
 from .lifetime import ClientBase
+from .running import RunningBlock
 from .threads import new_lock
 
 
@@ -109,6 +113,37 @@ class Partitions:
         )
         drive(share.start())
         return Share(share)
+
+    def running(self, step: Callable[[PartitionLease], object]) -> AbstractContextManager[None]:
+        """Join, and call ``step`` as `Share.run` does, but in the background, during a ``with`` block.
+
+        Entering the block works during an outage, too. A failure to join is logged and retried, also if the other
+        members use a different number of partitions. Entering raises `Misuse` if the engine is a Redis that may evict
+        keys.
+
+        No error of a step ends the loop. An error that would end `Share.run` is logged, at most once in 30 seconds for
+        each partition. The member keeps that partition, and retries it after a pause that grows to 30 seconds. The
+        other partitions go on meanwhile. To let another member try, call `PartitionLease.decline`.
+
+        The end of the block lets the current step finish, and then leaves. It waits for the step without a timeout,
+        unless that wait is interrupted. A forked child does not inherit the loop.
+
+        The member has the defaults of `join`. For a name, weight or zone, use `join` and `Share.run`.
+        """
+        check_step(step, on_tasks=False)
+        info = membership.member_info(None, 1, "", 0.0, b"")
+
+        def new_member() -> BackgroundMember[PartitionLease]:
+            session = self._client.session
+
+            def new_share() -> ShareBase[PartitionLease]:
+                return ShareBase(
+                    session, self._turnstile, self._ttl_s, info, PartitionLease, on_assigned=None, on_revoked=None
+                )
+
+            return BackgroundMember(session, self._turnstile.name, new_share, step, on_tasks=False)
+
+        return RunningBlock(new_member)
 
     def members(self, timeout_s: float | timedelta | None = None) -> list[Participant]:
         """Return the live members, in the order in which they joined.
@@ -323,15 +358,19 @@ class Share(StaysInProcess):
 
         The loop survives two kinds of failures, and logs each kind at most once in 30 seconds:
 
-        - If a step raises `Unavailable` or `OutcomeUnknown`, the loop pauses for 0.1 seconds, and goes on with the next
-          partition. To have an error of your own database or queue retried, raise `Unavailable` from it.
+        - If a step raises `Unavailable` or `OutcomeUnknown`, the loop goes on with the next partition. To have an error
+          of your own database or queue retried, raise `Unavailable` from it.
         - If a step raises `LeaseLost` or `StaleToken`, or catches a refusal of its lease's token, the member gives up
           the lease. The partition's next step gets a new lease.
 
-        A partition whose step keeps failing is retried after a pause that grows to 2 seconds.
+        A partition whose step keeps failing is retried after a pause that grows to 2 seconds. If the failures are slow,
+        retries come less often, so that they take about a tenth of the time in which other partitions have work.
 
-        Raises any other error of a step; the member then keeps its partitions until it leaves. Raises `Misuse` if the
-        member uses callbacks or `events`, if it is already in `run`, or if the client is closed.
+        Any other error of a step is logged and raised. The member then gives up its partitions and leaves the group in
+        the background, as it also does if this call is interrupted or cancelled. Another call joins again.
+
+        Raises `Misuse`, and changes nothing, if the member uses callbacks or `events`, if it is already in `run`, or if
+        the client is closed.
         """
         drive(self._share.consume(step, on_tasks=False))
 

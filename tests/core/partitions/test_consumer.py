@@ -131,6 +131,30 @@ def test_a_partition_that_keeps_failing_does_not_slow_the_others(api: Api) -> No
     assert times[-1] - times[0] < 1
 
 
+@pytest.mark.parametrize("failure_s", [0, 0.2])
+def test_many_failing_partitions_leave_the_others_most_of_the_time(failure_s: float) -> None:
+    healthy = []
+    failed = []
+
+    def step(lease: Any) -> bool:
+        now = hf.clock.now() - began
+        if now > 30:
+            share.stop()
+        is_failing = lease.partition < 32
+        if now > 10:  # each has failed once by now
+            (failed if is_failing else healthy).append(lease.partition)
+        hf.clock.advance(failure_s if is_failing else 0.05)
+        if is_failing:
+            raise Unavailable("its server is down")
+        return True
+
+    with testing.client() as hf, hf.partitions("log", 64).join() as share:
+        began = hf.clock.now()
+        share.run(step)
+    assert len(healthy) > 0.85 * 20 / 0.05
+    assert len(set(failed)) >= 5  # they are still retried, in turn
+
+
 @pytest.mark.parametrize("how", ["LeaseLost", "StaleToken", "in a group", "caught"])
 def test_a_refused_lease_is_replaced(api: Api, how: str, caplog: Any) -> None:
     calls = []
@@ -168,6 +192,88 @@ def test_any_other_error_ends_the_loop_and_keeps_no_partition(api: Api, error: E
         await go(share.run(api.function(step)))  # returns, since the member has left
 
     api.run(scenario)
+
+
+def fail(_: Any) -> None:
+    raise KeyError("bad record")
+
+
+async def pass_time(hf: Any, seconds: float = 5) -> None:
+    await go(hf.clock.advance(seconds))
+
+
+def test_after_an_error_the_partitions_move_until_the_next_run(api: Api, caplog: Any) -> None:
+    async def scenario(hf: Any) -> None:
+        partitions = hf.partitions("log", 4)
+        share = await go(partitions.join(name="first"))
+        other = await go(hf.other().partitions("log", 4).join(name="second"))
+        await go(share.change_weight(3))
+        await pass_time(hf)
+        with pytest.raises(KeyError):
+            await go(share.run(api.function(fail)))
+        assert "has ended run() with an error" in caplog.text
+        await pass_time(hf)
+        assert (len(share.owned), len(other.owned), share.member_id) == (0, 4, "")
+        assert [member.name for member in await go(partitions.members())] == ["second"]
+
+        with pytest.raises(Misuse, match="step"):
+            await go(share.run(None))
+        await pass_time(hf)
+        assert len(other.owned) == 4
+
+        def step(_: Any) -> None:
+            if len(share.owned) == 3:  # the weight still counts
+                share.stop()
+
+        await go(share.run(api.function(step)))
+
+    api.run(scenario)
+
+
+def test_a_run_resumes_while_an_earlier_step_still_keeps_its_partition(url: str) -> None:
+    began = threading.Event()
+    may_end = threading.Event()
+    stepped = set()
+
+    def hang() -> None:
+        began.set()
+        may_end.wait(WAIT_S)
+
+    async def step(lease: Any) -> None:
+        stepped.add(lease.partition)
+
+    async def main() -> None:
+        async with holdfast.aio.connect(url) as hf, await hf.partitions("log", 2).join() as share:
+            run = asyncio.create_task(share.run(lambda _: asyncio.to_thread(hang)))
+            await until(began.is_set)
+            run.cancel()
+            await until(lambda: share._share._membership.is_lost)
+            assert len(await hf.partitions("log", 2).owners()) == 1
+            run = asyncio.create_task(share.run(step))
+            await until(lambda: stepped)
+            assert len(stepped) == 1
+            may_end.set()
+            await until(lambda: len(stepped) == 2)
+        await run
+
+    asyncio.run(main())
+
+
+def test_a_refused_run_keeps_the_partitions(api: Api, caplog: Any) -> None:
+    async def async_step(_: Any) -> None: ...
+
+    async def scenario(hf: Any) -> None:
+        share = await go(hf.partitions("log", 2).join())
+        await pass_time(hf)
+        leases = share.owned[0], share.owned[1]
+        for step in (None, lambda _: async_step(None) if api.name == "sync" else None):
+            with pytest.raises(Misuse, match="step"):
+                await go(share.run(step))
+        await pass_time(hf)
+        assert all(lease.is_held for lease in leases)
+
+    api.run(scenario)
+    assert not caplog.text
 
 
 def test_misuse_is_refused(api: Api) -> None:

@@ -12,26 +12,22 @@ from __future__ import annotations
 import inspect
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from contextvars import ContextVar, copy_context
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Generic, Literal, NamedTuple, TypeVar
 from weakref import WeakSet
 
 from ... import model
 from ..._insides import executor_calls
-from ..._insides.modules import imported
 from ..._insides.strands import Strand, running_asyncio_task
 from ..._util.messages import get_logger
 from ...errors import Misuse
 from ...model import NEVER_S, Signal
 from ..claim_state import ClaimState
-from ..listeners import LeftRunning, nudge
+from ..listeners import nudge
 from ..locks.lease import LeaseBase
 from ..renewal.renewer import Renewer
+from ..supervision import outwait_calls
 from .held import HeldPartition
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
 
 log = get_logger("holdfast.partitions")
 
@@ -45,9 +41,6 @@ The ``on_revoked`` of a lost lease starts beyond this limit, since the next owne
 
 SLOW_S = 1.0
 """After this long, a callback no longer counts towards `MAX_RUNNING`, or those that hang would block all others."""
-
-POLL_S = 0.05
-"""The pause between two looks at the threads that a cancelled callback has left running."""
 
 _revoking: ContextVar[HeldPartition[Any] | None] = ContextVar("holdfast_revoking", default=None)
 """The ownership whose ``on_revoked`` runs in this context."""
@@ -324,7 +317,7 @@ class PartitionCallbacks(Generic[L]):
                 _revoking.set(None)
             # A callback that its own timeout has ended must give way, since the call that it has given up may hang.
             if watch is not None and (calls := watch.cut_off(is_stopping=self._was_cancelled)):
-                await self._outwait_calls(held, calls)
+                await outwait_calls(self._renewer, held.claim_state, calls)
             held.remove_user(strand)
             self._finished.append(held)
             self._wake()
@@ -344,15 +337,6 @@ class PartitionCallbacks(Generic[L]):
         """Return whether other code has cancelled the running callback or the member, as `asyncio.run` does."""
         task = running_asyncio_task()
         return task is not None and (self._was_cancelled or task.cancelling() > 0)
-
-    async def _outwait_calls(self, held: HeldPartition[L], calls: list[Future[Any]]) -> None:
-        """Keep a partition until a cancelled callback's calls in an executor have ended, or the client is closed."""
-        held.claim_state.users.update(map(LeftRunning, calls))  # so a client that closes does not free the partition
-        while not all(call.done() for call in calls) and not self._renewer.closing:
-            # The renewer was cancelled too, and may end before or after this task wakes. So this polls.
-            self._renewer.resume()
-            with suppress(imported("asyncio").CancelledError):  # a cancellation stops no thread
-                await self._runtime.sleep(POLL_S)
 
     def start_stream(self) -> None:
         """Start the stream with the partitions that are owned already. Raises `Misuse` if there are callbacks."""

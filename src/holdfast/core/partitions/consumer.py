@@ -1,4 +1,4 @@
-"""The consumer loop of `Share.run`, which calls the application's step for each owned partition in turn.
+"""The consumer loop of `Share.run` and `Partitions.running`, which calls a step for each owned partition in turn.
 
 The loop neither acquires nor releases. It marks the partition on which a step runs, and the member's loop in `share`
 keeps that partition until the step has ended. All other partitions can move meanwhile.
@@ -7,11 +7,14 @@ keeps that partition until the step has ended. All other partitions can move mea
 from __future__ import annotations
 
 import inspect
+from collections import defaultdict
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
 
 from ..._insides import executor_calls
+from ..._insides.interruptions import raise_handlers_exit
+from ..._insides.strands import running_asyncio_task
 from ..._util.messages import get_logger
 from ..._util.pauses import GrowingPause
 from ..._util.wrappers import mismatch_with_api
@@ -20,17 +23,19 @@ from ...model import NEVER_S
 from ..listeners import nudge
 from ..locks.lease import LeaseBase
 from ..session import Session
+from ..supervision import PAUSE, is_cancellation, split_error
 from .held import HeldPartition, StepCall
+from .retries import PartitionRetries
 
 log = get_logger("holdfast.partitions")
 
 L = TypeVar("L", bound=LeaseBase)
 
 PAUSE_S = 0.1
-"""The pause after a round without work, and after a step that has met an outage."""
+"""The pause after a round without work. It also limits the time in which a round begins retries."""
 
 RETRY = GrowingPause(0.2, 2.0)
-"""How long a partition is skipped after its step has failed. Only this pause grows, so the other partitions go on."""
+"""How long a partition is skipped after an outage or a refusal. The other partitions go on meanwhile."""
 
 LOG_EVERY_S = 30.0
 """The least time between two warnings of the same kind."""
@@ -57,13 +62,6 @@ def check_step(step: Callable[..., object], *, on_tasks: bool) -> None:
         raise _unsuitable(step, on_tasks=on_tasks)
 
 
-class _Backoff(NamedTuple):
-    """How often a partition's step has failed in a row, and when it is called again."""
-
-    failures: int = 0
-    retry_at: float = -NEVER_S
-
-
 class _Failures:
     """The failed steps of one kind, of which only one in `LOG_EVERY_S` is logged."""
 
@@ -81,7 +79,10 @@ class _Failures:
 
 
 class Consumer(Generic[L]):
-    """One call of `Share.run`. ``held`` is the member's own dictionary, which its loop changes at any time."""
+    """One call of `Share.run`. ``held`` is the member's own dictionary, which its loop changes at any time.
+
+    A consumer that ``survives_errors`` retries a partition after any error of its step, as `Partitions.running` does.
+    """
 
     def __init__(
         self,
@@ -89,6 +90,7 @@ class Consumer(Generic[L]):
         step: Callable[[L], object],
         *,
         on_tasks: bool,
+        survives_errors: bool,
         held: dict[int, HeldPartition[L]],
         is_leaving: Callable[[], bool],
         wake_member: Callable[[], None],
@@ -97,15 +99,19 @@ class Consumer(Generic[L]):
         self._runtime = session.runtime
         self._step = step
         self._on_tasks = on_tasks
+        self._survives_errors = survives_errors
         self._held = held
         self._is_leaving = is_leaving
         self._wake_member = wake_member
         self._strand = self._runtime.strand()
         self._mailbox = self._runtime.mailbox()
         self._current: tuple[HeldPartition[L], StepCall] | None = None
-        self._backoffs: dict[int, _Backoff] = {}  # by partition, so that a new lease does not shorten the pause
+        self._retries = PartitionRetries()
         self._outages = _Failures()
         self._refusals = _Failures()
+        self._errors: defaultdict[int, _Failures] = defaultdict(_Failures)  # by partition, so that none hides another's
+        self.has_refused_step = False
+        """Whether `run` has ended because the step turned out not to suit the API."""
 
     async def run(self) -> None:
         """Call steps until the member leaves or the client closes. Raises the errors of a step that are its own."""
@@ -137,21 +143,68 @@ class Consumer(Generic[L]):
             await self._session.wait_idle(self._mailbox, self._runtime.now() + PAUSE_S)
 
     async def _run_round(self) -> bool:
-        """Give each partition one turn. Return whether any step has reported work."""
+        """Give each healthy partition one turn, and retry some failing ones. Return whether any has reported work."""
         has_worked = False
         for held in list(self._held.values()):
             if self._must_end():
                 break
-            backoff = self._backoffs.get(held.partition, _Backoff())
-            # A step that an earlier `run` has left running in an executor still has its partition.
-            if self._runtime.now() >= backoff.retry_at and not held.is_in_step:
+            if not self._retries.is_failing(held.partition):
                 has_worked |= await self._take_turn(held)
-            if self._on_tasks:  # steps that never suspend would keep the renewer and the member's loop from running
-                await self._runtime.sleep(0.0)
+        if not has_worked or self._runtime.now() >= self._retries.give_way_until:
+            has_worked |= await self._retry_due()
+        return has_worked
+
+    async def _retry_due(self) -> bool:
+        """Retry the failing partitions that are due, for about `PAUSE_S`. Return whether any has reported work."""
+        has_worked = False
+        lost_s = 0.0
+        began_at = self._runtime.now()
+        for held in self._retries.due(list(self._held.values()), began_at):
+            turn_at = self._runtime.now()
+            if self._must_end() or turn_at >= began_at + PAUSE_S:
+                break
+            has_worked |= await self._take_turn(held)
+            if self._retries.is_failing(held.partition):
+                lost_s += self._runtime.now() - turn_at
+        self._retries.note_time_lost(lost_s, self._runtime.now())
         return has_worked
 
     async def _take_turn(self, held: HeldPartition[L]) -> bool:
-        """Call the step for one partition, and survive a refusal or an outage. Return whether it has reported work."""
+        """Call the step for one partition, and deal with its error. Return whether it has reported work."""
+        has_worked = False
+        try:
+            # A step that an earlier `run` has left running in an executor still has its partition.
+            if not held.is_in_step:
+                has_worked = await self._try_step(held)
+        except BaseException as error:
+            if self._is_interruption(error):
+                raise
+            if not self._survives_errors:
+                self._log_end(held, error)
+                raise
+            self._log_error(held, error)
+            self._back_off(held, PAUSE)
+        if self._on_tasks:  # steps that never suspend would keep the renewer and the member's loop from running
+            await self._runtime.sleep(0.0)
+        return has_worked
+
+    def _is_interruption(self, error: BaseException) -> bool:
+        """Return whether ``error`` is meant to end this loop or the program, and so is no failure of the step."""
+        if isinstance(error, KeyboardInterrupt | GeneratorExit):
+            return True
+        if self._survives_errors:  # no caller gets the error
+            raise_handlers_exit(error)
+        elif isinstance(error, SystemExit):
+            return True
+        cancellation, _ = split_error(error, is_cancellation)
+        if cancellation is None or not self._on_tasks:
+            return False
+        # On asyncio, a step also raises `CancelledError` if it awaits another task that was cancelled.
+        task = running_asyncio_task()
+        return task is None or task.cancelling() > 0
+
+    async def _try_step(self, held: HeldPartition[L]) -> bool:
+        """Call the step, and survive a refusal or an outage. Return whether it has reported work."""
         has_worked = False
         is_outage = False
         try:
@@ -164,13 +217,14 @@ class Consumer(Generic[L]):
             is_outage = True
             self._log_outage(held, outages.exceptions[0])
 
-        failures = self._backoffs.pop(held.partition, _Backoff()).failures
         if is_outage or held.is_refused:
-            retry_at = self._runtime.now() + RETRY.jittered_s(failures, self._runtime.random())
-            self._backoffs[held.partition] = _Backoff(failures + 1, retry_at)
-        if is_outage:
-            await self._pause()
+            self._back_off(held, RETRY)
+        else:
+            self._retries.note_success(held.partition)
         return has_worked
+
+    def _back_off(self, held: HeldPartition[L], pause: GrowingPause) -> None:
+        self._retries.note_failure(held.partition, pause, self._runtime.now(), self._runtime.random())
 
     async def _call_if_usable(self, held: HeldPartition[L]) -> bool:
         call = StepCall()
@@ -198,6 +252,7 @@ class Consumer(Generic[L]):
             if inspect.isawaitable(result) != self._on_tasks:
                 if inspect.iscoroutine(result):
                     result.close()
+                self.has_refused_step = True
                 raise _unsuitable(self._step, on_tasks=self._on_tasks)
             if inspect.isawaitable(result):
                 try:
@@ -244,4 +299,24 @@ class Consumer(Generic[L]):
                 held.claim_state.turnstile.address,
                 self._outages.count,
                 error,
+            )
+
+    def _log_error(self, held: HeldPartition[L], error: BaseException) -> None:
+        is_closed = self._session.renewer.closing and isinstance(error, Misuse)
+        errors = self._errors[held.partition]
+        if not is_closed and errors.add(self._runtime.now()):
+            log.error(
+                "a step on %s has raised an error, and will be retried (error %d of this partition)",
+                held.claim_state.turnstile.address,
+                errors.count,
+                exc_info=error,
+            )
+
+    def _log_end(self, held: HeldPartition[L], error: BaseException) -> None:
+        """Log the error that ends `run`, since nobody may be awaiting the task that gets it."""
+        if not self._session.renewer.closing and not self.has_refused_step:
+            log.error(
+                "a step on %s has ended run() with an error, so this process gives up its partitions",
+                held.claim_state.turnstile.address,
+                exc_info=error,
             )

@@ -161,6 +161,7 @@ class Membership:
         self._mailbox = mailbox
         self._context = copy_context()  # the background loop joins again for the code that has joined first
         self._claim_state: ClaimState | None = None
+        self._left: ClaimState | None = None  # the claim that `leave` has last released
 
     @property
     def id(self) -> str:
@@ -174,12 +175,18 @@ class Membership:
 
     @property
     def is_lost(self) -> bool:
-        """Whether the member has not joined yet, or its claim has ended."""
-        return self._claim_state is None or bool(self._claim_state.ended)
+        """Whether the member has not joined yet, has retired, or its claim has ended."""
+        return self._claim_state is None or bool(self._claim_state.ended) or self._is_retired
+
+    @property
+    def _is_retired(self) -> bool:
+        return self._claim_state is not None and self._claim_state.claim.weight > 0
 
     async def join(self) -> None:
         """Join the group. Raises `Misuse` if its members use another number of partitions."""
         session = self._session
+        if self._is_retired:
+            await self.leave()
         self._claim_state = None
         new_claim_state = partial(session.new_claim_state, payload=self._info.dump(), mailbox=self._mailbox)
         claim_state = in_context(self._context, new_claim_state, self._turnstile, 0, self._ttl_s)
@@ -250,8 +257,9 @@ class Membership:
         """Announce that this member is leaving, so that its partitions are reassigned."""
         # Keep a claim until the work has stopped. Otherwise a member with another number of partitions could join, and
         # its work would overlap ours.
-        if self._claim_state is None or self._claim_state.ended:
+        if self.is_lost:
             return
+        assert self._claim_state is not None
         info = self._info._replace(name=self.worker, payload=b"")
         retired = self._session.new_claim_state(self._turnstile, 1, self._ttl_s, payload=info.dump(), heeds_delay=False)
         try:
@@ -268,7 +276,9 @@ class Membership:
             )
 
     async def leave(self) -> None:
-        if self._claim_state is not None:
+        """Leave the group. The process can then join again."""
+        if self._claim_state is not None and self._claim_state is not self._left:
+            self._left = self._claim_state  # even if the release fails, since the renewer then retries it
             await self._session.release(self._claim_state)
 
 
