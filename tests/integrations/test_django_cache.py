@@ -28,6 +28,7 @@ from holdfast.integrations.django import checks
 from holdfast.integrations.django.async_cache import AsyncMethods
 from holdfast.integrations.django.cache import ShardedCache
 from holdfast.lab.servers import eventually
+from holdfast.lab.servers.redis import RedisServer
 from holdfast.store.protocol.register import RegisterProtocol
 from tests.support.django_live import clients
 
@@ -261,8 +262,8 @@ def test_a_lock_of_the_cache_is_named_after_its_key(cache: Any) -> None:
 
 @pytest.mark.parametrize("cache", [{}], indirect=True)
 def test_others_wait_a_minute_for_a_value(cache: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    get_or_fill = Mock(wraps=cache.store.get_or_fill)
-    monkeypatch.setattr(type(cache.store), "get_or_fill", get_or_fill)
+    get_or_fill = Mock(wraps=cache.store._get_or_fill)
+    monkeypatch.setattr(type(cache.store), "_get_or_fill", get_or_fill)
     assert cache.get_or_set("report", lambda: 7) == 7
     assert get_or_fill.call_args.kwargs["wait_s"] == 60
 
@@ -394,6 +395,22 @@ def test_an_ignored_outage_neither_repeats_a_function_nor_hides_its_error(
 
     asyncio.run(ask())
     assert function.call_count == 2
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("ignores", [False, True])
+def test_get_or_set_obeys_ignore_exceptions_although_its_store_fails_open(tmp_path: Path, ignores: bool) -> None:
+    with clients({"URL": "memory://"}), RedisServer(tmp_path) as server:
+        cache = ShardedCache(server.url, {"OPTIONS": {"IGNORE_EXCEPTIONS": ignores, "within_s": 0.5}})
+        with cache.store:
+            server.kill()
+            assert cache.store.get_or_fill("k", lambda: b"computed") == b"computed"
+            for get_or_set in (cache.get_or_set, lambda *args: asyncio.run(cache.aget_or_set(*args))):
+                if ignores:
+                    assert get_or_set("k", lambda: 7) == 7
+                else:
+                    with pytest.raises(holdfast.Unavailable):
+                        get_or_set("k", lambda: 7)
 
 
 def test_the_location_can_be_edited_or_be_the_client_of_an_engine(tmp_path: Path) -> None:

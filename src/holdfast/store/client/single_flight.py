@@ -25,7 +25,7 @@ RECHECK_S = 10.0
 
 
 class _UnstoredValue(NamedTuple):
-    """The result of a fill that was not stored, and how many callers had arrived when that fill began."""
+    """The result of a fill that was not stored, and for how many of the first arrivals it is fresh enough."""
 
     value: bytes
     arrivals: int
@@ -68,22 +68,30 @@ class FlightCaller(Generic[L]):
 
     @property
     def unstored_value(self) -> bytes | None:
-        """The result of a fill that began after this caller had arrived, and was not stored. None if there is none.
+        """The result of a fill that was not stored, if it is fresh enough for this caller. Otherwise None.
 
-        It is as fresh as a fill of the caller's own. Without it, the callers of a key that is deleted during every fill
-        would each have to fill it in turn.
+        Without it, the callers of a key that is deleted during every fill, or whose nodes are down, would each have to
+        fill it in turn.
         """
         unstored = self.flight.unstored
         return unstored.value if unstored is not None and self._number <= unstored.arrivals else None
+
+    @property
+    def has_late_waiters(self) -> bool:
+        """Whether other callers have arrived since this one began its fill."""
+        return self.flight.arrivals > self._arrivals_at_fill
 
     def begin_fill(self) -> None:
         """Note that this caller has stopped waiting, and is about to compute the value."""
         self.is_filling = True
         self._arrivals_at_fill = self.flight.arrivals
 
-    def finish_unstored(self, value: bytes) -> None:
-        """Tell the waiters that the key was deleted while this caller computed ``value``."""
-        self.flight.unstored = _UnstoredValue(value, self._arrivals_at_fill)
+    def finish_unstored(self, value: bytes, arrivals: int | None = None) -> None:
+        """Hand ``value``, which the store does not have, to the waiters among the flight's first ``arrivals``.
+
+        By default those are the callers that arrived before the fill began. To them it is as fresh as their own fill.
+        """
+        self.flight.unstored = _UnstoredValue(value, self._arrivals_at_fill if arrivals is None else arrivals)
         self.finish(has_value=False)
 
     def finish(self, *, has_value: bool) -> None:

@@ -23,6 +23,7 @@ from ..maintenance.maintainer import FOUNDING_WITHIN_S, TROUBLE, StoreMaintainer
 from ..protocol.register import RegisterProtocol
 from ..transport.node_health import MOST_TRY_S, NodeHealth
 from ..transport.servers import NodeServers
+from .down_nodes import DownNodes
 from .node_time import NodeTime
 from .operations import StoreOperations
 
@@ -108,6 +109,7 @@ class StoreClientState:
         )
         self._maintainer = StoreMaintainer(self, founds=founds)
         self._subscribers: Any = None
+        self.outages = DownNodes(is_probed=options.keep)
 
     async def execute(self, operation: Operation[T]) -> T:
         """Run an operation of the maintenance, within `BACKGROUND_S`."""

@@ -203,7 +203,7 @@ class NodeHealth:
         if vitals is None:
             return
         vitals.is_slow = True
-        heard_at = max(vitals.answered_at, vitals.alive_at)
+        heard_at = self.heard_at(name)
         is_silent = self.now() >= heard_at + try_s
         if is_silent and self.now() >= max(sent_at, heard_at) + self.overdue_s(name):
             self.timed_out(name)
@@ -304,6 +304,11 @@ class NodeHealth:
         """Return whether the last request to a server succeeded."""
         vitals = self._all.get(name)
         return vitals is not None and not vitals.failures
+
+    def heard_at(self, name: str) -> float:
+        """Return when a server last sent any data (minus infinity for never)."""
+        vitals = self._all.get(name)
+        return -math.inf if vitals is None else max(vitals.answered_at, vitals.alive_at)
 
     def is_empty(self, name: str) -> bool:
         """Return whether a read of a cache has lately found a server empty."""
