@@ -62,6 +62,8 @@ def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None
     | ``holdfast_held_back_until_timestamp_seconds`` | when the recovery delay ends; 0 or past if there is none |
     | ``holdfast_checkpoint_saved_timestamp_seconds`` | when a partition's checkpoint was last saved, or 0 |
     | ``holdfast_checkpoints_refused_total`` | checkpoint saves that raised `StaleToken` or `LeaseLost` |
+    | ``holdfast_once_replays_total`` | calls of ``once`` that returned an earlier call's result |
+    | ``holdfast_fence_refusals_total`` | `StaleToken` from ``fence.row`` and ``fence.redis``, by the label ``fence`` |
     | ``holdfast_route_events_total`` | events of routers and rings, by their ``name`` and the ``event`` |
     | ``holdfast_nodes_avoided`` | nodes that a router currently avoids, by the router's ``name`` |
 
@@ -70,12 +72,14 @@ def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None
     label ``name``. Use few categories, because each creates time series that are never removed. Categories after the
     first 200 are reported as ``other``.
 
+    A fence has no client, so the hook counts the refusals of the whole process.
+
     A batch of ``batched`` counts as one lease. Each item counts in ``holdfast_leases_waiting`` until a batch takes it,
     and in ``holdfast_leases_waiting_inside`` until it leads a batch or its call ends.
 
     If several worker processes share one endpoint, use prometheus_client's multiprocess mode. Call
     ``multiprocess.mark_process_dead(worker.pid)`` in gunicorn's ``child_exit``, or a killed worker appears to hold its
-    locks forever. Without that mode, create the hook after the fork.
+    locks forever. For uvicorn, see docs/monitoring.md#prometheus. Without that mode, create the hook after the fork.
 
     Hooks for the same registry share their metrics, so this function can be called again, as in a notebook. If one call
     has a ``label`` and the next has none, or the reverse, the metrics start anew, and the earlier hooks record nothing.
@@ -124,11 +128,13 @@ def opentelemetry(
     | ``holdfast.lease.held_back.remaining`` | seconds until the recovery delay ends, or 0 |
     | ``holdfast.checkpoint.age`` | seconds since a partition's checkpoint was last saved |
     | ``holdfast.checkpoint.refused`` | checkpoint saves that raised `StaleToken` or `LeaseLost` |
+    | ``holdfast.once.replays`` | calls of ``once`` that returned an earlier call's result |
+    | ``holdfast.fence.refusals`` | `StaleToken` from ``fence.row`` and ``fence.redis``, by ``holdfast.fence`` |
     | ``holdfast.route.events`` | events of routers and rings, by ``holdfast.name`` and ``holdfast.event`` |
     | ``holdfast.route.avoided`` | nodes that a router currently avoids, by ``holdfast.name`` |
 
     The metrics of leases have the attributes ``holdfast.engine`` and ``holdfast.kind``. The histograms add
-    ``error.type`` after a failure.
+    ``error.type`` after a failure. A fence has no client, so the hook counts the refusals of the whole process.
 
     Without this hook, requests to Redis, PostgreSQL, MySQL and SQLite make no spans under ``opentelemetry-instrument``,
     ``ddtrace-run`` or Sentry. Your calls to MongoDB, DynamoDB and S3 make their driver's spans. Background work, such

@@ -12,9 +12,10 @@ from typing import Any, NamedTuple, TypeVar
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histogram
 
 from .._util import clock, forks
+from .._util.fence_refusals import FENCE_KINDS, RefusalListener
 from ..errors import Misuse
 from .batches import CountsItems
-from .event import ENDS, BatchEvent, CountsInside, CountsSaves, Event, as_monitored
+from .event import ENDS, BatchEvent, CountsInside, CountsReplays, CountsSaves, Event, as_monitored
 from .route_event import AVOIDS, ROUTE_KINDS, RouteEvent
 from .series import BATCH_BUCKETS, BUCKETS_S, COMMON_KINDS, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
@@ -77,7 +78,7 @@ class PrometheusSeries(NamedTuple):
     delay: DelayEnd
 
 
-class Prometheus(CountsInside, CountsItems, CountsSaves):
+class Prometheus(CountsInside, CountsItems, CountsReplays, CountsSaves):
     """A hook that records metrics in one registry."""
 
     def __init__(self, registry: CollectorRegistry, label: Label | None) -> None:
@@ -126,6 +127,8 @@ class Prometheus(CountsInside, CountsItems, CountsSaves):
             self._refused_saves = add(
                 Counter, "holdfast_checkpoints_refused", "Checkpoints that were refused, because the lease had ended."
             )
+            self._replays = add(Counter, "holdfast_once_replays", "Calls of once that got an earlier call's result.")
+            refusals = add(Counter, "holdfast_fence_refusals", "Stale tokens that a fence has refused.", ("fence",))
             self._routes = add(Counter, "holdfast_route_events", "Events of routers and rings.", ("name", "event"))
             self._avoided = gauge(
                 "holdfast_nodes_avoided", "Nodes that a router avoids.", ("name",), multiprocess_mode="livemax"
@@ -135,6 +138,9 @@ class Prometheus(CountsInside, CountsItems, CountsSaves):
                 "other code has registered metrics with holdfast's names: pass another registry to prometheus(); "
                 f"prometheus_client reported: {duplicate}"
             ) from None
+        refusals_by_kind = {kind: refusals.labels(kind) for kind in FENCE_KINDS}
+        # The copies that `again` makes share this listener, so that a refusal counts once.
+        self._refusal_listener = RefusalListener(lambda kind: refusals_by_kind[kind].inc())
 
     def again(self, registry: CollectorRegistry, label: Label | None) -> Prometheus:
         """Return another hook for ``registry``. It shares this one's metrics, or replaces them if the labels differ."""
@@ -196,6 +202,9 @@ class Prometheus(CountsInside, CountsItems, CountsSaves):
             self._refused_saves.labels(*key).inc()
         else:
             self._saved_at.labels(*key).set(clock.wall())
+
+    def count_replays(self, event: Event, replays: int) -> None:
+        self._replays.labels(*self._keys(event)).inc(replays)
 
     def _count_route_event(self, event: RouteEvent) -> None:
         if event.name not in self._routers:

@@ -30,9 +30,10 @@ from opentelemetry.trace import (
 
 from .._util import clock, forks
 from .._util.contexts import in_context
+from .._util.fence_refusals import FENCE_KINDS, FenceKind, RefusalListener
 from .._version import __version__
 from .batches import CountsItems, EndTrace, TracesBatches
-from .event import ENDS, NOT_HELD, BatchEvent, CountsInside, CountsSaves, Event, as_monitored
+from .event import ENDS, NOT_HELD, BatchEvent, CountsInside, CountsReplays, CountsSaves, Event, as_monitored
 from .route_event import AVOIDS, RouteEvent
 from .series import BATCH_BUCKETS, BUCKETS_S, COMMON_KINDS, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
 
@@ -55,7 +56,7 @@ class OpenTelemetrySeries:
         self.delay = HeldBackUntil()
 
 
-class OpenTelemetry(CountsInside, CountsItems, CountsSaves, TracesBatches):
+class OpenTelemetry(CountsInside, CountsItems, CountsReplays, CountsSaves, TracesBatches):
     """A hook that records spans and metrics."""
 
     def __init__(
@@ -66,6 +67,8 @@ class OpenTelemetry(CountsInside, CountsItems, CountsSaves, TracesBatches):
         self._lock = threading.RLock()
         self._holds: dict[int, Span] = {}  # by `Event.life`
         self._watches_exit = False
+        self._refusals = dict.fromkeys(FENCE_KINDS, 0)
+        self._refusal_listener = RefusalListener(self._count_refusal)
         forks.in_child(self._forget)
         self._tracer = get_tracer("holdfast", __version__, tracer_provider)
         meter = get_meter("holdfast", __version__, meter_provider)
@@ -93,6 +96,12 @@ class OpenTelemetry(CountsInside, CountsItems, CountsSaves, TracesBatches):
             [self._refused_saves],
             "{checkpoint}",
             "Checkpoints that were refused, because the lease had ended.",
+        )
+        meter.create_observable_counter(
+            "holdfast.fence.refusals", [self._fence_refusals], "{token}", "Stale tokens that a fence has refused."
+        )
+        self._replays = meter.create_counter(
+            "holdfast.once.replays", "{call}", "Calls of once that got an earlier call's result."
         )
         self._wait_s = meter.create_histogram(
             "holdfast.lease.wait.duration",
@@ -161,11 +170,19 @@ class OpenTelemetry(CountsInside, CountsItems, CountsSaves, TracesBatches):
             else:
                 series.saved_at = clock.wall()
 
+    def count_replays(self, event: Event, replays: int) -> None:
+        self._replays.add(replays, dict(zip(ATTRIBUTES, self._keys(event), strict=False)))
+
+    def _count_refusal(self, kind: FenceKind) -> None:
+        with self._lock:
+            self._refusals[kind] += 1
+
     def _forget(self) -> None:
         """Discard the spans and counts that a forked child inherited."""
         self._lock = threading.RLock()
         self._holds.clear()
         self._series.clear()
+        self._refusals = dict.fromkeys(FENCE_KINDS, 0)
 
     def _measure(self, event: Event) -> None:
         kind = event.kind
@@ -226,6 +243,10 @@ class OpenTelemetry(CountsInside, CountsItems, CountsSaves, TracesBatches):
         for series in list(self._series.values()):
             if series.attributes["holdfast.kind"] == "partitions":
                 yield Observation(series.refused_saves, series.attributes)
+
+    def _fence_refusals(self, _: CallbackOptions) -> Iterator[Observation]:
+        for kind, count in self._refusals.items():
+            yield Observation(count, {"holdfast.fence": kind})
 
     def _trace(self, event: Event) -> None:
         kind = event.kind
