@@ -162,7 +162,7 @@ BUGS = {
         "extend", "promises: a lease without progress", claim_layers, "extend", "max(end, until)", "1e9"
     ),
     "locks are taken in the caller's order": Bug(
-        "several", "progress", several, "specs", "sorted(set(map(check_name, names)))", "names"
+        "several", "progress", several, "specs", "sorted(texts)", "names"
     ),
     "a set includes a lock that was lost during the wait": Bug(
         "several", "agreement: ended lease", several.Gathering, "run", "if all(", "if 1 or all("

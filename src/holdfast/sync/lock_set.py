@@ -16,8 +16,8 @@ from .._runtime.threads import drive
 from .._util.clock import in_seconds
 from ..core.locks import extending, several
 from ..core.locks.foreign_calls import ForeignLeaseCalls, ForeignLockCalls
-from ..core.locks.names import TEMPLATES, refuse_template
-from ..core.locks.options import refuse_acquire_options
+from ..core.locks.names import TEMPLATES, name_of, refuse_template
+from ..core.locks.options import Name, refuse_acquire_options
 from ..core.ownership import releasing
 from ..core.ownership.held_leases import Acquisition
 from ..errors import AcquireTimeout
@@ -29,8 +29,8 @@ from .managers import Acquired, Released
 class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
     """The leases of a `LockSet`, by name. Each has its own token. Leaving their ``with`` block releases them."""
 
-    def __getitem__(self, name: str) -> Lease:
-        return self._leases[name]
+    def __getitem__(self, name: Name) -> Lease:
+        return self._leases[name_of(name)]
 
     def extend(self, seconds: float | timedelta) -> None:
         """Do what `Lease.extend` does, for all leases."""
@@ -46,8 +46,9 @@ class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
 class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
     """Locks that are acquired together, all or none. `Client.locks` returns one, and all threads may share it.
 
-    The locks are acquired in the order of ``sorted(names)``. While the set waits for one lock, it keeps the earlier
-    ones. With ``max_hold_s`` or ``renew=False``, the time counts from when the set has all its locks.
+    The locks are acquired in the order of ``sorted(names)``, where a tuple counts as its joined text. While the set
+    waits for one lock, it keeps the earlier ones. With ``max_hold_s`` or ``renew=False``, the time counts from when the
+    set has all its locks.
 
     With ``max_waiters``, a call raises `TooManyWaiters` if any one of its locks already has that many waiters in this
     client. A set counts as a waiter only for the lock that it needs next. So it can also be refused when it reaches a
@@ -56,7 +57,7 @@ class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
 
     __slots__ = ("__dict__", "_client", "_options", "_specs")
 
-    def __init__(self, client: ClientBase, names: Iterable[str], options: dict[str, Any]) -> None:
+    def __init__(self, client: ClientBase, names: Iterable[Name], options: dict[str, Any]) -> None:
         self._client = client
         self._options, self._specs = several.specs(client.capabilities, names, options)
 

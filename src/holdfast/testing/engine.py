@@ -10,6 +10,8 @@ from ..contract import Request
 from ..core.claim_rules import HOLDING
 from ..core.claim_state import ClaimState
 from ..core.locks.lease import LeaseBase
+from ..core.locks.names import name_of
+from ..core.locks.options import Name
 from ..core.session import Session
 from ..engines.memory import AsyncMemoryLink, MemoryEngine, MemoryLink
 from ..errors import Misuse, OutcomeUnknown, Unavailable
@@ -114,8 +116,9 @@ def take_away(lease: LeaseBase) -> None:
     _evict(lease._session, lease._held_claim_state())  # pyright: ignore[reportPrivateUsage]
 
 
-def take_away_named(session: Session, name: str) -> None:
+def take_away_named(session: Session, name: Name) -> None:
     """Make each lease LOST that ``session`` holds under this name or address. Raises `Misuse` if there is none."""
+    name = name_of(name)
     held = [claim_state for claim_state in list(session.claim_states.values()) if claim_state.phase in HOLDING]
     named = [state for state in held if name in (state.turnstile.name, state.turnstile.address)]
     if not named:

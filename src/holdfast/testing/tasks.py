@@ -15,6 +15,7 @@ from .._util.clock import in_seconds, monotonic, wall
 from ..contract import Request
 from ..core.claim_state import ClaimState
 from ..core.locks.lease import LeaseBase
+from ..core.locks.options import Name
 from ..core.session import Session
 from ..errors import Misuse
 from ..hooks import Hook
@@ -256,13 +257,13 @@ class AsyncFakeClient(aio.Client):
         self._others.append(AsyncFakeClient(self.engine, self.clock, self._patience_s, self._hooks))
         return self._others[-1]
 
-    def lose(self, lease: LeaseBase | str) -> None:
+    def lose(self, lease: LeaseBase | Name) -> None:
         """Simulate the loss of a lock: the holder of ``lease`` loses it, as if evicted by the server.
 
         A name, or an address such as ``lock:report``, stands for all leases that this client holds on it. Raises
         `Misuse` if there are none. ``lease.lose()`` works too, but type checkers do not know that method.
         """
-        if isinstance(lease, str):
+        if isinstance(lease, str | tuple):
             take_away_named(self.session, lease)
         else:
             take_away(lease)
