@@ -21,8 +21,16 @@ class RateLimit:
     Any other raises `Misuse`. Light calls do not overtake a heavy call that waits. If a heavy waiter crashes, it keeps
     its place for about a minute at most. A crashed waiter of weight 1 may count as a call.
 
-    **Cost.** `take` is one request on Redis, PostgreSQL and SQLite, and two on other engines. `wait` is at least two.
-    That suits thousands of calls a minute, but not the traffic of a public web server.
+    **Cost.** A rate limit suits thousands of calls a minute, but not the traffic of a public web server. A `take` that
+    is allowed needs the following. Conflicts between clients and the cleanup of unused names add more.
+
+    - Redis, PostgreSQL and SQLite: one request.
+    - ZooKeeper: one request while only this client uses the limit, and otherwise three. The first call of a new or
+      long unused limit takes up to nine, because it creates the record.
+    - etcd: five round trips, or four for the first call.
+    - Document stores, such as MySQL: up to three reads and writes, or up to six for the first call.
+
+    `wait` is at least two requests.
 
     On etcd, ZooKeeper and document stores, each call reads all calls of the period. Keep ``calls`` at 500 or less
     there, and under 200 if callers come in spikes. A limit above 500 logs a warning, which you can ignore if

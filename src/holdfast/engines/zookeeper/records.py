@@ -202,18 +202,25 @@ def _change(state: SessionState, steps: list[Any]) -> Operation[bool]:
 def _create(state: SessionState, key: str, steps: list[Any]) -> Operation[bool]:
     """Run the ``steps`` that create a document, and make its folder if need be. Return False if the document exists."""
     (reply,) = yield [Transaction(steps)]
-    if isinstance(step_results(reply)[0], NoNodeError):
-        parents = _root(state), f"{_root(state)}/{_folder(key)}"
+    folder = f"{_root(state)}/{_folder(key)}"
+    created: list[Any] = []
+    for parents in ([folder], [_root(state), folder]):  # the root is missing only while there are no records
+        if not _lacks_parent(reply):
+            break
         make_parents = [CreateContainer(parent, b"", state.target.acl, CONTAINER) for parent in parents]
         *created, reply = yield [*make_parents, Transaction(steps)]
         if any(isinstance(result, QuotaExceededError) for result in (*created, *step_results(reply))):
             # ZooKeeper keeps a folder that never had a child, and it would use up the quota. One with children stays.
             yield [Delete(parent, -1) for parent in reversed(parents)]
-        if isinstance(step_results(reply)[0], NoNodeError):
-            for parent_reply in created:
-                state.has_succeeded(parent_reply, NodeExistsError, NoNodeError)  # this raises if it was forbidden
-            raise Unavailable(f"the znode {parents[-1]} was deleted while a record was written to it: try again")
+    if _lacks_parent(reply):
+        for parent_reply in created:
+            state.has_succeeded(parent_reply, NodeExistsError, NoNodeError)  # this raises if it was forbidden
+        raise Unavailable(f"the znode {folder} was deleted while a record was written to it: try again")
     return state.has_succeeded(reply, NodeExistsError)
+
+
+def _lacks_parent(reply: Any) -> bool:
+    return isinstance(step_results(reply)[0], NoNodeError)
 
 
 def _read_clock(state: SessionState) -> Operation[float | None]:
