@@ -175,7 +175,7 @@ def to_resend(bodies: list[Command], replies: Sequence[Any]) -> dict[int, bytes]
             # The first call by text loads the script for the later ones.
             again[i] = body.by_sha() if body.script in loaded else body.by_text()
             loaded.add(body.script)
-        elif again and (type(body) is WaitCommand or body == ROLE):
+        elif again and isinstance(body, bytes) and (type(body) is WaitCommand or body == ROLE):
             # WAIT applies to the requests before it, and a ROLE after it names the replicas that it may have counted.
             again[i] = body
     return again
