@@ -6,7 +6,7 @@ import itertools
 from collections import deque
 from collections.abc import Iterable
 from decimal import Decimal
-from typing import Any
+from typing import Any, cast
 
 from .batches import BackReference, Enclosing, Scalar, field_values, flattened, for_each_part, inside, runs
 from .fields import declared_fields, has_fields, is_model
@@ -103,7 +103,7 @@ def _parts_of(kind: type, value: Any) -> Iterable[object]:
     if issubclass(kind, dict):
         return itertools.chain.from_iterable(value.items())
     if issubclass(kind, list | tuple | deque):
-        return iter(value)
+        return cast("Iterable[object]", value)
     if issubclass(kind, set | frozenset):
         # Comparing reads a set twice, first to sort it. So the work doubles with each set inside a set.
         return itertools.chain(value, value)
