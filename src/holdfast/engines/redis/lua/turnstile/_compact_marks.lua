@@ -1,4 +1,4 @@
--- Reads the compact form of a mark, which compact_marks.py describes and renew_and_compact.lua writes.
+-- Reads the compact form of a mark, which compact_marks.py describes and _compacting.lua writes.
 
 local call = redis.call
 
