@@ -414,7 +414,7 @@ def test_a_key_with_the_address_of_an_object_is_refused(hf: Any) -> None:
 @pytest.mark.parametrize("missing", [None, ""])
 def test_nothing_has_a_missing_name(hf: Any, missing: object) -> None:
     for make in "lock", "rwlock", "cell", "group", "election", "once":
-        with pytest.raises(Misuse, match="name"):
+        with pytest.raises(Misuse, match="key" if make == "once" else "name"):
             getattr(hf, make)(missing)
     for make in "semaphore", "rate_limit", "once_per", "partitions", "barrier", "latch":
         with pytest.raises(Misuse, match="name"):

@@ -20,7 +20,6 @@ Input that exceeds a limit raises [`Misuse`](errors.md#holdfastmisuse). Text is 
 | --- | --- |
 | name of a lock, group, election, cell or entry; namespace; `owner`; zone | {model.MAX_NAME_BYTES} bytes |
 | `payload` of a lock, member or leader | {core.locks.options.MAX_PAYLOAD} bytes |
-| stored result of `once` | {core.once.results.MOST_BYTES} bytes, or the limit for [a cell's value](#cells) if lower |
 | longest `ttl_s` | 366 days, but 25 s on [a ZooKeeper with default settings](urls.md#sessions-and-logins) |
 | shortest `ttl_s` | 0.01 s on SQLite, 0.05 s on Redis and PostgreSQL, 0.1 s on ZooKeeper, 2 s on etcd |
 | shortest `ttl_s` on other engines | see `hf.capabilities.min_ttl_s` |
@@ -29,6 +28,21 @@ Input that exceeds a limit raises [`Misuse`](errors.md#holdfastmisuse). Text is 
 | weight of a member of a partition set | {core.partitions.membership.MAX_WEIGHT} |
 | locks and partitions of one ZooKeeper client | [about 20,000](urls.md#locks-per-session) for each `ttl_s` |
 | file that contains the engine's URL | {_transport.urls.MAX_URL_BYTES} bytes |
+
+## Work that runs once
+
+Keys and arguments are checked before the function runs. A result that is too large raises no error: the run counts and
+its caller gets the result, but a warning is logged and duplicates raise [`NoResult`](errors.md#holdfastnoresult).
+
+| what | limit |
+| --- | --- |
+| key of `once`, with placeholders filled or parts joined | {core.once.lengths.MOST_KEY_BYTES} bytes |
+| name of `once_per`, likewise | {core.once.lengths.MOST_PERIOD_NAME_BYTES} bytes |
+| values that `same_arguments` compares | {core.once.limits.MOST_VALUES} |
+| characters, bytes and digits in those values | {core.once.limits.MOST_CHARACTERS} |
+| levels of nesting in those values | {core.once.limits.MOST_LEVELS} |
+| digits of one compared number | about {core.once.limits.MOST_DIGITS} |
+| stored result | {core.once.results.MOST_BYTES} bytes, or the limit for [a cell's value](#cells) if lower |
 
 ## Cells
 

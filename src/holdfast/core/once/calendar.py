@@ -11,8 +11,9 @@ from ..._util import forks
 from ..._util.clock import in_seconds
 from ...contract import Capabilities
 from ...errors import Misuse, shown
-from ...model import LAST_RUN, check_name
+from ...model import LAST_RUN
 from .. import cell as cells
+from .lengths import PERIOD_NAME_LIMIT
 
 HOUR_S = 3600.0
 MONDAY_S = 3 * 86_400
@@ -75,7 +76,7 @@ def periods(
     at_most_once: bool,
 ) -> Periods:
     """Check the options of `Client.once_per`, and return them. Raises `Misuse` or `Unsupported`."""
-    cells.check_cell(engine, LAST_RUN + check_name(name))
+    cells.check_cell(engine, LAST_RUN + PERIOD_NAME_LIMIT.checked(name))
     period_s = in_seconds(period_s)
     if type(period_s) not in (int, float) or not 0.01 <= period_s <= 366 * 86_400:
         raise Misuse(

@@ -22,8 +22,8 @@ from uuid import UUID
 from weakref import WeakKeyDictionary
 
 from ..._util.decorators import is_dummy
-from ...errors import KeyReused, Misuse, shown
-from ..locks.names import FilledName, shape_of
+from ...errors import KeyReused, Misuse
+from ..locks.names import FilledName, escape_part, shape_of
 
 KeyParts = tuple[str | int | UUID, ...]
 
@@ -32,37 +32,6 @@ REMEMBERED_KEYS = 10_000
 """For how many keys a client remembers the decorated function. A program may decorate one for each request."""
 
 _ENDS = re.compile(BEFORE_ENDS + r"([0-9]+(?:,[0-9]+)+)")
-_ADDRESS_END = re.compile(r"( at 0x[0-9a-fA-F]+)>")
-
-
-def join_parts(parts: tuple[object, ...]) -> str:
-    """Return the name for a key that is a tuple. Raises `Misuse`."""
-    if not parts:
-        raise Misuse("a key that is a tuple needs at least one part")
-    return ":".join(_escape(_text_of(part, index)) for index, part in enumerate(parts))
-
-
-def _text_of(part: object, index: int) -> str:
-    if isinstance(part, bool) or not isinstance(part, str | int | UUID):
-        raise Misuse(
-            f"part {index + 1} of the key is {shown(part)}, but must be text, an integer or a UUID: "
-            "use a value that identifies the work, such as order.id"
-        )
-    try:
-        text = format(part)  # as an f-string does, so that a program keeps its records when it changes to tuples
-    except ValueError:
-        raise Misuse(f"part {index + 1} of the key is an integer with too many digits") from None
-    if not text:
-        raise Misuse(f"part {index + 1} of the key is empty, so all such calls would count as one: give each a key")
-    return text
-
-
-def _escape(text: str) -> str:
-    """Return a part as it is stored. This is a stored format: any change lets finished keys run again."""
-    text = text.replace("\\", "\\\\").replace(":", "\\:")
-    # A name must not have what looks like a memory address, or half of a surrogate pair. A client may send both.
-    text = _ADDRESS_END.sub(r"\1\\>", text)
-    return text.encode(errors="backslashreplace").decode()
 
 
 def has_part(name: str, value: object) -> bool:
@@ -73,7 +42,7 @@ def has_part(name: str, value: object) -> bool:
         text = format(value)
     except ValueError:  # an integer with too many digits
         return False
-    return any(f":{part}:" in f":{name}:" for part in (text, _escape(text)))
+    return any(f":{part}:" in f":{name}:" for part in (text, escape_part(text)))
 
 
 def ends_note(key: FilledName) -> str:
