@@ -18,7 +18,7 @@ import pytest
 import holdfast
 from holdfast import LeaseLost, Misuse, OutcomeUnknown, StaleToken, Unavailable, testing
 from holdfast._runtime.threads import drive
-from holdfast.core.partitions import consumer
+from holdfast.core.partitions import consumer, membership
 from holdfast.core.partitions import share as shares
 from holdfast.errors import stale_token
 from holdfast.lab.servers import eventually
@@ -257,6 +257,52 @@ def test_a_run_resumes_while_an_earlier_step_still_keeps_its_partition(url: str)
         await run
 
     asyncio.run(main())
+
+
+def test_another_count_stays_refused_while_a_member_with_a_running_step_rejoins(url: str, monkeypatch: Any) -> None:
+    began = threading.Event()
+    may_end = threading.Event()
+    counts_before_join = []
+    join = membership.join
+
+    def hang() -> None:
+        began.set()
+        may_end.wait(WAIT_S)
+
+    async def look_and_join(session: Any, claim_state: Any) -> None:
+        snapshot = await session.call(session.engine.look(claim_state.turnstile))
+        counts_before_join.append(snapshot.capacity if snapshot.claims else None)
+        await join(session, claim_state)
+
+    async def step(_: Any) -> None: ...
+
+    async def main() -> None:
+        async with holdfast.aio.connect(url) as hf, await hf.partitions("log", 2).join() as share:
+            run = asyncio.create_task(share.run(lambda _: asyncio.to_thread(hang)))
+            await until(began.is_set)
+            run.cancel()
+            await until(lambda: share._share._membership.is_lost)
+            monkeypatch.setattr(membership, "join", look_and_join)
+            run = asyncio.create_task(share.run(step))
+            await until(lambda: not share._share._membership.is_lost)
+            may_end.set()
+        await run
+        async with holdfast.aio.connect(url) as hf, await hf.partitions("log", 3).join():
+            pass  # no claim of the first member is left
+
+    asyncio.run(main())
+    assert counts_before_join == [2, None]
+
+
+def test_after_an_error_a_refusal_says_that_run_rejoins(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        share = await go(hf.partitions("log", 1).join())
+        with pytest.raises(KeyError):
+            await go(share.run(api.function(fail)))
+        with pytest.raises(LeaseLost, match=r"call run\(\) again"):
+            await go(share.change_weight(2))
+
+    api.run(scenario)
 
 
 def test_a_refused_run_keeps_the_partitions(api: Api, caplog: Any) -> None:

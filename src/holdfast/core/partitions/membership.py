@@ -185,9 +185,9 @@ class Membership:
     async def join(self) -> None:
         """Join the group. Raises `Misuse` if its members use another number of partitions."""
         session = self._session
-        if self._is_retired:
-            await self.leave()
-        self._claim_state = None
+        # A step may still be running. So the claim of `retire` stays until the new one has taken its place.
+        retired = self._claim_state if self._is_retired and self._claim_state is not self._left else None
+        self._claim_state = retired
         new_claim_state = partial(session.new_claim_state, payload=self._info.dump(), mailbox=self._mailbox)
         claim_state = in_context(self._context, new_claim_state, self._turnstile, 0, self._ttl_s)
         try:
@@ -196,6 +196,8 @@ class Membership:
             check_count(self._turnstile, await session.call(session.engine.look(self._turnstile)))
             raise refusal
         self._claim_state = claim_state
+        if retired is not None:
+            await session.release(retired)
 
     async def check_name_is_free(self) -> None:
         """Raise `Misuse` if an earlier member has the same name and outlives its current lease.
