@@ -53,7 +53,7 @@ class WorkSupervisor(ABC):
         """Begin the work in the background."""
 
     async def stop(self) -> None:
-        """Tell the work to end, and wait until its leases are released. If the wait is interrupted, it still does."""
+        """Tell the work to end, and wait until its leases are released. Only the wait can be interrupted."""
         forks.check()
         if self._session.abandoned:  # the work runs in the parent of this process
             return

@@ -18,7 +18,7 @@ from .held import HeldPartition
 L = TypeVar("L", bound=LeaseBase)
 
 WORK_PER_RETRY = 9
-"""For each second that failed retries have taken, partitions with work get this many, up to `LONGEST_PAUSE_S`."""
+"""How many seconds healthy partitions may work for each second that failed retries have taken."""
 
 
 class _Backoff(NamedTuple):
@@ -34,7 +34,7 @@ class PartitionRetries:
     def __init__(self) -> None:
         self._backoffs: dict[int, _Backoff] = {}  # by partition, so that a new lease does not shorten the pause
         self.give_way_until = -NEVER_S
-        """Until then, nothing is retried in a round in which a healthy partition has had work."""
+        """Before this time, failing partitions are retried only while the healthy ones have no work."""
 
     def is_failing(self, partition: int) -> bool:
         return partition in self._backoffs

@@ -1,7 +1,7 @@
 """Lets `get_or_fill` of a cache go on without the nodes of a key while they are down.
 
 A call whose request fails marks the key's silent nodes as down. Later calls skip the store if it needs those nodes,
-until the client hears from them. The probes of the maintenance see to that, or else a caller's brief trial.
+until one of them answers again. The maintenance probes them in the background, and a caller tries them now and then.
 
 A value that is computed without the store is never written, even if the nodes are back by then. Its fill has read no
 stamp, so the write could not tell whether the key was deleted meanwhile.
