@@ -309,6 +309,8 @@ class Share(StaysInProcess):
     - A step, callback or loop over `owned` that is cancelled in ``to_thread``, ``run_in_executor`` or
       ``sync_to_async`` keeps its partition until that thread has ended. If its own timeout has abandoned the thread,
       **the thread can keep running beside the next owner**.
+    - ``asyncio.gather`` raises the first error while its other calls go on. If that error ends a step, **those calls
+      can keep running beside the retry or the next owner**. Use a ``TaskGroup``, which cancels and awaits them.
     - If ``on_revoked`` ends with a cancellation, the partition's lease is left to expire. If it returns, the partition
       moves at once. So catch ``CancelledError`` there only if the work has left no thread running.
     """
