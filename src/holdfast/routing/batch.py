@@ -15,7 +15,7 @@ from ..errors import BatchFailed, Misuse, Unavailable
 from ..placement.hashing import Key
 from .health import RoutedCall, Try
 from .key_groups import KeyGroup, KeyPart
-from .outcomes import UNKNOWN, RouteOutcome, describe_failure
+from .outcomes import UNKNOWN, Retry, RouteOutcome, describe_failure
 from .routes import LEAST_TRY_S, Routes
 
 EARLY_ROUNDS = 5
@@ -107,7 +107,7 @@ class Batch:
         if not self.is_round_due():
             return []
         failures, self._failures = self._failures, []
-        retries = [(failure.group, failure.outcome.retry) for failure in failures]
+        retries: list[tuple[KeyGroup, Retry]] = [(failure.group, failure.outcome.retry) for failure in failures]
         groups, stranded = self._routes.next_groups(retries, self._failed_nodes)
         if groups and self._open:
             self._early_rounds += 1

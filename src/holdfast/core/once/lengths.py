@@ -31,7 +31,7 @@ def is_longer(value: object, most: int) -> bool:
     unread_by_container: dict[int | None, Iterator[object]] = {None: iter([value])}
     while unread_by_container and length <= most:
         part: Any = next(next(reversed(unread_by_container.values())), _END)
-        kind = cast(type, type(part))
+        kind = type(cast(object, part))
         if part is _END:
             unread_by_container.popitem()
         elif kind in (str, bytes, bytearray):

@@ -65,7 +65,7 @@ class ArgumentSize:
             if kind is Scalar or issubclass(kind, _TEXT_TYPES + _TYPES_WITH_DIGITS):
                 self._add_characters(values[run])
             elif kind is not BackReference:
-                self._add_parts(kind, values[run], inside(values[run], enclosing[run]))
+                self._add_parts(kind, values[run], inside(values[run], enclosing[run]))  # pyright: ignore[reportUnknownArgumentType]
 
     def _add_characters(self, values: list[Any]) -> None:
         characters = self._characters
