@@ -110,7 +110,7 @@ def test_each_signature_has_the_parameters_and_defaults_that_python_finds() -> N
 
 def test_signatures_leave_out_private_paths_and_what_only_type_checkers_need(text: str) -> None:
     signatures = "".join(re.findall(r"```pyi\n(.*?)```", text, re.DOTALL))
-    assert "def lock(name: str, **options: Unpack[LockOptions]) -> Lock\n" in signatures
+    assert "def lock(name: str | tuple[str | int | UUID, ...], **options: Unpack[LockOptions]) -> Lock\n" in signatures
     assert re.findall(r"Skipping\w+|: Never|\b_[A-Za-z]\w*|\b(?:sync|core)\.", signatures) == []
 
 
