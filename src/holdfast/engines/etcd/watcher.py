@@ -25,6 +25,13 @@ from .state import LinkState, OwnClaim
 from .watches import KeyWatch, KeyWatches, WatchCallback
 
 
+def _runs_here(loop: asyncio.AbstractEventLoop) -> bool:
+    try:
+        return asyncio.get_running_loop() is loop
+    except RuntimeError:
+        return False
+
+
 class ClaimWatcher:
     """The watcher of a link's claims and turnstiles. It runs on ``loop``, but any thread may call its methods."""
 
@@ -38,7 +45,8 @@ class ClaimWatcher:
         self._state = state
         self._calls = calls
         self._loop = loop
-        self._loop_thread = threading.get_ident() if loop.is_running() else 0
+        # A blocking link makes this in a thread that ends at once, and whose id a thread of the application may get.
+        self._loop_thread = threading.get_ident() if _runs_here(loop) else 0
         self._watches = KeyWatches(calls, loop)
         # The watches on whole queues, by address.
         self._turnstiles: dict[str, KeyWatch] = {}

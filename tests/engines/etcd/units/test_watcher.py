@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 from unittest.mock import Mock
@@ -243,3 +244,20 @@ def test_a_watch_tells_when_it_may_have_missed_events(
     events = [WatchEvent(True, KeyValue(changed=revision)) for revision in (first - 1, first)]
     started.on_events(events, 30)
     assert (heard[-1], started.revision) == (events[1:], 31)
+
+
+def test_a_watcher_that_another_thread_has_made_works_only_on_its_loop():
+    async def main():
+        loop = asyncio.get_running_loop()
+        threads = []
+
+        def make_and_use():
+            watcher = ClaimWatcher(Mock(), Mock(), loop, print)
+            watcher._watches = Mock(follow_member=lambda: threads.append(threading.current_thread()))
+            watcher.follow_member()
+
+        await asyncio.to_thread(make_and_use)
+        await asyncio.sleep(0)  # the thread may have ended before this task had to wait for it
+        assert threads == [threading.current_thread()]
+
+    asyncio.run(main())
