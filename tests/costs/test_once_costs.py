@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import sys
 from decimal import Decimal
 
 import pydantic
@@ -36,7 +37,9 @@ def test_once_takes_the_round_trips_that_are_recorded(redis_url, path):
 
 
 @pytest.mark.parametrize("form", ["models", "dicts"])
-def test_comparing_a_large_order_takes_the_calls_that_are_recorded(form):
+def test_comparing_a_large_order_takes_the_calls_that_are_recorded(form, monkeypatch):
+    # With SQLModel, which an earlier test may have imported, the arguments get one more digest.
+    monkeypatch.delitem(sys.modules, "sqlmodel", raising=False)
     order = Order(lines=[Line(sku=f"sku-{number}", quantity=number, price="9.99") for number in range(1300)])
     book = functools.partial(lambda order: None, order if form == "models" else order.model_dump(mode="json"))
     meter = Meter(calls=True)
