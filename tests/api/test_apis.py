@@ -69,6 +69,7 @@ WITHOUT_IO = {
     "Election": {"observe", "running"},
     "Leadership": {"on_hand_over"},
     "Group": {"watch", "events"},
+    "Partitions": {"running"},
     "Share": {"events", "stop"},
 }
 
