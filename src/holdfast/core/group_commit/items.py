@@ -29,7 +29,7 @@ class FirstWins(list[object]):
 class Item(LocalCaller):
     """A caller that waits for a batch to take its ``value``, or for its turn to lead one."""
 
-    __slots__ = ("_race", "is_abandoned", "local_queue", "outcome", "value", "waiter", "work")
+    __slots__ = ("_race", "enlisters", "has_left", "is_abandoned", "local_queue", "outcome", "value", "waiter", "work")
 
     keeps_turn = True
 
@@ -53,6 +53,10 @@ class Item(LocalCaller):
         self.outcome: Any = UNANSWERED
         self.is_abandoned = False
         """Whether the caller has left without its outcome."""
+        self.has_left = False
+        """Whether the item needs no place in a local queue any more."""
+        self.enlisters = FirstWins()
+        """Decides which thread puts an item that has begun alone into a local queue."""
         self._race = FirstWins()
 
     def keep(self) -> bool:

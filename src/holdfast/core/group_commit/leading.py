@@ -20,22 +20,28 @@ def begin_alone(session: Session, item: Item) -> bool:
 
 def enlist_sole_leader(session: Session, address: str) -> None:
     """Put an item that has begun alone into a local queue, with its turn, so that later items wait for its batch."""
-    # The leader ends its time alone under the same mutex, and then looks at its `local_queue`. So it cannot miss one.
-    with session.mutex:
-        leader = session.sole_callers.get(address)
-        if not isinstance(leader, Item):
-            return
-        session.sole_callers.pop(address, None)
-        local_queue = leader.local_queue = local_queue_for(session, leader.claim_state.turnstile)
-        leader.keep()
-        local_queue.add(leader)
-        if leader.turn_at == NEVER_S:  # its claim is on its way, whoever else has a turn
-            local_queue.give_turn(leader, leader.arrived_at)
-        session.local_queues.keep(local_queue, leader.arrived_at)
+    # No mutex is used: a signal handler may wait for a batch, whose runner must not wait for the interrupted code.
+    leader = session.sole_callers.get(address)
+    if not isinstance(leader, Item) or not leader.enlisters.is_won_by(object()):
+        return
+    _end_time_alone(session, leader)
+    local_queue = leader.local_queue = local_queue_for(session, leader.claim_state.turnstile)
+    leader.keep()
+    local_queue.add(leader)
+    if leader.turn_at == NEVER_S:  # its claim is on its way, whoever else has a turn
+        local_queue.give_turn(leader, leader.arrived_at)
+    session.local_queues.keep(local_queue, leader.arrived_at)
+    # This lists the leader and then reads the flag, while `leave_queue` sets the flag and then looks for the queue. So
+    # at least one of the two removes a leader that is leaving in another thread.
+    if leader.has_left:
+        now = session.runtime.now()
+        local_queue.remove(leader, now)
+        session.local_queues.forget_if_empty(local_queue, now)
 
 
 def leave_queue(session: Session, item: Item, error: BaseException | None) -> None:
     """Pass an item's turn on. ``error`` is what has ended its wait, or None if it has the lock."""
+    item.has_left = True
     _end_time_alone(session, item)
     local_queue = item.local_queue
     item.local_queue = None
@@ -45,9 +51,9 @@ def leave_queue(session: Session, item: Item, error: BaseException | None) -> No
 
 def _end_time_alone(session: Session, item: Item) -> None:
     address = item.claim_state.turnstile.address
-    with session.mutex:
-        if session.sole_callers.get(address) is item:
-            session.sole_callers.pop(address, None)
+    # A race may remove the entry of a newer leader. That one then only runs a batch of its own.
+    if session.sole_callers.get(address) is item:
+        session.sole_callers.pop(address, None)
 
 
 class Leading:
