@@ -112,14 +112,16 @@ class Origin:
         may_be_statement = bool(statements or _unread_entering(own))
         if not statements and (may_be_statement or _is_frameless(site, own)):
             warn_of_unreadable_code()
-        self._around = {*statements}
+        around = list(statements)
+        for called, caller in pairwise(own):
+            if called.f_code.co_name in _STACK_ENTRIES and caller.f_code.co_flags & _GENERATOR:
+                around.append(caller)
+        self._around = set(around)
         """The frames whose code is inside the block: those of its ``with`` statement, of the statements that enter it
         through wrappers and helpers, and of a generator that enters it on an `ExitStack`.
         """
-        for called, caller in pairwise(own):
-            if called.f_code.co_name in _STACK_ENTRIES and caller.f_code.co_flags & _GENERATOR:
-                self._around.add(caller)
-        self.may_move = any(frame.f_code.co_flags & _GENERATOR for frame in self._around)
+        # The order of a set of frames depends on their addresses, and a simulated run must repeat line by line.
+        self.may_move = any(frame.f_code.co_flags & _GENERATOR for frame in around)
         """Whether the block is in a generator, which any thread or task may resume."""
         self._job = running_job(frames)
         # A fixture of pytest is like a block around its test.
