@@ -89,6 +89,7 @@ PHRASES = {
         "Only in ``holdfast.aio``, a loss cancels the leadership's block, unless ``cancel_on_lost`` is False."
     ),
     r"(?s)\s+A job that is cancelled in .*?next leader\.\*\*": "",
+    r"(?s)\s+With ``holdfast\.aio``, remember that a cancellation.*?no thread running\.": "",
     r"(?s)\s+An async client cannot wait for the commit.*?without closing it\.": "",
     "and the job is cancelled": "which the job has to check",
     r"await (?=cell\[key\])": "",

@@ -302,16 +302,6 @@ class Share(StaysInProcess):
     SIGTERM ends the process without calling ``on_revoked``, and the partitions move when their leases expire. With
     ``connect(handle_sigterm=True)``, SIGTERM normally leaves the block instead. That interrupts a step, so with `run`,
     call `stop` from a signal handler.
-
-    With ``holdfast.aio``, remember that a cancellation stops no thread:
-
-    - A step, callback or loop over `owned` that is cancelled in ``to_thread``, ``run_in_executor`` or
-      ``sync_to_async`` keeps its partition until that thread has ended. If its own timeout has abandoned the thread,
-      **the thread can keep running beside the next owner**.
-    - ``asyncio.gather`` raises the first error while its other calls go on. If that error ends a step, **those calls
-      can keep running beside the retry or the next owner**. Use a ``TaskGroup``, which cancels and awaits them.
-    - If ``on_revoked`` ends with a cancellation, the partition's lease is left to expire. If it returns, the partition
-      moves at once. So catch ``CancelledError`` there only if the work has left no thread running.
     """
 
     __slots__ = ("__dict__", "_share")
