@@ -139,7 +139,6 @@ def waits_for_b(stage):
     stage.remove("b1", MEMBERS)
     look(stage, view, 1)
     act(stage, view)
-    act(stage, view)
     return view
 
 
@@ -224,6 +223,22 @@ def test_the_history_says_when_the_last_partition_has_reached_its_owner(stage, n
     assert can_read_share() is has_shares
     stage.run(view_of(stage, "gone").store_loads({}))
     assert not can_read_share()
+
+
+def test_a_move_is_not_complete_while_a_partition_of_an_earlier_move_is_kept(stage):
+    view = pair(stage)
+    kept, *_ = view.known.by_name()["b"]
+    stage.rival(partition_turnstile("p", kept), payload=b"a")
+    for partition in range(4):
+        stage.rival(partition_turnstile("p", partition), "b", payload=b"b")
+    stage.remove("a1", MEMBERS)
+    view = view_of(stage, "b1")
+    act(stage, view)
+    act(stage, view)
+    assert stored(stage).history[-1].steps[-1].what == "assigned"
+    stage.remove("rival", partition_turnstile("p", kept))
+    act(stage, view)
+    assert stored(stage).history[-1].steps[-1].what == "every partition is with its owner"
 
 
 def test_transfers_are_checked_ever_more_rarely_and_for_a_minute(stage):

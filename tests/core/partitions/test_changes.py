@@ -52,6 +52,7 @@ def test_while_one_is_waited_for_nothing_is_assigned_or_recorded(api: Api) -> No
         history = (await go(hf.partitions("p", COUNT).assignment())).history
         assert [change.what.partition(":")[0] for change in history] == [f"assignment {n}" for n in (1, 2, 3)]
         assert history[-1].why.endswith(" and may be back")
+        assert history[-1].steps[-1].what == "assigned", "the reserved partitions are with nobody"
 
     api.run(scenario)
 

@@ -177,7 +177,7 @@ class Assigner(PartitionObserver):
             self._warn_of_ownerless(before, assignment)
             self._store(assignment)
             self._compare()
-            self.transfers.follow(opening, assignment, assignment.moved(before), has_shares)
+            self.transfers.follow(opening, assignment, before, has_shares)
         finally:
             await session.release_quietly(claim_state)
 

@@ -17,6 +17,7 @@ from ..session import Session
 from . import stored_shares
 from .assignment import Assignment
 from .membership import partition_turnstile
+from .worker import NOBODY
 
 FIRST_S = 0.05
 LONGEST_S = 60.0
@@ -31,6 +32,9 @@ CHECK_BATCH = 32
 The next batch is looked up only after every partition in the current batch has been acquired.
 """
 
+TRANSFERRED = "every partition is with its owner"
+"""The step that completes the record of an assignment."""
+
 
 class TransferTracker:
     """A stopwatch that runs until every reassigned partition is with its new owner."""
@@ -44,14 +48,17 @@ class TransferTracker:
         self._has_shares = False
         self._since = 0.0
 
-    def follow(self, opening: CellOpening, assignment: Assignment, moved: Sequence[int], has_shares: bool) -> None:
-        """Start timing how long the ``moved`` partitions take to reach their new owners.
+    def follow(self, opening: CellOpening, assignment: Assignment, before: Assignment, has_shares: bool) -> None:
+        """Start timing how long the partitions take to reach their owners in ``assignment``, which replaces ``before``.
 
         `check` stores that time through ``opening``. With ``has_shares``, that write must also update the header of the
         stored shares.
         """
+        if assignment.away():  # the partitions that are reserved for an absent member have no owner
+            self.forget()
+            return
         self._made = opening, assignment
-        self._moving = set(moved)
+        self._moving = _in_transit(assignment, before)
         self._has_shares = has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S
@@ -78,7 +85,7 @@ class TransferTracker:
                 return
         self.check_at = NEVER_S
         *earlier, last = assignment.history
-        step = ChangeStep("every partition is with its owner", self._session.runtime.wall())
+        step = ChangeStep(TRANSFERRED, self._session.runtime.wall())
         updated = assignment.with_history([*earlier, last._replace(steps=(*last.steps, step))])
         with contextlib.suppress(StaleToken):
             # The write is refused if another member has made a newer assignment.
@@ -95,3 +102,12 @@ class TransferTracker:
             for partition, snapshot in zip(partitions, await self._session.call_many(looks), strict=True)
             if snapshot.admitted and snapshot.admitted[0].payload == workers[assignment.places[partition]].name.encode()
         }
+
+
+def _in_transit(assignment: Assignment, before: Assignment) -> set[int]:
+    """Return the partitions that may not be with their owners in ``assignment`` yet."""
+    was_complete = any(step.what == TRANSFERRED for change in before.history[-1:] for step in change.steps)
+    if was_complete:
+        return set(assignment.moved(before))
+    # A hung process may still keep a partition that an earlier assignment has moved.
+    return {partition for partition, place in enumerate(assignment.places) if place != NOBODY}
