@@ -34,7 +34,7 @@ def test_each_leader_notes_whom_it_follows_and_why(api: Api) -> None:
         hf.lose(lost)
         await go((await go(election.campaign())).release())
         first, second, third = await go(election.history())
-        assert (first.what, first.why, first.by) == (f"{owner} leads", "nobody led before", owner)
+        assert (first.what, first.why, first.by) == (f"{owner} leads", "no earlier leader is recorded", owner)
         assert (second.what, second.why) == (f"{owner} leads after {owner}", f"{owner} resigned")
         assert (third.what, third.why) == (f"{owner} leads after {owner}", f"{owner} stopped without resigning")
         assert [step.what for step in second.steps] == ["resigned", "admitted", "leads"]
@@ -124,7 +124,7 @@ def test_the_last_changes_are_kept(api: Api) -> None:
             await go((await go(election.campaign())).resign())
         changes = await go(election.history())
         assert len(changes) == stored_changes.KEPT
-        assert changes[0].why != "nobody led before"
+        assert changes[0].why != "no earlier leader is recorded"
 
     api.run(scenario)
 

@@ -68,7 +68,7 @@ def test_the_record_has_each_step_at_its_own_time(stage):
     lead(stage)
     history = stage.run(election.history(session, RULES, None))
     assert [(change.what, change.why, [since_start(at) for _, at in change.steps]) for change in history] == [
-        ("test leads", "nobody led before", [0, 1, 2]),
+        ("test leads", "no earlier leader is recorded", [0, 1, 2]),
         ("test leads after test", "test resigned", [3, 4, 4]),
         ("test leads after test", "test stopped without resigning", [4, 4]),
     ]

@@ -71,7 +71,7 @@ def first_record(
     admitted = ChangeStep("admitted", admitted_at)
     steps: tuple[ChangeStep, ...] = (admitted,)
     if before is None:
-        why = "nobody led before"
+        why = "no earlier leader is recorded"  # after a data loss, there may have been one
     elif before.resigned:
         why = f"{before.leader} resigned"
         steps = (ChangeStep("resigned", before.at), admitted)

@@ -140,7 +140,7 @@ def test_a_killed_leader_takes_a_deaf_cmd_with_it_and_the_next_leads(fleet: Flee
     assert second.poll() is None
     eventually(lambda: fleet.record()["changes"][-1][3][-1][0] == "CMD started")
     reasons = [why for _, why, _, _ in fleet.record()["changes"]]
-    assert reasons == ["nobody led before", f"{socket.gethostname()}:{first.pid} stopped without resigning"]
+    assert reasons == ["no earlier leader is recorded", f"{socket.gethostname()}:{first.pid} stopped without resigning"]
 
 
 @pytest.mark.parametrize("script", [UNHEARD, SERVE], ids=["ignored by CMD", "ignored by what it started"])

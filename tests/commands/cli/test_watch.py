@@ -207,7 +207,7 @@ def test_through_a_pipe_each_event_is_a_line(on: Commands) -> None:
         other = second.group("workers").join()
         watch.says("group:workers: web-2:2 joined")  # by its signal, long before the interval
         one.release()
-        watch.says("group:workers: web-1:1 left")
+        watch.says("group:workers: web-1:1 is no longer listed")
         other.release()
         assert watch.interrupt() == 130
         assert len(watch.lines()) <= 4
@@ -285,7 +285,7 @@ def test_on_a_terminal_it_is_live_and_puts_the_terminal_back(
         live.shows("invoice", "web-1:1", "q ends")
         with client.group("workers").join():
             live.shows("workers", "group:workers: web-1:1 joined")
-        live.shows("group:workers: web-1:1 left")
+        live.shows("group:workers: web-1:1 is no longer listed")
         if end == "q":
             live.press(b"q")
         else:  # as Ctrl-C sends it

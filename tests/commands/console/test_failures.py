@@ -155,7 +155,7 @@ def test_events_while_no_page_was_open_get_no_false_time_or_cause(browser: Brows
             browser.go(address)
             gone = sees(browser, "#events li", "early:1")
             assert "lease ran out" not in gone
-            assert "left or died" in gone
+            assert "is no longer listed" in gone
             assert "between" in gone
             joined = sees(browser, "#events li", "late:2 joined")
             seconds = range(int(before) - 1, int(after) + 2)

@@ -10,10 +10,12 @@ import pytest
 from holdfast._commands.status import follow
 from holdfast._commands.status.events import StatusEvent
 from holdfast._commands.status.follow import StatusFollower
-from holdfast._commands.status.overview import Failover, Overview, gather
+from holdfast._commands.status.members import MemberStatus
+from holdfast._commands.status.overview import ElectionStatus, Failover, Overview, gather
 from holdfast._commands.status.partitions import PartitionsStatus, PartitionStatus
 from holdfast._runtime.threads import drive
 from holdfast.core.changes import ChangeStep, FailoverChange
+from holdfast.model import ClaimView
 from holdfast.testing.threads import FakeClient
 
 
@@ -31,7 +33,7 @@ def test_members_that_come_and_go_are_told_once(hf: FakeClient) -> None:
     assert look() == [("joined", f"{who} joined")]
     assert look() == []
     lease.release()
-    assert look() == [("left", f"{who} left")]
+    assert look() == [("left", f"{who} is no longer listed")]
 
 
 def test_a_member_that_died_is_suspect_first_and_then_gone(hf: FakeClient) -> None:
@@ -59,7 +61,50 @@ def test_a_departure_between_distant_polls_has_bounds_and_no_cause(hf: FakeClien
         seen_at = made.view.at
         hf.clock.advance(60)
     (event,) = drive(made.look())
-    assert (event.not_before, event.text) == (seen_at, f"{hf.session.owner} is gone, cause unknown")
+    assert (event.not_before, event.text) == (seen_at, f"{hf.session.owner} is no longer listed")
+
+
+def test_a_member_that_has_joined_again_by_the_next_poll_has_not_left(hf: FakeClient) -> None:
+    look = follower(hf)
+    with hf.group("workers").join(), hf.group("workers").join():
+        look()
+    with hf.group("workers").join():
+        assert [kind for kind, _ in look()] == ["left"], "only one of the two is back"
+    with hf.group("workers").join():
+        assert look() == []
+
+
+def test_a_winner_leads_only_once_it_has_recorded_that() -> None:
+    def view(owner: str, since_s: float | None) -> Overview:
+        claim = ClaimView(
+            id=owner, owner=owner, weight=1, token=7, admitted=True, remaining_s=9.0, age_s=0.0, payload=b""
+        )
+        return Overview(0.0, elections=(ElectionStatus("x", MemberStatus(claim), (), since_s),))
+
+    def told(was: Overview, now: Overview) -> list[str]:
+        return [event.text for event in follow.changes(was, now) if event.kind == "leader"]
+
+    assert told(view("a", 1.0), view("b", None)) == ["b is elected (token 7) but has not taken over, after a"]
+    assert told(view("b", None), view("b", None)) == []
+    assert told(view("b", None), view("b", 0.0)) == ["b leads (token 7)"]
+    assert told(view("b", None), view("c", 0.0)) == ["c leads (token 7)"]
+
+
+@pytest.mark.parametrize("name", [None, "web.1"])
+def test_a_member_keeps_its_name_while_it_leaves(hf: FakeClient, name: str | None) -> None:
+    look = follower(hf)
+    slow = hf.other()
+    who = name or slow.session.owner
+    share = slow.partitions("orders", 2).join(name=name)
+    assert next(share.events(timeout_s=5))  # the next event stays unread, so the member keeps its partitions
+    hf.clock.advance(1)
+    assert ("joined", f"{who} joined") in look()
+    with hf.partitions("orders", 2).join(name="next"):
+        share.stop()
+        hf.clock.advance(1)
+        assert ("left", f"{who} is leaving") in look()
+        (orders,) = drive(gather(hf.session)).partitions
+        assert [portion.name for portion in orders.portions] == ["next", who]
 
 
 def test_only_the_latest_deserted_elections_stay(hf: FakeClient, monkeypatch: pytest.MonkeyPatch) -> None:

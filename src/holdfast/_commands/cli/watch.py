@@ -43,8 +43,8 @@ failover, and moved for partitions. Recovery delays and restarts of a leader's c
 Acquisitions and releases are not events.
 
 An event has the time that was recorded for it, or else the time of the poll. If polls were over 3 s apart and no time
-was recorded, the event gives both bounds: in JSON, not_before and at. A member has "left" if it went before its lease
-could expire. Engines that free a dead process's locks early, such as SQLite and ZooKeeper, report "left or died".
+was recorded, the event gives both bounds: in JSON, not_before and at. The kind left means that a member is no longer
+listed, whatever the cause. An elected candidate "leads" only once it has recorded that, since it may have died.
 """
 
 TEXT_ONLY_KINDS = ("held_back", "resumed", "restart")

@@ -29,9 +29,9 @@ class StatusEvent(NamedTuple):
 
     ``kind`` says what happened:
 
-    - "joined", "left": a process has joined or left a group.
+    - "joined", "left": a process has joined a group, or is no longer listed in it, for whatever reason.
     - "suspect", "alive": a process is late in renewing its lease, or has caught up.
-    - "leader": an election has a different leader, or none.
+    - "leader": an election has a different leader, or none, or its winner has confirmed that it leads.
     - "restart": a leader is restarting its command, or has restarted it.
     - "moved": partitions of a shared workload have changed their owner.
     - "failover": a failover was recorded, or its record was updated. The event says how long it took, if known.
@@ -58,18 +58,24 @@ class _Change(NamedTuple):
     recorded_at: float | None = None
 
 
-def changes(before: Overview | None, now: Overview, *, shows_expiry: bool = True) -> list[StatusEvent]:
+class _Member(NamedTuple):
+    """A member, under the name that the tables show."""
+
+    name: str
+    status: MemberStatus
+
+
+def changes(before: Overview | None, now: Overview) -> list[StatusEvent]:
     """Return an event for each change, the oldest first.
 
-    If ``before`` is None, everything but past failovers is reported as new. ``shows_expiry`` says that a dead process's
-    claim lasts for the time that the engine has reported.
+    If ``before`` is None, everything but past failovers is reported as new.
     """
     was = before or Overview(now.at, read_at=now.read_at)
     found = [
         *_delays(was, now),
         *_leaders(was, now),
         *_restarts(was, now),
-        *_memberships(was, now, shows_expiry),
+        *_memberships(was, now),
         *_moves(was, now),
         *_failovers(before, now),
     ]
@@ -102,13 +108,24 @@ def _leaders(was: Overview, now: Overview) -> Iterator[_Change]:
     for name, (old, new) in _paired(was.elections, now.elections).items():
         former = old and old.leader
         leader = new and new.leader
-        if (former and former.claim.id) == (leader and leader.claim.id):
+        is_same_term = (former and former.claim.id) == (leader and leader.claim.id)
+        if is_same_term and (_is_led(old) or not _is_led(new)):
             continue
-        text = f"{leader.claim.owner} leads (token {leader.claim.token})" if leader else "nobody leads"
-        if former and not _is_gap(was, now):  # in a gap, others may have led
+        if leader is None:
+            text = "nobody leads"
+        elif _is_led(new):
+            text = f"{leader.claim.owner} leads (token {leader.claim.token})"
+        else:
+            text = f"{leader.claim.owner} is elected (token {leader.claim.token}) but has not taken over"
+        if former and _is_led(old) and not _is_gap(was, now):  # in a gap, others may have led
             text += f", after {former.claim.owner}"
         began_at = None if new is None or new.since_s is None else now.at - new.since_s
         yield _Change(f"election:{name}", "leader", text, began_at)
+
+
+def _is_led(election: ElectionStatus | None) -> bool:
+    """Return whether the winner has recorded that it leads. The engine also admits a candidate that has died."""
+    return election is not None and election.since_s is not None
 
 
 def _restarts(was: Overview, now: Overview) -> Iterator[_Change]:
@@ -142,44 +159,70 @@ def _is_another_run(old_state: str, new_state: str) -> bool:
     return old_state in (*RUNNING_STATES, RESTARTING) and new_state in RUNNING_STATES and not has_become_ready
 
 
-def _memberships(was: Overview, now: Overview, shows_expiry: bool) -> Iterator[_Change]:
+def _memberships(was: Overview, now: Overview) -> Iterator[_Change]:
     old = dict(_members(was))
     new = dict(_members(now))
     for address in sorted(old.keys() | new.keys()):
         old_members = old.get(address, {})
         new_members = new.get(address, {})
-        for id, member in new_members.items():
-            who = member.claim.owner
-            if id not in old_members:
-                yield _Change(address, "joined", f"{who} joined", now.at - member.claim.age_s)
-            elif member.health != old_members[id].health:
-                left = f": {duration(member.claim.remaining_s)} of its lease left" if member.health != ALIVE else ""
-                yield _Change(address, member.health, f"{who} is {member.health}{left}")
-        for id in old_members.keys() - new_members.keys():
-            member = old_members[id]
-            how = _departure(member, was, now) if shows_expiry else "left or died"
-            yield _Change(address, "left", f"{member.claim.owner} {how}")
+        joined = [member for id, member in new_members.items() if id not in old_members]
+        gone = [member for id, member in old_members.items() if id not in new_members]
+        # A live process gets a new claim when it queues again, as after a hand-over or a data loss.
+        rejoined = Counter(map(_process, joined)) & Counter(map(_process, filter(_is_alive, gone)))
+        for member in _without(gone, rejoined):
+            yield _Change(address, "left", f"{member.name} {_departure(address, member, was, now)}")
+        for member in _without(joined, rejoined):
+            yield _Change(address, "joined", f"{member.name} joined", now.at - member.status.claim.age_s)
+        for id, (name, status) in new_members.items():
+            if id in old_members and status.health != old_members[id].status.health:
+                left = f": {duration(status.claim.remaining_s)} of its lease left" if status.health != ALIVE else ""
+                yield _Change(address, status.health, f"{name} is {status.health}{left}")
 
 
-def _departure(member: MemberStatus, was: Overview, now: Overview) -> str:
-    """Say how a ``member`` of ``was`` has gone."""
-    if member.claim.remaining_s > max(now.read_at - was.read_at, now.at - was.at):
-        return "left"
-    if member.health == SUSPECT and not _is_gap(was, now):
+def _process(member: _Member) -> tuple[str, str]:
+    return member.name, member.status.claim.owner
+
+
+def _is_alive(member: _Member) -> bool:
+    return member.status.health == ALIVE
+
+
+def _without(members: Iterable[_Member], processes: Counter[tuple[str, str]]) -> Iterator[_Member]:
+    """Yield ``members``, but skip as many of each process as ``processes`` counts."""
+    to_skip = processes.copy()
+    for member in members:
+        to_skip[_process(member)] -= 1
+        if to_skip[_process(member)] < 0:
+            yield member
+
+
+def _departure(address: str, member: _Member, was: Overview, now: Overview) -> str:
+    """Say how a ``member`` of ``was`` has gone, if that is known."""
+    portions = (
+        portion for shared in now.partitions if address == f"partitions:{shared.name}" for portion in shared.portions
+    )
+    if any(portion.leaving and portion.name == member.name for portion in portions):
+        return "is leaving"
+    is_lease_over = member.status.claim.remaining_s <= max(now.read_at - was.read_at, now.at - was.at)
+    if member.status.health == SUSPECT and is_lease_over and not _is_gap(was, now):
         return "is gone: its lease ran out"
-    return "is gone, cause unknown"  # it may have renewed its lease, and left later
+    # A release looks just like an eviction, a data loss, or the early removal of a dead process's claim.
+    return "is no longer listed"
 
 
-def _members(view: Overview) -> Iterator[tuple[str, dict[str, MemberStatus]]]:
+def _members(view: Overview) -> Iterator[tuple[str, dict[str, _Member]]]:
+    """Yield each address with its members, by the ids of their claims."""
     for election in view.elections:
-        yield f"election:{election.name}", {member.claim.id: member for member in election.members}
+        yield f"election:{election.name}", _by_id(_Member(member.claim.owner, member) for member in election.members)
     for group in view.groups:
-        yield f"group:{group.name}", {member.claim.id: member for member in group.members}
-    for partitions in view.partitions:
-        yield (
-            f"partitions:{partitions.name}",
-            {portion.member.claim.id: portion.member for portion in partitions.portions if portion.member},
-        )
+        yield f"group:{group.name}", _by_id(_Member(member.claim.owner, member) for member in group.members)
+    for shared in view.partitions:
+        members = (_Member(portion.name, portion.member) for portion in shared.portions if portion.member)
+        yield f"partitions:{shared.name}", _by_id(members)
+
+
+def _by_id(members: Iterable[_Member]) -> dict[str, _Member]:
+    return {member.status.claim.id: member for member in members}
 
 
 def _moves(was: Overview, now: Overview) -> Iterator[_Change]:
@@ -206,11 +249,12 @@ def _failovers(was: Overview | None, now: Overview) -> Iterator[_Change]:
     for failover in reversed(now.failovers):
         change = failover.change
         before = known.get(_identity(failover))
-        if before != failover:
+        if before is None or before.change != change:
             news = f" ({change.why})" if before is None else f": {change.steps[-1].what}"
             is_newly_timed = before is None or before.took_s is None
             took = f", took {duration(failover.took_s)}" if is_newly_timed and failover.took_s is not None else ""
-            yield _Change(failover.address, "failover", f"{change.what}{news}{took}", failover.at)
+            at = failover.at if before is None else change.steps[-1].at
+            yield _Change(failover.address, "failover", f"{change.what}{news}{took}", at)
 
 
 def _identity(failover: Failover) -> tuple[str, str, tuple[ChangeStep, ...]]:

@@ -85,10 +85,7 @@ class StatusFollower:
         self._took_s = runtime.now() - self._looked_at
         before = self.view
         self.view = self._remember(view)
-        engine = self._session.engine.capabilities
-        # Sessions, connections and SQLite's lifelines end a dead process's claims early.
-        shows_expiry = engine.ttl_s is None and not engine.tied and engine.engine != "sqlite"
-        return [*self._back(), *changes(before, self.view, shows_expiry=shows_expiry)]
+        return [*self._back(), *changes(before, self.view)]
 
     async def _gather(self, lengths: LeaseLengths, patience_s: float) -> Overview:
         return await gather(self._session, self._prefix, lengths, patience_s, MOST_LOCKS, remembered=self.remembered)

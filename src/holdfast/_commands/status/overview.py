@@ -38,6 +38,9 @@ RECORDED = ("election", "partitions")
 RESTARTING = "restarting"
 """The state that `holdfast lead` publishes between two runs of its command."""
 
+TRANSFERRED = "every partition is with its owner"
+"""The last step in the record of a move of partitions."""
+
 _UNTIMED_REASON = re.compile(r"lease expired|come back in time|may be back|is back|is gone|(?<! joined), and \d+ more$")
 """Finds a sign, in the reason for an assignment, that partitions may have had no owner before anybody noticed."""
 
@@ -74,11 +77,15 @@ class GroupStatus:
 
 @dataclass(frozen=True, slots=True)
 class Failover:
-    """The record of a change of leader, or of owners of partitions."""
+    """The record of a change of leader, or of owners of partitions.
+
+    ``is_unfinished`` is true if a former owner is seen to keep a partition. A record alone cannot tell that.
+    """
 
     kind: str
     name: str
     change: FailoverChange
+    is_unfinished: bool = False
 
     @property
     def address(self) -> str:
@@ -86,8 +93,13 @@ class Failover:
 
     @property
     def at(self) -> float:
-        """When the failover was completed, in seconds since 1970 by a client's clock."""
-        return self.change.steps[-1].at if self.change.steps else 0.0
+        """When the failover was completed, in seconds since 1970 by a client's clock.
+
+        A new leader's later steps, such as the restarts of its command, do not count.
+        """
+        steps = self.change.steps
+        last_at = steps[-1].at if steps else 0.0
+        return next((step.at for step in steps if step.what == "leads"), last_at)
 
     @property
     def took_s(self) -> float | None:
@@ -100,7 +112,7 @@ class Failover:
         if self.kind == "election":
             is_known = names[:3] == ["resigned", "admitted", "leads"]
         else:
-            is_complete = names == ["noticed", "assigned", "every partition is with its owner"]
+            is_complete = names == ["noticed", "assigned", TRANSFERRED]
             is_known = is_complete and not _UNTIMED_REASON.search(self.change.why)
         if not is_known:
             return None
@@ -112,7 +124,7 @@ class Failover:
         """Whether nobody was replaced: an election got its first leader, or members of partitions only joined."""
         # The reason's text is all that the records of every release say about it.
         if self.kind == "election":
-            return self.change.why == "nobody led before"
+            return self.change.why in ("no earlier leader is recorded", "nobody led before")
         reasons = self.change.why.partition(", and ")[0].split(", ")  # a shortened list names the departures first
         return all(reason.endswith(" joined") for reason in reasons)
 
@@ -315,7 +327,7 @@ def summarize(
         groups=tuple(groups),
         partitions=sets,
         locks=tuple(locks),
-        failovers=_latest_failovers(assignments, records),
+        failovers=_latest_failovers(sets, assignments, records),
     )
 
 
@@ -331,11 +343,16 @@ def _assignments(snapshots: Sequence[Snapshot], stored: Mapping[str, bytes]) -> 
 
 
 def _latest_failovers(
-    assignments: Mapping[str, Assignment], records: Mapping[str, LeadershipRecord | None]
+    sets: Sequence[PartitionsStatus],
+    assignments: Mapping[str, Assignment],
+    records: Mapping[str, LeadershipRecord | None],
 ) -> tuple[Failover, ...]:
     failovers: list[Failover] = []
-    for name, assignment in assignments.items():
-        failovers += [Failover("partitions", name, change) for change in assignment.history]
+    for shared in sets:
+        history = assignments[shared.name].history
+        for change in history:
+            is_open = change is history[-1] and all(step.what != TRANSFERRED for step in change.steps)
+            failovers.append(Failover("partitions", shared.name, change, is_open and bool(shared.handed_over)))
     for name, record in records.items():
         if record:
             failovers += [Failover("election", name, change) for change in record.changes]

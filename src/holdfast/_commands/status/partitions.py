@@ -165,10 +165,12 @@ class _Ownership:
             if place != NOBODY
         }
         self._loads = {partition: load for partition, load in enumerate(assignment.loads) if load is not None}
-        # By member. Of the sources of a name to display, each overrides those before it.
         self._processes = {self._owners[partition]: claim.owner for partition, claim in self._claims.items()}
+        # By member. Of the sources of a name to display, each overrides those before it.
         recorded_names = {worker.name: worker.called for worker in assignment.workers}
-        self._shown_as = self._processes | self._leaving | recorded_names | _display_names(self._present)
+        holders = {name: _called(name, self._claims[partition]) for partition, name in self._owners.items()}
+        leavers = {name: _called(name, claim) for name, claim in self._leaving.items()}
+        self._shown_as = holders | leavers | recorded_names | _display_names(self._present)
 
     def place(self, partition: int) -> PartitionStatus:
         owner = self._owners.get(partition, "")
@@ -213,14 +215,14 @@ class _Ownership:
         return tuple(map(portion, [*self._present, *absent]))
 
 
-def _present_and_leaving(members: Sequence[MemberStatus]) -> tuple[dict[str, MemberStatus], dict[str, str]]:
-    """Return the members that stay, and the processes of those that are leaving, both by the members' names."""
+def _present_and_leaving(members: Sequence[MemberStatus]) -> tuple[dict[str, MemberStatus], dict[str, ClaimView]]:
+    """Return the members that stay, and the claims of those that are leaving, both by the members' names."""
     present: dict[str, MemberStatus] = {}
-    leaving: dict[str, str] = {}
+    leaving: dict[str, ClaimView] = {}
     for member in members:
         name = _member_name(member.claim)
         if member.claim.weight:  # only the claim of a leaving member has a weight
-            leaving[name] = member.claim.owner
+            leaving[name] = member.claim
         elif name in present:
             present[member.claim.id] = member
         else:
@@ -234,6 +236,13 @@ def _member_name(claim: ClaimView) -> str:
         # Another release may have written a payload that this one cannot read.
         return MemberInfo.load(claim.payload).name or claim.id
     return claim.id
+
+
+def _called(name: str, claim: ClaimView) -> str:
+    """Return what to call the member ``name``, given any ``claim`` of its client: its process, if it gave no name."""
+    # Such a member goes by the id of its first claim, and the ids of one client differ only after their last dot.
+    is_id = name.startswith(claim.id.rpartition(".")[0])
+    return claim.owner if is_id else name
 
 
 def _display_names(members: Mapping[str, MemberStatus]) -> dict[str, str]:
