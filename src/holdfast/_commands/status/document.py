@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from ...model import DONE, MARK, ClaimView, Snapshot
+from .holders import is_waiting, limit_of
 from .listing import is_end_known, may_include_wait
 from .members import MemberStatus
 from .overview import Overview
@@ -88,11 +89,13 @@ def lock_as_dict(snapshot: Snapshot, *, times_waits: bool = True, shows_renewals
         "kind": snapshot.kind,
         "name": snapshot.name,
         "capacity": snapshot.capacity,
+        "limit": limit_of(snapshot),
         "holders": len(snapshot.admitted),
         "waiting": len(snapshot.waiting),
         "claims": [
             {
                 **claim_as_dict(claim),
+                "waits": is_waiting(snapshot, claim),
                 "held_is_bound": may_include_wait(claim, times_waits=times_waits),
                 "end_is_known": is_end_known(snapshot, shows_renewals=shows_renewals),
                 "payload": "" if has_results else text(claim.payload),

@@ -1,13 +1,13 @@
 // The list of locks. It may be very long, so only the rows in or near the visible area exist in the DOM.
 
-import { element, create, set_rows, set_text } from "./dom.js";
+import { element, create, set_text } from "./dom.js";
 import { post, page } from "./updates.js";
-import { changes, evict } from "./changes.js";
-import { count, is_rate_limit, kind_of, name_of, now, number, span } from "./format.js";
+import { evict } from "./changes.js";
+import { delay, record, since, since_text, usage } from "./claims.js";
+import { is_rate_limit, kind_of, name_of, number, span } from "./format.js";
+import { show_detail } from "./lock_detail.js";
 
 const SPARE = 6; // how many extra rows are rendered above and below the visible area
-const NEVER_EXPIRES_S = 100 * 365 * 86400; // as in model.py
-const UNBOUNDED = 1 << 30; // as in model.py: the capacity of a read-write lock, and the weight of its writer
 const list = element("list"), body = list.querySelector("tbody"), empty = list.querySelector(".empty");
 // These two empty rows take up the height of all rows that are not rendered.
 const above = create("tr"), below = create("tr");
@@ -21,24 +21,19 @@ let order = []; // all locks, sorted
 let shown = []; // the locks that match the filter, sorted
 let sort = { by: "waiting", down: true };
 let stale = false, drawing = false, complete = false;
-let is_held_back = false; // in a recovery delay, only its own process knows whether an admitted claim holds its lock
 let more_records = false; // whether the engine has records of `once` that the console does not read
 let kinds = []; // the kinds of locks that the server can look up by name
 let open = null; // the lock whose details dialog is open
 let outage = ""; // why the page is out of date, or "" if it is live
 
 export const set_complete = () => { if (!complete) { complete = stale = true; draw(); } };
-export const set_held_back = (value) => { if (value !== is_held_back) { is_held_back = value; draw(); } };
+export const set_delay = (is_on, past = []) => { Object.assign(delay, { is_on, past }); draw(); };
 export const set_more_records = (value) => { if (value !== more_records) { more_records = value; stale = true; draw(); } };
 export const set_kinds = (value) => { kinds = value; };
 export const set_outage = (value) => { if (value !== outage) { outage = value; draw(); } };
 const address = (one) => `${one.kind}:${one.name}`;
 // Return the latest state of a lock. One that was free in between is a new object in `known`.
 const current = (one) => known.get(address(one)) ?? one;
-// Return "done", "begun" or "queued" for a record of `once`, which nobody holds, and "" for a lock.
-const record = (one) => (one.kind === "once" ? one.name.split(":")[0] : "");
-const taken = (one) => one.claims.reduce((sum, claim) => sum + (claim.admitted ? claim.weight : 0), 0);
-const usage = (limit) => `${number(taken(limit))} of ${count(limit.capacity, "call")} used`;
 // Return the totals for the top of the page. `unseen` counts the locks whose state the server has not read yet.
 export const total = () => {
   let held = 0, waiting = 0, longest = 0, unseen = 0;
@@ -64,8 +59,8 @@ export function update({ locks, gone }, whole) {
     const before = known.get(address(one));
     const next = before ? Object.assign(before, one) : one;
     const owners = next.claims.map((claim) => claim.owner);
-    next.first = next.claims.find((claim) => claim.admitted);
-    next.next = next.claims.find((claim) => !claim.admitted);
+    next.first = next.claims.find((claim) => !claim.waits);
+    next.next = next.claims.find((claim) => claim.waits);
     next.text = `${address(next)} ${owners.join(" ")}`.toLowerCase();
     next.gone = false;
     if (!before) known.set(address(one), next);
@@ -82,11 +77,6 @@ export function update({ locks, gone }, whole) {
   draw();
 }
 
-// Return how long a holder has held the lock, or a waiter has waited.
-const since = (one, claim) => now() - one.at + (claim.admitted && one.kind !== "barrier" ? claim.held_s : claim.age_s);
-// Format that time. On some engines, a holder's time may include its wait.
-const since_text = (one, claim) =>
-  (claim.held_is_bound && !record(one) && one.kind !== "barrier" ? "≤ " : "") + span(since(one, claim));
 const held = (one) => (one.first ? since(one, one.first) : -1);
 const wait = (one) => (one.next ? since(one, one.next) : -1);
 const KEYS = {
@@ -200,15 +190,22 @@ function new_row() {
   return create("tr", {}, name, who, ...[1, 2, 3].map(() => create("td", { className: "number" })));
 }
 
+function held_by(one) {
+  if (!one.first) return one.gone ? "free now" : one.at ? "" : "…";
+  if (is_rate_limit(one)) return usage(one);
+  if (record(one)) return `nobody: ${record(one)}`;
+  const more = one.holders > 1 ? ` and ${one.holders - 1} more` : "";
+  const limit = one.limit ? `, limit ${number(one.limit)}` : "";
+  return one.first.owner + more + limit + (delay.is_on ? " (may be held back)" : "");
+}
+
 function fill(row, one, place) {
   row.item = one;
   row.ariaRowIndex = String(place + 2);
   const [name, who, age, waiting, longest] = row.cells;
   set_text(name.firstChild.firstChild, kind_of(one));
   set_text(name.firstChild.lastChild, name_of(one));
-  const more = one.holders > 1 ? ` and ${one.holders - 1} more` : "";
-  if (one.first && is_rate_limit(one)) set_text(who.firstChild, usage(one));
-  else set_text(who.firstChild, one.first && record(one) ? `nobody: ${record(one)}` : one.first ? one.first.owner + more + (is_held_back ? " (may be held back)" : "") : one.gone ? "free now" : one.at ? "" : "…");
+  set_text(who.firstChild, held_by(one));
   set_text(age, one.first ? since_text(one, one.first) : "");
   set_text(waiting, one.waiting ? number(one.waiting) : "");
   set_text(longest, one.next ? span(wait(one)) : "");
@@ -230,58 +227,9 @@ export const send_view_again = () => { set_view.last = null; draw(); };
 
 // -- the dialog that shows one lock's holders and waiters
 
-const is_read_write = (one) => one.kind === "rwlock" || one.kind === "shared"; // the latter is of `holdfast run`
-const is_writer = (claim) => claim.weight >= UNBOUNDED;
-
-// Return how much of a lock is taken, such as "2 readers".
-function describe_holders(one) {
-  if (is_rate_limit(one)) return `A rate limit: ${usage(one)}`;
-  const admitted = one.claims.filter((claim) => claim.admitted);
-  if (is_read_write(one)) return count(one.holders, admitted.some(is_writer) ? "writer" : "reader");
-  if (one.kind !== "semaphore") return count(one.holders, "holder");
-  return `${count(one.holders, "holder")} with ${number(taken(one))} of ${count(one.capacity, "permit")}`;
-}
-
-// Return what a claim holds or waits for, such as "holds 3 permits".
-function describe_claim(one, claim) {
-  if (record(one)) return record(one);
-  if (is_rate_limit(one)) return claim.admitted ? "counts" : "waits";
-  if (is_read_write(one)) {
-    const verb = is_writer(claim) ? "write" : "read";
-    return !claim.admitted ? `waits to ${verb}` : is_held_back ? `admitted to ${verb}` : `${verb}s`;
-  }
-  if (one.kind !== "semaphore") return !claim.admitted ? "waits" : is_held_back ? "admitted" : "holds";
-  return `${!claim.admitted ? "waits for" : is_held_back ? "admitted with" : "holds"} ${count(claim.weight, "permit")}`;
-}
-
-// Return the sentence above the dialog's table.
-function summarize(one) {
-  if (!one.at && !one.gone) return "Not read yet.";
-  if (!one.claims.length) return "Nobody holds or waits for it now.";
-  return record(one) ? "A record of once. Nobody holds it." : `${describe_holders(one)}; ${number(one.waiting)} waiting`;
-}
-
-function end_text(one, claim) {
-  if (!claim.end_is_known) return "unknown";
-  if (one.kind === "redis-py" && claim.remaining_s >= NEVER_EXPIRES_S) return "never";
-  return span(claim.remaining_s - (now() - one.at));
-}
-
 function detail() {
-  const one = open = current(open);
-  const plain = one.kind === "redis-py"; // Its holder may have stored no time and no token.
-  set_text(element("detail-title"), `${kind_of(one)}:${name_of(one)}`);
-  // The dialog may cover the status at the top of the page.
-  set_text(element("detail-text"), outage ? `Out of date: ${outage}.` : summarize(one));
-  element("detail-text").className = outage ? "warn" : "soft";
-  set_rows(element("detail").querySelector("tbody"), one.claims.slice(0, 200), (claim) => [
-    claim.owner,
-    describe_claim(one, claim),
-    { text: plain && !claim.token ? "unknown" : since_text(one, claim), kind: "number" },
-    { text: end_text(one, claim), kind: "number" },
-    { text: String(claim.token), kind: "number" },
-    changes.allowed ? { text: "Evict…", button: `Evict ${claim.owner}` } : "",
-  ]);
+  open = current(open);
+  show_detail(open, outage);
 }
 
 element("detail").addEventListener("close", () => {
@@ -291,7 +239,9 @@ element("detail").addEventListener("close", () => {
 });
 element("detail").addEventListener("click", ({ target }) => {
   if (target === element("detail")) element("detail").close(); // a click outside of the dialog
-  if (target.closest("td button")) evict(open, target.closest("tr").item);
+  if (!target.closest("td button")) return;
+  const claim = target.closest("tr").item;
+  evict({ ...open, kind: claim.kind ?? open.kind }, claim); // a waiter of shared:NAME may still be in the queue of lock:NAME
 });
 
 body.addEventListener("click", ({ target }) => {

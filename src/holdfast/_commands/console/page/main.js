@@ -46,6 +46,7 @@ const handlers = {
     fleet.update(data);
     partitions.update(data);
     locks.set_more_records(data.has_more_marks);
+    locks.set_delay(Boolean(data.pause), data.past_delays);
     show_recovery_delay(data.pause);
     state();
     figures();
@@ -114,7 +115,6 @@ function show_recovery_delay(delay) {
     "If you know that no forgotten holder is at work, end the wait: holdfast evict --pause";
   set_text(element("pause"), text ?? "");
   element("pause").hidden = !delay;
-  locks.set_held_back(Boolean(delay));
 }
 
 // Update the text beside the status: when the data was read and, during an outage, its duration and cause.
