@@ -95,3 +95,13 @@ def test_a_token_from_the_environment_is_neither_printed_nor_given_to_the_browse
     console.terminate()
     ended = desktop.ended(console)
     assert secret not in printed + ended.out + ended.err
+
+
+def test_a_token_may_be_pasted_with_spaces_around_it(desktop: Commands, browser: Browser) -> None:
+    _, printed = start_console(desktop, "--no-browser")
+    address, token = printed.split("#token=")
+    browser.go(address)
+    browser.until(ASKS_FOR_TOKEN)
+    browser.type(f"  {token} \N{NO-BREAK SPACE}")
+    browser.press("Enter")
+    browser.until(IS_LIVE)

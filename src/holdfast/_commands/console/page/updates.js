@@ -25,8 +25,8 @@ take_token_from_address();
 // A restarted console's address differs only in the fragment, so a tab that gets it does not load the page by itself.
 addEventListener("hashchange", () => { if (take_token_from_address()) location.reload(); });
 
-// A header takes only bytes, so the access token is sent as UTF-8.
-const authorization = (bearer) => ({ Authorization: `Bearer ${String.fromCharCode(...new TextEncoder().encode(bearer))}` });
+// A header takes only bytes, so the access token is sent as UTF-8. A pasted one often has spaces around it.
+const authorization = (bearer) => ({ Authorization: `Bearer ${String.fromCharCode(...new TextEncoder().encode(bearer.trim()))}` });
 
 // Send a POST request with a JSON body and an access token. If no response arrives, throw an error for the user.
 export async function post(path, body, bearer = token.get()) {
