@@ -4,7 +4,10 @@ import { changes, hand_over } from "./changes.js";
 import { element, create, set_rows, set_text } from "./dom.js";
 import { clock, exact, now, span } from "./format.js";
 
+const MOST_EVENTS = 100; // as in updates.py
+
 let fleet = null;
+let today = "";
 const stories = new Map(); // the <details> element that shows each failover's timeline
 
 // Count the members of elections, groups and partitions. A process that is in several of them counts once.
@@ -47,11 +50,9 @@ function leader_state(leader) {
   return { text: leader.state || "leads", kind: IDLE_STATES.get(leader.state) ?? "good" };
 }
 
+const day = (at) => new Date(at * 1000).toLocaleDateString("en-GB", { day: "numeric", month: "short" });
 // Format a time, with its date unless that is today.
-function moment(at) {
-  const day = (time) => new Date(time * 1000).toLocaleDateString("en-GB", { day: "numeric", month: "short" });
-  return day(at) === day(now()) ? clock(at) : `${day(at)} ${clock(at)}`;
-}
+const moment = (at) => (day(at) === day(now()) ? clock(at) : `${day(at)} ${clock(at)}`);
 
 element("elections").addEventListener("click", ({ target }) => {
   if (target.closest("td button")) hand_over(target.closest("tr").item.one);
@@ -69,7 +70,7 @@ export function draw() {
     one ? leader_state(member) : member.health === "alive" ? "stands by" : health(member),
     since(one ? member.since_s : member.age_s),
     one?.candidates.length && changes.allowed ? { text: "Hand over…", button: `Hand over ${one.name}` } : "",
-  ] : [one.name, "nobody", { text: "no leader", kind: "warn" }, "", ""]);
+  ] : [one.name, "nobody", { text: "no leader", kind: "warn" }, "", ""], ({ one }, place) => one?.name ?? place);
 
   element("groups").hidden = !groups.length;
   const members = groups.flatMap((group) =>
@@ -78,6 +79,7 @@ export function draw() {
     ? [name, member.owner, health(member), since(member.age_s)]
     : [name, "nobody", { text: "no members", kind: "warn" }, ""]);
 
+  notice_new_day();
   show_stories(failovers);
   element("nothing").hidden = Boolean(elections.length || groups.length || fleet.partitions.length);
 }
@@ -86,6 +88,7 @@ export function draw() {
 function show_stories(failovers) {
   element("failovers").hidden = !failovers.length;
   const into = element("failovers").lastElementChild, here = new Set();
+  const focused = document.activeElement;
   failovers.slice(0, 20).forEach((one, place) => {
     const key = JSON.stringify([one.kind, one.name, one.what, one.steps[0]]);
     here.add(key);
@@ -95,6 +98,7 @@ function show_stories(failovers) {
     if (into.children[place] !== story) into.insertBefore(story, into.children[place] ?? null);
   });
   for (const [key, story] of stories) if (!here.has(key)) { story.remove(); stories.delete(key); }
+  if (into.contains(focused)) focused.focus({ preventScroll: true }); // an element that is moved loses the focus
 }
 
 function fill_story(story, one) {
@@ -111,18 +115,26 @@ function fill_story(story, one) {
   )));
 }
 
-// Add events to the list, which shows the latest eight. If `whole` is true, they replace all earlier ones.
+// Add events to the list, which shows the latest first. If `whole` is true, they replace all earlier ones.
 export function update_events(events, whole) {
   const list = element("events").querySelector("ol");
   if (whole) list.replaceChildren();
-  for (const event of events.slice(-8)) {
+  for (const event of events.slice(-MOST_EVENTS)) {
     const where = event.address ? create("b", { textContent: event.address }) : "";
     const className = ["out", "suspect", "restart"].includes(event.kind) ? "warn" : "";
     const is_timed = event.not_before === null;
     const time = create("time", { textContent: is_timed ? moment(event.at) : "unknown" });
     const bounds = is_timed ? "" : ` (between ${moment(event.not_before)} and ${moment(event.at)})`;
-    list.prepend(create("li", { className }, time, where, create("span", { textContent: event.text + bounds })));
+    list.prepend(create("li", { className, event }, time, where, create("span", { textContent: event.text + bounds })));
   }
-  while (list.children.length > 8) list.lastChild.remove();
+  while (list.children.length > MOST_EVENTS) list.lastChild.remove();
   element("events").hidden = !list.children.length;
+}
+
+// After midnight, the times that are shown already need their date.
+function notice_new_day() {
+  if (today === day(now())) return;
+  today = day(now());
+  for (const story of stories.values()) story.steps = null;
+  update_events([...element("events").querySelectorAll("li")].map((line) => line.event).reverse(), true);
 }

@@ -60,7 +60,7 @@ function show_set(one) {
   ]);
   const numbers = numbers_by_owner(all);
   const working = one.members.filter((member) => member.claim || member.owned);
-  work.closest(".work").hidden = !working.length;
+  work.parentElement.hidden = !working.length;
   set_rows(work, working, (member) => [
     { text: member.name, colour: colour(member.name) },
     { text: ranges(numbers.get(member.name) ?? []), kind: "ranges" },
@@ -100,11 +100,12 @@ function new_set(name) {
   const owners = create_table(`Who owns how many of ${name}`, ["Member"], ["Health"], ["Owns", "number"], ["Should", "number"]);
   const work = create_table(`The work of each member of ${name}`,
     ["Member"], ["Partitions"], ["Load", "number"], ["Last save", "number"], ["Refused", "number"]);
+  work.className = "work";
   const inside = create("p", {}, middle, create("span", { textContent: "partitions" }));
   const round = create("div", { className: "round", ariaHidden: "true" }, ring.canvas, inside);
   const heading = create("div", { className: "bar" }, create("h3", { textContent: name }), state);
-  const contents = create("div", { className: "beside" }, round, create("div", { className: "rows" }, owners));
-  const part = create("div", { className: "set" }, heading, contents, create("div", { className: "rows work" }, work));
+  const contents = create("div", { className: "beside" }, round, owners);
+  const part = create("div", { className: "set" }, heading, contents, work);
   element("partitions").append(part);
   return { part, ring, state, owners: owners.tBodies[0], work: work.tBodies[0], middle };
 }
