@@ -18,7 +18,7 @@ from urllib.parse import unquote
 
 from ...contract import LAYOUT
 from ...errors import Misuse, OutcomeUnknown, other_layout
-from ...model import CellReply, CellSnapshot, Change, Fence
+from ...model import CellNames, CellReply, CellSnapshot, Change, Fence
 from ..common import cell_change
 from ..common.batches import by_size
 from ..common.cell_change import CellHead, PutArguments
@@ -97,6 +97,13 @@ class CellOperations:
     def drop(self, cell: str) -> Operation[bool]:
         (reply,) = yield [txn([], [delete(under(self._base(cell)))])]
         return bool(checked(reply).responses[0])
+
+    def names(self, prefixes: Sequence[str]) -> Operation[CellNames]:
+        base = b"%bk/" % self.state.space
+        actions = [get(under(base + quoted(prefix)), keys_only=True) for prefix in prefixes]
+        (reply,) = yield [txn([], actions, reads=True)]
+        keys = (kv.key.removeprefix(base) for response in checked(reply).responses for kv in response.kvs)
+        return CellNames(tuple({unquote(key.decode().partition("/")[0]) for key in keys}))
 
     def _base(self, cell: str) -> bytes:
         return b"%bk/%b/" % (self.state.space, quoted(cell))

@@ -12,7 +12,19 @@ from typing import Any
 
 from ...continuity import Continuity
 from ...contract import AsyncLink, BlockingLink, Request, with_all_features
-from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, ClaimView, Fence, Page, Snapshot, Turnstile
+from ...model import (
+    CellNames,
+    CellReply,
+    CellSnapshot,
+    Change,
+    Claim,
+    ClaimStatus,
+    ClaimView,
+    Fence,
+    Page,
+    Snapshot,
+    Turnstile,
+)
 from ..common.batches import by_turnstile
 from ..common.cell_change import PutArguments
 from .cells import check_size
@@ -123,6 +135,9 @@ class EtcdEngine:
 
     def drop(self, cell: str) -> Request[bool]:
         return _request("drop", lambda link: link.cells.drop(cell))
+
+    def cell_names(self, prefixes: Sequence[str], start: str = "") -> Request[CellNames]:
+        return _request("list", lambda link: link.cells.names(prefixes))
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         return _request("list", lambda link: list_page(link.state, prefix, start))

@@ -1,4 +1,4 @@
-"""Listing the turnstiles on a Redis server by scanning its keys, page by page."""
+"""Listing the turnstiles and cells on a Redis server by scanning its keys, page by page."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ..._transport.operations import as_operation
 from ..._transport.redis.protocol import ScriptCall, bulk, pack
 from ..._transport.redis.script import Script
 from ...contract import Request
-from ...model import MARK, PLAIN_LOCK, Listed, Page, Turnstile, is_named
+from ...model import MARK, PLAIN_LOCK, CellNames, Listed, Page, Turnstile, is_named
 from . import plain_locks, scripts
 from .deployments import Address
 from .keys import RedisKeys, quote, unquote
@@ -31,7 +31,7 @@ CHECKED_AT_ONCE = 100
 
 
 class TurnstileListing:
-    """The operations that list the turnstiles of one namespace."""
+    """The operations that list the turnstiles and cells of one namespace."""
 
     def __init__(self, keys: RedisKeys) -> None:
         self._keys = keys
@@ -39,23 +39,22 @@ class TurnstileListing:
     def page(self, prefix: str, start: str, *, skips_marks: bool = False) -> Operation[Page]:
         """Return one page. ``start`` is '' or the ``next`` of the previous page."""
         options = self._scan_options(prefix, skips_marks, is_sparse=start.endswith(SPARSE))
-        start = start.removesuffix(SPARSE)
-        if not self._keys.clustered:
-            cursor, found = yield from self._scan(None, start or "0", prefix, options)
-            return Page(found, cursor)
-        primaries: list[Address] = yield from as_operation(Request("list", PRIMARIES))
-        where, _, cursor = start.rpartition(" ")
-        host, _, port = where.rpartition(":")
-        first = host, int(port or 0)
-        left = [node for node in primaries if node >= first]
-        if not left:
-            # The remaining nodes have left the cluster since the previous page.
-            return Page(())
-        node, *later = left
-        cursor, found = yield from self._scan(node, cursor if node == first else "0", prefix, options)
-        if not cursor:
-            return Page(found, f"{later[0][0]}:{later[0][1]} 0" if later else "")
-        return Page(found, f"{node[0]}:{node[1]} {cursor}")
+        keys, after = yield from self._scan(start.removesuffix(SPARSE), options)
+        quoted = {key[:-3] for key in keys}
+        of_plain_locks = {text for text in quoted if plain_locks.is_listed_as(text)}
+        named = _named(map(unquote, quoted - of_plain_locks), prefix)
+        found = yield from adapt_keys(self._keys, lambda: self._nonempty(named))
+        found += yield from _plain_locks_in_use(_named(map(plain_locks.address_in, of_plain_locks), prefix))
+        return Page(found, after)
+
+    def cell_names(self, prefixes: Sequence[str], start: str) -> Operation[CellNames]:
+        """Return one page of the cells whose names start with one of ``prefixes``."""
+        # A pattern has no alternative words, only alternative letters.
+        initials = "".join(prefix[0] for prefix in prefixes)
+        options = "MATCH", f"{_escaped(self._keys.prefix)}[{initials}]*}}:cell", "COUNT", SCANNED_WITH_FILTER
+        keys, after = yield from self._scan(start.removesuffix(SPARSE), options)
+        names = (unquote(key.removesuffix("}:cell")) for key in keys)
+        return CellNames(tuple(name for name in names if name.startswith(tuple(prefixes))), after)
 
     def _scan_options(self, prefix: str, skips_marks: bool, *, is_sparse: bool) -> tuple[str, ...]:
         """Return the options of SCAN. It visits every key whatever they are, but need not send the marks' keys."""
@@ -71,22 +70,34 @@ class TurnstileListing:
             count = SCANNED_WITH_FILTER if is_sparse else SCANNED
         return "MATCH", f"{_escaped(self._keys.prefix)}{address}}}:h", "COUNT", count
 
-    def _scan(
-        self, node: Address | None, cursor: str, prefix: str, options: Sequence[str]
-    ) -> Operation[tuple[str, tuple[Listed, ...]]]:
-        """Run one SCAN step. Return the next cursor (empty at the end) and the turnstiles found."""
+    def _scan(self, start: str, options: Sequence[str]) -> Operation[tuple[list[str], str]]:
+        """Run the next step of a scan of all primaries. Return its keys, and the next ``start``, or '' at the end."""
+        if not self._keys.clustered:
+            return (yield from self._scan_node(None, start or "0", options))
+        primaries: list[Address] = yield from as_operation(Request("list", PRIMARIES))
+        where, _, cursor = start.rpartition(" ")
+        host, _, port = where.rpartition(":")
+        first = host, int(port or 0)
+        left = [node for node in primaries if node >= first]
+        if not left:
+            # The remaining nodes have left the cluster since the previous page.
+            return [], ""
+        node, *later = left
+        keys, cursor = yield from self._scan_node(node, cursor if node == first else "0", options)
+        if not cursor:
+            return keys, f"{later[0][0]}:{later[0][1]} 0" if later else ""
+        return keys, f"{node[0]}:{node[1]} {cursor}"
+
+    def _scan_node(self, node: Address | None, cursor: str, options: Sequence[str]) -> Operation[tuple[list[str], str]]:
+        """Run one SCAN step. Return the keys without the namespace's prefix, and the next cursor, or '' at the end."""
         scan = pack("SCAN", cursor, *options)
         body = scan if node is None else NodeCommand(node, scan)
         after, keys = yield from as_operation(Request[tuple[bytes, list[bytes]]]("list", body))
-        quoted = {key.decode()[len(self._keys.prefix) : -3] for key in keys}
-        of_plain_locks = {text for text in quoted if plain_locks.is_listed_as(text)}
-        named = _named(map(unquote, quoted - of_plain_locks), prefix)
-        found = yield from adapt_keys(self._keys, lambda: self._nonempty(named))
-        found += yield from _plain_locks_in_use(_named(map(plain_locks.address_in, of_plain_locks), prefix))
+        found = [key.decode()[len(self._keys.prefix) :] for key in keys]
         if after == b"0":
-            return "", found
+            return found, ""
         is_sparse = len(keys) < int(SCANNED) // 10
-        return after.decode() + (SPARSE if is_sparse else ""), found
+        return found, after.decode() + (SPARSE if is_sparse else "")
 
     def _nonempty(self, addresses: Sequence[str]) -> Operation[tuple[Listed, ...]]:
         counts = yield from self._count(scripts.COUNT_CLAIMS, scripts.QueueKey.COUNT, self._keys.pack, addresses)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Sequence
 
-from ...model import CellReply, CellSnapshot, Fence
+from ...model import CellNames, CellReply, CellSnapshot, Fence
 from ..common import cell_change
 from ..common.cell_change import CellHead, PutArguments
 
@@ -57,6 +57,16 @@ def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_val
 def drop(db: sqlite3.Connection, name: str) -> bool:
     db.execute("DELETE FROM entry WHERE cell = ?", (name,))
     return db.execute("DELETE FROM cell WHERE name = ?", (name,)).rowcount > 0
+
+
+def names(db: sqlite3.Connection, space: str, prefixes: Sequence[str]) -> CellNames:
+    """Return the names that start with one of ``prefixes``. Each stored name starts with ``space``."""
+    found: list[str] = []
+    for prefix in prefixes:
+        between = space + prefix, f"{space}{prefix[:-1]};"  # ";" is the character after ":"
+        rows = db.execute("SELECT name FROM cell WHERE name >= ? AND name < ?", between)
+        found += [name.removeprefix(space) for (name,) in rows]
+    return CellNames(tuple(found))
 
 
 def _head(db: sqlite3.Connection, name: str, with_value: bool) -> CellHead | None:

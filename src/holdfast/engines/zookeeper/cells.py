@@ -14,7 +14,7 @@ from typing import Any
 
 from ...contract import LAYOUT
 from ...errors import Unavailable, other_layout
-from ...model import CellReply, CellSnapshot, Change, Fence
+from ...model import CellNames, CellReply, CellSnapshot, Change, Fence
 from ..common import cell_change
 from ..common.batches import by_size
 from ..common.cell_change import CellHead, PutArguments
@@ -172,6 +172,15 @@ class CellOperations:
             else:
                 return True
         raise _changed_too_often(cell)
+
+    def names(self, prefixes: Sequence[str]) -> Operation[CellNames]:
+        state = self.state
+        synced, children = yield [state.sync, GetChildren(f"{state.space}/c", None)]
+        state.checked(synced, wrote=False)
+        if isinstance(children, NoNodeError):
+            return CellNames(())
+        names = map(unquote, state.checked(children, wrote=False))
+        return CellNames(tuple(name for name in names if name.startswith(tuple(prefixes))))
 
     def _set(self, path: str, data: bytes | None, exists: bool) -> list[Any]:
         """Return the steps of a transaction that give a node this ``data``, or delete it for None."""
