@@ -35,7 +35,7 @@ class SharedRedis:
         self.collector = StatusCollector(hf.session, self._take)
 
     async def _call_slowly(self, request: Any, timeout_s: float) -> Any:
-        if request.op in ("list", "ping"):
+        if request.op in ("list", "look", "ping"):
             await self._runtime.sleep(self._round_trip_s)
         if request.op != "list":
             return await self._call(request, timeout_s)

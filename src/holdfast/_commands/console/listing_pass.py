@@ -6,14 +6,12 @@ from ...model import Turnstile
 from ..core_access import Session
 from ..status.internal import is_internal
 from ..status.pages import MOST_MARKS, Pages
+from .pacing import MOST_TRIPS
 
 SLICE_S = 0.1
 
 SHORT_PAGES = 2
 """The first and the last page of a scan visit fewer keys than the others."""
-
-PINGS = 3
-"""How many pings measure the round trip. The fastest counts."""
 
 
 class ListingPass:
@@ -29,6 +27,7 @@ class ListingPass:
         self.began = session.runtime.now()
         self._session = session
         self._pages_s: list[float] = []
+        self._trips = 0  # at most
 
     @property
     def took_s(self) -> float:
@@ -43,22 +42,19 @@ class ListingPass:
             turnstiles = [listed.turnstile for listed in await self.pages.read()]
             self.found |= {turnstile.address: turnstile for turnstile in turnstiles if not is_internal(turnstile)}
             self._pages_s.append(now() - began)
+            self._trips += MOST_TRIPS if turnstiles else 1
 
-    async def measure_server_s(self) -> float:
+    def time_without_network_s(self, round_trip_s: float) -> float:
+        return max(0.0, self.took_s - self._trips * round_trip_s)
+
+    def estimate_scan_s(self, round_trip_s: float) -> float:
         """Estimate the server's part of `took_s`, for an engine whose pages each visit equally many keys."""
         *others_s, slowest_s = sorted(self._pages_s)
         # One page may have waited for a stalled server. Taken as work, that would put off the next listing for minutes.
         pages_s = [*others_s, min(slowest_s, max([SLICE_S, *others_s]))]
         count = len(pages_s)
-        if count <= SHORT_PAGES:
-            return sum(pages_s)
-        # On a busy machine, other work delays most pages. The fastest tenth shows what a page itself takes.
-        page_s = pages_s[max(SHORT_PAGES, count // 10)]
-        undisturbed_s = min(sum(pages_s), count * page_s)
-        round_trip_s = min([await self._time_ping() for _ in range(PINGS)])
-        return max(0.0, undisturbed_s - count * round_trip_s)
-
-    async def _time_ping(self) -> float:
-        began = self._session.runtime.now()
-        await self._session.call(self._session.engine.ping())
-        return self._session.runtime.now() - began
+        undisturbed_s = sum(pages_s)
+        if count > SHORT_PAGES:
+            # On a busy machine, other work delays most pages. The fastest tenth shows what a page itself takes.
+            undisturbed_s = min(undisturbed_s, count * pages_s[max(SHORT_PAGES, count // 10)])
+        return max(0.0, undisturbed_s - self._trips * round_trip_s)

@@ -155,7 +155,7 @@ class UpdateHub:
             drive(collector.wait())
             if not self.active.is_set():
                 # What is known now will be old when the next page opens, and that page would show it as live.
-                collector.start_over()
+                collector.pause()
                 if not self._loop.is_closed():
                     self._loop.call_soon_threadsafe(self._forget_last_poll)
                 self.active.wait()
