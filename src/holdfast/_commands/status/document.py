@@ -49,6 +49,7 @@ def document(view: Overview, everything: bool = False) -> dict[str, Any]:
                 "why": failover.change.why,
                 "by": failover.change.by,
                 "took_s": failover.took_s and round(failover.took_s, 3),
+                "is_unfinished": failover.is_unfinished,
                 "steps": [{"at": step.at, "what": step.what} for step in failover.change.steps],
             }
             for failover in view.failovers

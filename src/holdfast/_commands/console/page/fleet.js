@@ -46,7 +46,7 @@ const IDLE_STATES = new Map([["restarting", "warn"], ["holding off", "warn"], ["
 // Return the cell for a leader's state. It is green only if the leader is known to be at work.
 function leader_state(leader) {
   if (leader.health !== "alive") return health(leader);
-  if (leader.since_s === null) return fleet.pause ? "admitted" : "leads"; // it has not recorded that it leads
+  if (leader.since_s === null) return "admitted"; // it has not recorded that it leads, and may have died
   return { text: leader.state || "leads", kind: IDLE_STATES.get(leader.state) ?? "good" };
 }
 
@@ -94,19 +94,26 @@ function show_stories(failovers) {
     here.add(key);
     let story = stories.get(key);
     if (!story) stories.set(key, story = create("details", {}, create("summary"), create("p", { className: "soft" }), create("ol")));
-    if (story.steps !== one.steps.length) fill_story(story, one);
+    if (story.progress !== progress(one)) fill_story(story, one);
     if (into.children[place] !== story) into.insertBefore(story, into.children[place] ?? null);
   });
   for (const [key, story] of stories) if (!here.has(key)) { story.remove(); stories.delete(key); }
   if (into.contains(focused)) focused.focus({ preventScroll: true }); // an element that is moved loses the focus
 }
 
+const progress = (failover) => `${failover.steps.length} steps, ${took(failover)}`;
+
+function took(failover) {
+  if (failover.is_unfinished) return "unfinished";
+  return failover.took_s === null ? "took: unknown" : exact(failover.took_s);
+}
+
 function fill_story(story, one) {
-  story.steps = one.steps.length;
+  story.progress = progress(one);
   const [summary, why, steps] = story.children;
   summary.replaceChildren(
     create("time", { textContent: moment(one.at) }), create("b", { textContent: `${one.kind}:${one.name}` }),
-    create("span", { textContent: one.what }), create("i", { textContent: one.took_s === null ? "took: unknown" : exact(one.took_s) }),
+    create("span", { textContent: one.what }), create("i", { textContent: took(one) }),
   );
   set_text(why, `${one.why}; recorded by ${one.by}`);
   steps.replaceChildren(...one.steps.map((step, place) => create("li", {},
@@ -135,6 +142,6 @@ export function update_events(events, whole) {
 function notice_new_day() {
   if (today === day(now())) return;
   today = day(now());
-  for (const story of stories.values()) story.steps = null;
+  for (const story of stories.values()) story.progress = null;
   update_events([...element("events").querySelectorAll("li")].map((line) => line.event).reverse(), true);
 }
