@@ -13,7 +13,7 @@ from ...sync import Client
 from ..core_access import Session, drive
 from ..status.document import document_pieces
 from ..status.listing import find, find_exactly
-from ..status.overview import Overview, gather, look_at, look_at_turnstiles
+from ..status.overview import Overview, gather, look_at, look_at_linked
 from ..status.recovery_delay import read_delay
 from .engine_options import looking_options
 from .output import console_for_results, printable
@@ -50,7 +50,7 @@ Terms in the tables:
   since     the time since the process joined, became leader, got the lock, or began to wait
   admitted  the process gets the lock when the recovery delay ends
   done      a record of `once`, which nobody holds; so are "begun" and "queued"
-  shared    the kind of lock that `holdfast run --shared` and `run -n` hold
+  shared    the kind of lock that `holdfast run --shared` and `run -n` hold; a run that waits for it is listed here
   suspect   the member's renewal is late; on ZooKeeper, a dead member looks alive until its session expires
   leaving   the member is handing over its partitions
   away      the member has left, and its partitions are reserved for its return
@@ -61,7 +61,8 @@ Terms in the tables:
 On etcd and ZooKeeper, a holder's time can read "at most", because it may include the wait. ZooKeeper does not tell when
 a lease ends, so that time is "unknown". "Should own" is a member's number of partitions after rebalancing. "Last save"
 is the age of its latest checkpoint, which is unknown in its first seconds and for members of release 0.6.1. During a
-recovery delay, partitions "may be held back" until their member reports that it has them.
+recovery delay, partitions "may be held back" until their member reports that it has them, and a holder's time is
+"unknown". Afterwards that time includes the delay. `watch` and the console leave out a delay that they have seen.
 
 To see the last failovers of an election or of partitions without members, give the whole name (election:scheduler).
 
@@ -72,7 +73,7 @@ are Unix timestamps. All fields but the last are lists:
   elections   {name, leader, candidates}; leader is null, or a member with since_s and state
   groups      {name, members}
   partitions  {name, count, epoch, members, handing_over, unowned, held_back, declined}
-  locks       {kind, name, capacity, holders, waiting, claims}, for everything else that is held or waited for
+  locks       {kind, name, capacity, limit, holders, waiting, claims}, for everything else that is held or waited for
   failovers   {kind, name, at, what, why, by, took_s, steps}, latest first; a step is {at, what}
   pause       the recovery delay as {why, until, left_s}, or null if there is none or it could not be read
 
@@ -81,6 +82,9 @@ not. The claims of locks also have payload and held_is_bound, which is true if h
 have end_is_known, which is false on ZooKeeper, where remaining_s is always a whole lease. holders counts the admitted
 claims, including records of `once` and claims that wait for the end of a recovery delay. The payload of a finished
 key of `once` is left empty, because it contains the function's result.
+
+A lock's claim also has waits. It is true for a waiter, and for two kinds of admitted claims: a party at a barrier, and
+a run that keeps lock:NAME while it waits for shared:NAME. limit is the N of `run -n N` if all holders agree, or null.
 
 A member of a group or election is a claim with a text payload, and a health of alive or suspect. On etcd and ZooKeeper
 its held_s is an upper bound, so use since_s for a leader. took_s is null after a crash, for a first leader, and until
@@ -187,9 +191,7 @@ def in_pages(
     first = locks[:PAGE]
     others = [lock.turnstile for lock in locks[PAGE:]]
     view = with_delay(session, drive(look_at(session, replace(found, locks=first), prefix)))
-    return view, (
-        drive(look_at_turnstiles(session, others[start : start + PAGE])) for start in range(0, len(others), PAGE)
-    )
+    return view, (drive(look_at_linked(session, others[start : start + PAGE])) for start in range(0, len(others), PAGE))
 
 
 def with_delay(session: Session, view: Overview) -> Overview:

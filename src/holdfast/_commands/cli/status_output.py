@@ -17,12 +17,13 @@ from rich.text import Text
 from ..._printable import printable_address, printable_name
 from ..._util.numbers import count
 from ...model import MARK, NEVER_EXPIRES_S, PLAIN_LOCK, ClaimView, Snapshot
+from ..status.holders import BARRIER, LinkedLock, as_shown, limit_of
 from ..status.listing import NONE, LockTotals, is_end_known, is_rate_limit, may_include_wait, shown_owner
 from ..status.members import ALIVE, MemberStatus
 from ..status.overview import RESTARTING, ElectionStatus, Failover, GroupStatus, Overview
 from ..status.pages import MOST_MARKS
 from ..status.partitions import MemberPartitions, PartitionsStatus, PartitionStatus
-from ..status.recovery_delay import DelayStatus
+from ..status.recovery_delay import DelayStatus, PastDelay
 from .formatting import clock, exact, short, span
 from .output import printable
 from .tables import fits, fitted, grouped, plain_table
@@ -59,10 +60,15 @@ class StatusTables:
         rows: int | None = ROWS,
         *,
         is_held_back: bool = False,
+        past_delays: Sequence[PastDelay] = (),
+        now: float = 0.0,
         times_waits: bool = True,
         shows_renewals: bool = True,
     ) -> None:
         self._is_held_back = is_held_back
+        self._past_delays = past_delays
+        self._now = now
+        self._linked: set[str] = set()  # the names of the linked locks that have been shown
         self._times_waits = times_waits
         self._shows_renewals = shows_renewals
         self.width = width - 2  # less the indentation
@@ -77,6 +83,8 @@ class StatusTables:
             width,
             rows,
             is_held_back=view.delay is not None,
+            past_delays=view.past_delays,
+            now=view.at,
             times_waits=view.times_waits,
             shows_renewals=view.shows_renewals,
         )
@@ -84,7 +92,7 @@ class StatusTables:
     def sections(self, view: Overview) -> Iterator[RenderableType]:
         """Yield each section that is not empty, with its title."""
         last = view.failovers[:FAILOVERS]
-        locks, rates = _locks_and_rates(view.locks)
+        locks, rates = self._locks_and_rates(view.locks)
         for title, is_present, part in (
             ("elections", view.elections, self.elections(view.elections)),
             ("groups", view.groups, self.groups(view.groups)),
@@ -176,6 +184,8 @@ class StatusTables:
             )
         waited_for, _ = self._bounded([lock for lock in busiest_first if lock.waiting])
         yield from (Text(self._waits(lock)) for lock in waited_for)
+        if waited_for:
+            yield Text("Callers that wait inside a client are not counted.")
 
     def rate_limits(self, rates: Sequence[Snapshot], unseen: int) -> Iterator[RenderableType]:
         table = self._table(*RATE_COLUMNS, right=RATE_COLUMNS[1:])
@@ -187,18 +197,28 @@ class StatusTables:
 
     def more_locks(self, page: Sequence[Snapshot]) -> Iterator[str]:
         """Yield the same as `locks` and `rate_limits` in plain lines, which is much faster than tables of ``rich``."""
-        locks, rates = _locks_and_rates(page)
+        # The other half of a linked lock may have been on an earlier page.
+        page = [lock for lock in page if not (isinstance(lock, LinkedLock) and lock.name in self._linked)]
+        locks, rates = self._locks_and_rates(page)
         yield from _plain(self._claim_columns, [self._cells(lock, claim) for lock in locks for claim in lock.claims])
         yield from ("  " + self._waits(lock) for lock in locks if lock.waiting)
         yield from _plain(("rate limit", *RATE_COLUMNS[1:]), [_rate_cells(rate) for rate in rates])
 
+    def _locks_and_rates(self, found: Sequence[Snapshot]) -> tuple[list[Snapshot], list[Snapshot]]:
+        self._linked |= {lock.name for lock in found if isinstance(lock, LinkedLock)}
+        locks = as_shown(snapshot for snapshot in found if not is_rate_limit(snapshot))
+        rates = [snapshot for snapshot in found if is_rate_limit(snapshot)]
+        return locks, rates
+
     def _cells(self, lock: Snapshot, claim: ClaimView) -> tuple[str, ...]:
-        state = "holds" if claim.admitted and lock.kind != "barrier" else "waits"
-        if state == "holds" and self._is_held_back:
+        state = "holds" if claim.admitted else "waits"
+        if claim.admitted and self._is_held_back:
             state = "admitted"
+        if claim.admitted and (limit := limit_of(lock)):
+            state += f", limit {limit:,}"
         if lock.kind == MARK:
             state = printable(lock.name.partition(":")[0])
-        if not _has_age(lock, claim):
+        if not self._is_time_known(lock, claim):
             since = "unknown"
         elif state == "waits":
             since = span(claim.age_s)
@@ -208,6 +228,11 @@ class StatusTables:
         cells = lock.kind, printable_name(lock.name), printable(shown_owner(lock.kind, claim.owner)), state, since
         return (*cells, *[ends_in] * self.wide, str(claim.token))
 
+    def _is_time_known(self, lock: Snapshot, claim: ClaimView) -> bool:
+        if lock.kind == PLAIN_LOCK and not claim.token:  # redis-py's own class stores neither a time nor a token
+            return False
+        return not (self._is_held_back and claim.admitted and lock.kind != MARK)
+
     def _ends_in(self, lock: Snapshot, claim: ClaimView) -> str:
         if not is_end_known(lock, shows_renewals=self._shows_renewals):
             return "unknown"
@@ -216,8 +241,14 @@ class StatusTables:
 
     def _held(self, lock: Snapshot, claim: ClaimView) -> str:
         """Return how long ``claim`` has held ``lock``."""
-        is_bound = lock.kind != MARK and may_include_wait(claim, times_waits=self._times_waits)
-        return f"at most {span(claim.held_s)}" if is_bound else span(claim.held_s)
+        if lock.kind == MARK:
+            return span(claim.held_s)
+        if may_include_wait(claim, times_waits=self._times_waits):
+            return f"at most {span(claim.held_s)}"
+        for delay in self._past_delays:
+            if delay.after < self._now - claim.held_s < delay.until:
+                return f"at least {span(self._now - delay.until)}"
+        return span(claim.held_s)
 
     def _waits(self, lock: Snapshot) -> str:
         """Return a line that says how many wait for ``lock`` and since when, and who holds it."""
@@ -227,12 +258,14 @@ class StatusTables:
         verb = "waits" if len(waiting) == 1 else "wait"
         longest = f" for {span(first_s)}" if len(waiting) == 1 else f", the first for {span(first_s)}"
         text = f"{len(waiting):,} {verb} for {lock.kind}:{printable_name(lock.name)}{longest}"
+        if lock.kind == BARRIER:
+            return f"{text}; it opens for {lock.capacity:,}"
         if not holding:
             return f"{text}; nobody holds it now"
         oldest = max(holding, key=lambda claim: claim.held_s)
         others = f" and {len(holding) - 1:,} more" if len(holding) > 1 else ""
         relation = "first is" if self._is_held_back else "held by"
-        held = f" (for {self._held(lock, oldest)})" if _has_age(lock, oldest) else ""
+        held = f" (for {self._held(lock, oldest)})" if self._is_time_known(lock, oldest) else ""
         return f"{text}; {relation} {printable(oldest.owner)}{held}{others}"
 
     def failovers(self, failovers: Sequence[Failover]) -> Iterator[RenderableType]:
@@ -282,12 +315,6 @@ def delay_notice(delay: DelayStatus, now: float) -> str:
 
 def indented(part: RenderableType) -> RenderableType:
     return Padding(part, (0, 0, 0, 2), expand=False)
-
-
-def _locks_and_rates(found: Sequence[Snapshot]) -> tuple[list[Snapshot], list[Snapshot]]:
-    locks = [snapshot for snapshot in found if not is_rate_limit(snapshot)]
-    rates = [snapshot for snapshot in found if is_rate_limit(snapshot)]
-    return locks, rates
 
 
 def _rate_cells(rate: Snapshot) -> tuple[str, ...]:
@@ -381,11 +408,6 @@ def _load(load: float | None) -> str:
     if load is None:
         return ""
     return f"{load:.3g}" if load < 100 else f"{load:,.0f}"
-
-
-def _has_age(lock: Snapshot, claim: ClaimView) -> bool:
-    """Return whether the age of ``claim`` is known. redis-py's own class stores neither a time nor a fencing token."""
-    return lock.kind != PLAIN_LOCK or claim.token != 0
 
 
 def story(failover: Failover) -> Iterator[str]:

@@ -16,7 +16,7 @@ from ..core_access import Session
 from .events import StatusEvent, changes
 from .members import LeaseLengths
 from .overview import GroupStatus, Overview, gather
-from .recovery_delay import read_delay
+from .recovery_delay import DelayHistory, read_delay
 
 PATIENCE_S = 1.0
 """How long the engine may take to answer before an outage is reported."""
@@ -58,6 +58,7 @@ class StatusFollower:
         self._see = see or self._gather
         self._every_s = every_s
         self._lengths = LeaseLengths(session.engine.capabilities.shows_renewals)
+        self._delays = DelayHistory()
         self._watched: dict[str, Turnstile] = {}
         self._looked_at = 0.0
         self._took_s = 0.0
@@ -82,6 +83,8 @@ class StatusFollower:
             self.out_since = runtime.wall()
             return [StatusEvent(self.out_since, "", "out", f"the engine cannot be reached, still trying: {trouble}")]
         view = view.with_delay(await read_delay(self._session, self.view.delay if self.view else None))
+        self._delays.note(view.delay, runtime.wall())
+        view = replace(view, past_delays=tuple(self._delays.past))
         self._took_s = runtime.now() - self._looked_at
         before = self.view
         self.view = self._remember(view)

@@ -25,10 +25,11 @@ from ..core_access import (
     split_payload,
 )
 from . import partitions
+from .holders import link, other_halves
 from .listing import NONE, FoundTurnstiles, LockTotals, find, give_up_at
 from .members import LeaseLengths, MemberStatus
 from .partitions import PartitionsStatus
-from .recovery_delay import DelayStatus
+from .recovery_delay import DelayStatus, PastDelay
 
 T = TypeVar("T")
 
@@ -153,6 +154,9 @@ class Overview:
     delay: DelayStatus | None = None
     """The recovery delay. `gather` leaves this to its caller, who may know an earlier one."""
 
+    past_delays: tuple[PastDelay, ...] = ()
+    """The recovery delays that a poller has seen end."""
+
     has_more_marks: bool = False
     """Whether there are records of `once` that neither ``locks`` nor ``unseen`` has."""
 
@@ -219,7 +223,7 @@ async def look_at(
 ) -> Overview:
     """Read the status of what the search for ``prefix`` has ``found``. The options are those of `gather`."""
     turnstiles = found.turnstiles
-    snapshots = await look_at_turnstiles(session, turnstiles, patience_s)
+    snapshots = await look_at_linked(session, turnstiles, patience_s)
     cells = await read_records(session, recorded_addresses(found.fleet, [prefix, *remembered]), patience_s)
     reports = await read_save_reports(session, cells, patience_s)
     if lengths is None:
@@ -255,6 +259,14 @@ async def look_at_turnstiles(
     """Return snapshots of the turnstiles that are in use. ``patience_s`` is the timeout of each request."""
     replies = await _call_in_batches(session, [session.engine.look(turnstile) for turnstile in turnstiles], patience_s)
     return [snapshot for snapshot in replies if snapshot.claims]
+
+
+async def look_at_linked(
+    session: Session, turnstiles: Sequence[Turnstile], patience_s: float | None = None
+) -> list[Snapshot]:
+    """Do as `look_at_turnstiles` does, and `link` the two queues of each `holdfast run`."""
+    snapshots = await look_at_turnstiles(session, turnstiles, patience_s)
+    return link(snapshots, await look_at_turnstiles(session, other_halves(snapshots), patience_s))
 
 
 async def read_records(session: Session, addresses: Sequence[str], patience_s: float | None = None) -> dict[str, bytes]:

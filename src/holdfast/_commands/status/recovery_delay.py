@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import NamedTuple
 
 from ...errors import HoldfastError
 from ...model import Turnstile
 from ..core_access import DELAY_MARKS, Session, current_delay
+
+REMEMBERED = 10
+"""How many past recovery delays a poller keeps."""
 
 
 class DelayStatus(NamedTuple):
@@ -14,6 +18,33 @@ class DelayStatus(NamedTuple):
 
     why: str
     until: float
+
+
+class PastDelay(NamedTuple):
+    """A recovery delay that began ``after`` one time, and lasted at most ``until`` another, in seconds since 1970."""
+
+    after: float
+    until: float
+
+
+class DelayHistory:
+    """The recovery delays that a poller has seen end.
+
+    Clients keep a delay by themselves, so the engine counts it as time for which their admitted claims have held.
+    """
+
+    def __init__(self) -> None:
+        self.past = deque[PastDelay](maxlen=REMEMBERED)
+        self._current: DelayStatus | None = None
+        self._clear_at = 0.0  # when a poll last found no delay
+
+    def note(self, delay: DelayStatus | None, now: float) -> None:
+        """Note what a poll has found."""
+        if delay is None:
+            if self._current is not None:
+                self.past.append(PastDelay(self._clear_at, min(self._current.until, now)))
+            self._clear_at = now
+        self._current = delay
 
 
 async def read_delay(session: Session, known: DelayStatus | None = None) -> DelayStatus | None:
