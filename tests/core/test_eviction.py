@@ -52,11 +52,20 @@ def test_supervised_holders_go_last_and_share_one_timeout(stage, caplog, timeout
     assert len(stage.queue(permits)) == len(stage.sent("enter")) == (0 if timeout_s == 0 else 2)
     stage.until(stops_at)
     for view in stage.queue(permits):
-        stage.remove(view.id, permits)
+        stage.ask(stage.engine.leave(permits, view.id, True))
     assert stage.finish(task).ended_at == pytest.approx(ends_at, abs=0.11)
     assert caplog.text.count("may still run") == (2 if ends_at < stops_at else 0)
     assert stage.queue(SHARED)
     stage.assert_tidy()
+
+
+def test_a_supervised_claim_that_is_gone_without_its_holders_leave_is_warned_of(stage, caplog):
+    stage.rival(LOCK, SUPERVISED)
+    task = stage.start(evict(stage))
+    stage.until(1)
+    stage.remove(SUPERVISED)  # as its expiry or another eviction does
+    assert stage.finish(task).ended_at < 2
+    assert "may still run" in caplog.text
 
 
 def test_a_client_learns_which_of_its_leases_an_eviction_waits_for(stage):
@@ -66,6 +75,7 @@ def test_a_client_learns_which_of_its_leases_an_eviction_waits_for(stage):
     held = stage.hold()
     stage.start(eviction.ask_to_leave(stage.session, {held.claim.id: LOCK, "rival": named("y")}, 2))
     assert stage.run(eviction.asked_to_leave(stage.session)) == [held]
+    assert held.needs_tombstone
 
 
 @pytest.mark.parametrize("arguments", [{"name": ""}, {"kind": ""}, {"timeout_s": -1}, {"token": True}])

@@ -10,9 +10,12 @@ from typing import Any
 import pytest
 
 from holdfast import AcquireTimeout, Misuse
+from holdfast.core.election import ElectionRules
+from holdfast.core.hand_over import hand_over
 from holdfast.core.hand_over_requests import is_named
 from holdfast.model import UNBOUNDED, Claim, Turnstile
 from tests.support.apis import Api, go
+from tests.support.stage import TTL_S, Stage
 
 SEAT = Turnstile("election", "e", 1, announces=True)
 
@@ -169,6 +172,15 @@ def test_a_leader_that_is_elected_after_the_call_is_not_asked(api: Api) -> None:
         assert asked.result().token == first.token
 
     api.run(scenario)
+
+
+@pytest.mark.parametrize("claim_ids", ["", "bc"])
+def test_a_hand_over_from_a_leader_that_has_gone_asks_nobody(stage: Stage, claim_ids: str) -> None:
+    for claim_id in claim_ids:
+        stage.rival(SEAT, claim_id)
+    rules = ElectionRules(SEAT, TTL_S, None)
+    assert stage.outcome(hand_over(stage.session, rules, None, 0, 3, leader_id="a")) == (Misuse, 0)
+    assert not stage.sent("enter")
 
 
 def test_a_request_that_was_lost_is_made_again(api: Api) -> None:

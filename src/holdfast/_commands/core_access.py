@@ -39,9 +39,10 @@ from ..sync.lifetime import ClientBase
 # A recipe's name stands in three places: in these imports for type checkers, in `_RECIPES`, and in `__all__`.
 if TYPE_CHECKING:
     from ..core.changes import ChangeStep, FailoverChange
+    from ..core.election import ElectionRules
     from ..core.groups.failure_detector import EXPECTED_SHARE, THRESHOLD, FailureDetector
     from ..core.groups.roster import split_payload
-    from ..core.hand_over import HandOverRequest
+    from ..core.hand_over import HandOverRequest, check_leader, hand_over
     from ..core.leadership_record import LeadershipRecord
     from ..core.once import PeriodRun, Periods, periods
     from ..core.once.arguments import BEFORE_OUTLINE, BEFORE_WHOLE
@@ -51,12 +52,13 @@ if TYPE_CHECKING:
     from ..core.partitions.membership import MemberInfo, member_turnstile, partition_turnstile
     from ..core.partitions.saves import SaveReport, saves_turnstile
     from ..core.partitions.worker import NOBODY
+    from ..sync.election import Election
 else:
     _RECIPES = {
         "core.changes": "ChangeStep FailoverChange",
         "core.groups.failure_detector": "EXPECTED_SHARE FailureDetector THRESHOLD",
         "core.groups.roster": "split_payload",
-        "core.hand_over": "HandOverRequest",
+        "core.hand_over": "HandOverRequest check_leader hand_over",
         "core.leadership_record": "LeadershipRecord",
         "core.once": "PeriodRun Periods periods",
         "core.once.arguments": "BEFORE_OUTLINE BEFORE_WHOLE",
@@ -99,10 +101,12 @@ __all__ = [
     "Queue",
     "SaveReport",
     "Session",
+    "check_leader",
     "check_timeout",
     "choose_claims",
     "drive",
     "find_claims",
+    "hand_over",
     "is_supervised",
     "member_turnstile",
     "mutex",
@@ -151,6 +155,10 @@ async def take_and_release_s(session: Session, turnstile: Turnstile, ttl_s: floa
 
 def claim_state_of(lease: Lease) -> ClaimState:
     return lease._claim_state  # pyright: ignore[reportPrivateUsage]
+
+
+def rules_of(election: Election) -> ElectionRules:
+    return election._rules  # pyright: ignore[reportPrivateUsage]
 
 
 def own_claim_ids(client: ClientBase) -> Container[str]:

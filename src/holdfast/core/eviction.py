@@ -1,6 +1,10 @@
 """Eviction: removing another client's claim, by force or by a hand-over request to a supervised holder.
 
 A supervised client is one of `run`, `lead` or `each`. Its claims are known by the high numbers in their ids.
+
+That such a claim is gone does not show that its commands have stopped: the lease of a paused holder expires too. So a
+holder that was asked to leave does so with a tombstone, which records that its own leave has removed the claim. The
+engine repeats that answer to the evicting client.
 """
 
 from __future__ import annotations
@@ -100,6 +104,7 @@ class Eviction:
             claim.id: turnstile for turnstile, claim in chosen if claim.admitted and is_supervised(claim.id)
         }
         self._stayed: set[str] | None = None  # None until the supervised holders have been asked
+        self._unconfirmed: set[str] = set()
         last_first = reversed(chosen)
         self.order = sorted(last_first, key=lambda found: found.claim.id in self._supervised)
 
@@ -107,13 +112,15 @@ class Eviction:
         claim = found.claim
         if self._stayed is None and claim.id in self._supervised:
             self._stayed = await ask_to_leave(self._session, self._supervised, self._timeout_s)
-        await remove_claim(self._session, found.turnstile, claim.id)
-        if self.was_forced(claim):
+        was_there = await remove_claim(self._session, found.turnstile, claim.id)
+        has_left_by_itself = was_there and claim.id not in (self._stayed or ())
+        if claim.id in self._supervised and not has_left_by_itself:
+            self._unconfirmed.add(claim.id)
             log.warning("the command of the holder with token %s may still run until its next renewal", claim.token)
 
-    def was_forced(self, claim: ClaimView) -> bool:
-        """Return whether a removed claim is that of a supervised holder that did not leave in time."""
-        return self._stayed is not None and claim.id in self._stayed
+    def may_still_run(self, claim: ClaimView) -> bool:
+        """Return whether a removed claim is that of a supervised holder that has not confirmed its commands' end."""
+        return claim.id in self._unconfirmed
 
 
 def is_supervised(claim_id: str) -> bool:
@@ -122,10 +129,13 @@ def is_supervised(claim_id: str) -> bool:
 
 
 async def asked_to_leave(session: Session) -> list[ClaimState]:
-    """Return this client's leases that an eviction waits for."""
+    """Return this client's leases that an eviction waits for. Their release will confirm that they have left."""
     held = {id: claim_state for id, claim_state in session.claim_states.copy().items() if claim_state.admitted}
     requests = await read_requests(session, EVICTIONS) if held else []
-    return [held[request.leader] for request in requests if request.leader in held]
+    asked = [held[request.leader] for request in requests if request.leader in held]
+    for claim_state in asked:
+        claim_state.unanswered()  # which makes its leave write a tombstone
+    return asked
 
 
 async def ask_to_leave(session: Session, claims: Mapping[str, Turnstile], timeout_s: float) -> set[str]:
@@ -161,9 +171,13 @@ async def _wait_until_gone(session: Session, claims: Mapping[str, Turnstile], ti
     return staying
 
 
-async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) -> None:
-    """Remove a claim at once, and leave a tombstone. Raises `Unavailable` if the engine does not answer."""
-    for tombstone in (False, True):
-        # Do not merge the two requests. The tombstone would then record a successful removal, and the engine would
-        # repeat that answer to the evicted client, whose `release()` would not report the loss.
-        await session.call(session.engine.leave(turnstile, claim_id, tombstone))
+async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) -> bool:
+    """Remove a claim at once, and leave a tombstone. Raises `Unavailable` if the engine does not answer.
+
+    Return whether the claim was there for this removal, or for an earlier leave that wrote a tombstone.
+    """
+    # Do not merge the two requests. The tombstone would then record a successful removal, and the engine would
+    # repeat that answer to the evicted client, whose `release()` would not report the loss.
+    was_there = await session.call(session.engine.leave(turnstile, claim_id, False))
+    await session.call(session.engine.leave(turnstile, claim_id, True))
+    return was_there

@@ -93,13 +93,19 @@ async def _wait_for_request(
 
 
 async def hand_over(
-    session: Session, rules: ElectionRules, to: str | None, stay_out_s: float, timeout_s: float | None
+    session: Session,
+    rules: ElectionRules,
+    to: str | None,
+    stay_out_s: float,
+    timeout_s: float | None,
+    *,
+    leader_id: str | None = None,
 ) -> Leader:
     """Ask the leader to resign, and return the next leader once it has taken over.
 
     ``to`` may name the next leader. Other candidates then let it go first, and are asked to resign if they win anyway.
     The old leader should wait ``stay_out_s`` before it campaigns again. After ``timeout_s``, the request is withdrawn,
-    and `AcquireTimeout` is raised.
+    and `AcquireTimeout` is raised. With ``leader_id``, `Misuse` is raised unless that is the present leader's id.
     """
     if to is not None and not to:
         raise Misuse(
@@ -111,9 +117,17 @@ async def hand_over(
     give_up_at = deadline(session.runtime, timeout_s)
     asking = _Asking(session, rules, to, stay_out_s)
     try:
-        return await asking.wait(give_up_at)
+        return await asking.wait(give_up_at, leader_id)
     finally:
         await asking.withdraw()
+
+
+def check_leader(address: str, leader: Leader | None, leader_id: str) -> Leader:
+    """Return ``leader`` if it has the id of the one that is to hand over, or else raise `Misuse`."""
+    if leader is None or leader.id != leader_id:
+        who = "nobody" if leader is None else leader.owner
+        raise Misuse(f"nothing was handed over: {who} leads {address} now, and the term that you saw has ended")
+    return leader
 
 
 class _QueueState(NamedTuple):
@@ -141,7 +155,7 @@ class _Asking:
         self._asked = ""  # the id of the leader that was last asked
         self._request: ClaimState | None = None
 
-    async def wait(self, until: float) -> Leader:
+    async def wait(self, until: float, leader_id: str | None) -> Leader:
         """Ask the leader to resign once a successor waits, and return that. Raises `AcquireTimeout` at ``until``."""
         watch = Watch(self._session, self._rules.turnstile, self._look)
         seen: _QueueState | None = None
@@ -151,6 +165,8 @@ class _Asking:
                 (seen,) = changed
                 if is_first_look:
                     self._former = seen.leader
+                    if leader_id is not None:
+                        check_leader(self._rules.turnstile.address, seen.leader, leader_id)
                 if successor := await self._advance(seen):
                     return successor
         finally:

@@ -25,15 +25,15 @@ def evict(
     chosen: list[FoundClaim],
     timeout_s: float = TIMEOUT_S,
     *,
-    on_forced: Callable[[ClaimView], object] | None = None,
+    on_unconfirmed: Callable[[ClaimView], object] | None = None,
 ) -> Iterator[ClaimView]:
     """Evict claims, and yield each. A holder that runs commands gets ``timeout_s`` to stop them first.
 
-    ``on_forced`` is called for each such holder that did not stop in time.
+    ``on_unconfirmed`` is called for each such holder that has not confirmed that they have stopped.
     """
     steps = eviction.Eviction(client.session, chosen, timeout_s)
     for found in steps.order:
         drive(steps.remove(found))
-        if on_forced is not None and steps.was_forced(found.claim):
-            on_forced(found.claim)
+        if on_unconfirmed is not None and steps.may_still_run(found.claim):
+            on_unconfirmed(found.claim)
         yield found.claim

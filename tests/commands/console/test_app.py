@@ -18,6 +18,7 @@ from holdfast._commands.console import collector, updates
 from holdfast._commands.console.app import ConsoleSettings
 from holdfast._commands.console.collector import SHARE, StatusCollector
 from holdfast._commands.console.serve import TOKEN, ConsoleServer, listen
+from holdfast._commands.core_access import claim_state_of
 from holdfast._runtime.threads import drive
 from holdfast.errors import Misuse
 from holdfast.lab.servers import eventually
@@ -65,7 +66,7 @@ def test_a_name_that_was_pointed_at_us_is_refused(ask: Open) -> None:
 
 def test_another_sites_page_can_neither_read_nor_write(ask: Open) -> None:
     console = ask(changes=True)
-    claim = {"kind": "lock", "name": "a", "token": 1, "admitted": True}
+    claim = {"kind": "lock", "name": "a", "token": 1, "id": "x", "admitted": True}
     for origin in ("http://evil.example.org", "null", "http://localhost:1", "http://[", ""):
         assert console.get("/", headers={"origin": origin}).status_code == 403
         assert console.post("/evict", json=claim, headers={**KNOWN, "origin": origin}).status_code == 403
@@ -90,7 +91,13 @@ def test_nothing_is_shown_without_the_token(ask: Open) -> None:
 
 def test_a_console_that_only_looks_changes_nothing_even_with_the_token(ask: Open, client: holdfast.sync.Client) -> None:
     with client.lock("a") as lease:
-        wanted = {"kind": "lock", "name": "a", "token": lease.token, "admitted": True}
+        wanted = {
+            "kind": "lock",
+            "name": "a",
+            "token": lease.token,
+            "id": claim_state_of(lease).claim.id,
+            "admitted": True,
+        }
         refused = ask().post("/evict", json=wanted, headers=KNOWN)
         assert (refused.status_code, "--changes" in refused.json()["error"]) == (403, True)
         lease.ensure_held()
@@ -99,12 +106,15 @@ def test_a_console_that_only_looks_changes_nothing_even_with_the_token(ask: Open
 def test_a_change_needs_the_token_and_names_one_claim(ask: Open, client: holdfast.sync.Client) -> None:
     console = ask(changes=True)
     lease = client.lock("a").acquire()
-    wanted = {"kind": "lock", "name": "a", "token": lease.token, "admitted": True}
+    wanted = {"kind": "lock", "name": "a", "token": lease.token, "id": claim_state_of(lease).claim.id, "admitted": True}
     assert console.post("/evict", json=wanted, headers=HERE).status_code == 401
     assert console.post("/evict", json={**wanted, "token": 1}, headers=KNOWN).status_code == 409
+    assert console.post("/evict", json={**wanted, "id": "another"}, headers=KNOWN).status_code == 409
     lease.ensure_held()
-    reply = console.post("/evict", json=wanted, headers=KNOWN).json()
-    assert reply == {"owner": client.session.owner, "was_forced": False}
+    assert console.post("/evict", json=wanted, headers=KNOWN).status_code == 202
+    with console.stream("GET", "/events", headers=KNOWN) as events:
+        outcome = next(line for line in events.iter_lines() if '"state": "done"' in line)
+    assert f"evicted {client.session.owner} from lock:a" in outcome
     with pytest.raises(holdfast.LeaseLost):
         lease.release()
 
@@ -184,7 +194,7 @@ def test_half_a_surrogate_pair_is_a_bad_request(ask: Open) -> None:
     console = ask(changes=True)
     bodies = {
         "/view": r'{"page": "x", "addresses": ["lock:\ud800"]}',
-        "/evict": r'{"kind": "lock", "name": "\ud800", "token": 1, "admitted": true}',
+        "/evict": r'{"kind": "lock", "name": "\ud800", "token": 1, "id": "x", "admitted": true}',
         "/drain": r'{"store": "\ud800", "node": "a", "epoch": 0}',
     }
     for path, body in bodies.items():

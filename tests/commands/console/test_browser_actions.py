@@ -27,9 +27,9 @@ PROBLEM = "document.querySelector('#problem').textContent"
 
 PATIENT_EVICTIONS = """
 import functools
-from holdfast._commands.console import app
+from holdfast._commands.console import actions
 
-app.evict = functools.partial(app.evict, timeout_s=3600)
+actions.evict = functools.partial(actions.evict, timeout_s=3600)
 """
 """Keeps an eviction under way until the holder leaves, however long the test's clicks take."""
 
@@ -114,6 +114,7 @@ def test_a_second_eviction_works_meanwhile_and_a_lost_reply_is_an_unknown_outcom
         console = open_console(browser, on, "--changes", prelude=PATIENT_EVICTIONS)
         ask_to_evict(browser, "stubborn")
         browser.click("#proceed")
+        browser.until(f"/evicting .* from lock:stubborn/.test({NOTICES})")
         close_dialogs(browser)
         ask_to_evict(browser, "other")
         browser.click("#proceed")
@@ -157,10 +158,110 @@ def test_a_hand_over_shows_its_progress_and_its_outcome_after_its_dialog_is_clos
         assert browser.run(BUTTONS) == ["Close"]
         browser.press("Escape")
         eventually(asked.is_set)
-        assert "handing over election:backup" in browser.run(NOTICES)
+        browser.until(f"{NOTICES}.includes('handing over election:backup')")
         terms[0].resign()
         browser.until(f"{NOTICES}.includes('web-2:4712 leads election:backup')")
         candidate.join()
+
+
+def reload(browser: Browser) -> None:
+    browser.run("window.is_old = true")
+    browser.call("Page.reload")
+    browser.until("!window.is_old && document.readyState == 'complete'")
+
+
+def start_candidates(on: Commands, stack: contextlib.ExitStack) -> list[holdfast.sync.Leadership]:
+    """Let web-1 lead the election "backup", and web-2 stand by. Return the list to which each adds its term."""
+    first, second = (stack.enter_context(connect(on, owner)).election("backup") for owner in ("web-1:1", "web-2:2"))
+    terms = [first.campaign()]
+    threading.Thread(target=lambda: terms.append(second.campaign()), daemon=True).start()
+    eventually(first.candidates)
+    return terms
+
+
+def test_a_hand_over_is_refused_if_another_leads_than_the_dialog_named(browser: Browser, on: Commands) -> None:
+    for _ in range(2):
+        on.start("lead", "backup", "--", "sh", "-c", "while [ -e gate ]; do sleep 0.1; done")
+    open_console(browser, on, "--changes")
+    click(browser, "#elections td button")
+    with connect(on, "operator") as hf:
+        election = hf.election("backup")
+        successor = election.hand_over(timeout_s=60)
+        browser.click("#proceed")
+        browser.until(f"{PROBLEM} || {NOTICES}.includes(' leads ')")
+        leader = election.leader()
+        assert leader is not None
+        assert leader.id == successor.id
+    assert f"nothing was handed over: {successor.owner} leads election:backup now" in browser.run(PROBLEM)
+
+
+def test_two_tabs_that_confirm_a_hand_over_start_only_one(browser: Browser, on: Commands) -> None:
+    with contextlib.ExitStack() as stack:
+        terms = start_candidates(on, stack)
+        open_console(browser, on, "--changes")
+        other = stack.enter_context(Browser())
+        other.go(browser.run("`${location.href}#token=${sessionStorage.token}`"))
+        for tab in (browser, other):
+            click(tab, "#elections td button")
+        browser.click("#proceed")
+        other.until(f"{NOTICES}.includes('handing over election:backup')")
+        other.click("#proceed")
+        other.until(f"{PROBLEM}.includes('under way already')")
+        terms[0].resign()
+        for tab in (browser, other):
+            tab.until(f"{NOTICES}.includes('web-2:2 leads election:backup')")
+
+
+def test_a_frozen_run_whose_lease_expires_during_its_eviction_may_still_run(browser: Browser, on: Commands) -> None:
+    holder = on.holding("frozen")
+    open_console(browser, on, "--changes", prelude=PATIENT_EVICTIONS)
+    ask_to_evict(browser, "frozen")
+    holder.send_signal(signal.SIGSTOP)
+    browser.click("#proceed")
+    browser.until(f"{NOTICES}.includes('evicted')")
+    assert "may still run" in browser.run(NOTICES)
+
+    reload(browser)
+    browser.until(f"{NOTICES}.includes('may still run')")
+    browser.click("#notice .warning button")
+    reload(browser)
+    browser.until("document.querySelector('#status').textContent == 'live'")
+    assert not browser.run(NOTICES)
+
+
+def test_a_reload_keeps_the_progress_and_then_shows_the_outcome(browser: Browser, on: Commands) -> None:
+    with contextlib.ExitStack() as stack:
+        terms = start_candidates(on, stack)
+        open_console(browser, on, "--changes")
+        click(browser, "#elections td button")
+        browser.click("#proceed")
+        browser.until(f"{NOTICES}.includes('handing over election:backup')")
+        reload(browser)
+        browser.until(f"{NOTICES}.includes('handing over election:backup')")
+        terms[0].resign()
+        browser.until(f"{NOTICES}.includes('web-2:2 leads election:backup')")
+
+
+def test_an_action_is_in_the_log_even_if_the_console_is_killed(browser: Browser, on: Commands) -> None:
+    hold_stubbornly(on, "stubborn")
+    with contextlib.ExitStack() as stack:
+        terms = start_candidates(on, stack)
+        asked = threading.Event()
+        terms[0].on_hand_over(lambda request: asked.set())
+        console = open_console(browser, on, "--changes", prelude=PATIENT_EVICTIONS)
+        ask_to_evict(browser, "stubborn")
+        browser.click("#proceed")
+        browser.until(rf"/evicting .*\s[1-9]\d* s/.test({NOTICES})")
+        close_dialogs(browser)
+        click(browser, "#elections td button")
+        browser.click("#proceed")
+        eventually(asked.is_set)
+        console.kill()
+        log = on.ended(console).err
+        terms[0].resign()
+        eventually(lambda: len(terms) == 2)
+    assert "evicting the client" in log
+    assert "handing over the leadership of backup from web-1:1" in log
 
 
 @pytest.fixture
@@ -183,7 +284,6 @@ def nodes(browser: Browser, on: Commands) -> Iterator[list[RedisServer]]:
 @pytest.mark.usefixtures("nodes")
 def test_a_drain_is_followed_to_its_end_and_the_last_needed_nodes_offer_none(browser: Browser) -> None:
     browser.click("#proceed")
-    assert "draining r0 of the store sessions" in browser.run(NOTICES)
     browser.until(f"{NOTICES}.includes('drained r0 of the store sessions')")
     browser.until("!document.querySelector('#stores td button')")
 

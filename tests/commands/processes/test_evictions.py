@@ -60,7 +60,8 @@ def test_the_successor_of_an_evicted_run_starts_after_the_old_cmd(url: str, tmp_
 def test_cmd_has_ended_in_order_when_evict_returns(on: Commands, kind: str, verb: tuple[str, ...]) -> None:
     cmd = first_cmd(on, *verb)
     name = on.status("partition:")[0]["name"] if kind == "partition" else "x"
-    assert on.run("evict", name, "--kind", kind, "--timeout", "100").code == 0
+    done = on.run("evict", name, "--kind", kind, "--timeout", "100")
+    assert (done.code, "may still run" in done.err) == (0, False)
     assert not is_running(cmd)
     assert (on.folder / "tidy").exists()
     if kind == "partition":  # the item is run again, and has not failed
@@ -77,6 +78,14 @@ def test_a_holder_that_does_not_answer_is_evicted_after_the_timeout(
         assert (done.code, done.out.count("evicted")) == (0, 1)
         assert "may still run" in done.err
         assert not on.look("x").claims
+
+
+@pytest.mark.slow
+def test_a_paused_holder_whose_lease_expires_during_the_eviction_may_still_run(redis_url: str, tmp_path: Path) -> None:
+    with contextlib.closing(Commands(tmp_path, redis_url)) as on:
+        on.holding("x").send_signal(signal.SIGSTOP)
+        done = on.run("evict", "x", "--timeout", "100")
+        assert (done.code, "may still run" in done.err) == (0, True)
 
 
 def test_cmd_gets_no_grace_if_the_lock_ends_with_the_connection_of_a_killed_run(

@@ -2,7 +2,8 @@
 extra ``console``.
 
 - `collector` reads the status from the engine, and `updates` sends it to the connected browsers.
-- `stores` reads the status of key-value stores, and can move all data off one of their servers.
+- `stores` reads the status of key-value stores.
+- `actions` evicts, hands over and drains, and `action_runner` runs those changes in the background.
 - `guard` checks HTTP requests, `app` answers them, and `serve` runs the server.
 - The folder ``page`` has the files for the browser.
 """

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import json
 import secrets
-from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -19,22 +19,17 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
-from ..._util.messages import get_logger
 from ..._version import __version__
-from ...errors import AcquireTimeout, HoldfastError, Misuse
-from ...model import MAX_NAME_BYTES, ClaimView
+from ...errors import HoldfastError
+from ...model import MAX_NAME_BYTES
 from ...sync import Client
-from ...sync.eviction import evict, find_claims
-from ..status.listing import LOCK_KINDS, shown_owner
+from ..status.listing import LOCK_KINDS
+from .action_runner import Action, ActionRunner
+from .actions import prepare_drain, prepare_eviction, prepare_hand_over
 from .collector import FLEET, PART
 from .guard import RequestGuard, has_token
 from .stores import StoreOverview
 from .updates import UpdateHub
-
-log = get_logger("holdfast.console")
-
-HAND_OVER_S = 60.0
-"""How long a hand-over waits for the new leader."""
 
 MOST_BYTES = 1 << 17
 """The largest body of a request."""
@@ -77,6 +72,7 @@ class Console:
         self._settings = settings
         self._hub: UpdateHub
         self._stores: StoreOverview
+        self._actions: ActionRunner
 
     def app(self) -> Starlette:
         """Return the web application, to run it with an ASGI server."""
@@ -101,12 +97,14 @@ class Console:
         self._stores = StoreOverview(self._client, settings.stores, self._hub.publish)
         hello = {"engine": settings.engine, "changes": settings.changes, "version": __version__, "kinds": LOCK_KINDS}
         self._hub.publish("hello", hello)
+        self._actions = ActionRunner(self._hub.publish, on_end=self._hub.refresh)
         self._hub.start()
         self._stores.start(self._hub.active)
         yield
 
     def close(self) -> None:
         """Disconnect all pages, and stop polling."""
+        self._actions.close()
         self._stores.close()
         self._hub.close()
 
@@ -124,40 +122,17 @@ class Console:
         return Response(status_code=204)
 
     async def evict(self, request: Request) -> Response:
-        """Evict the holder or waiter that has the fencing token in the request.
-
-        ``admitted`` is false if the user has confirmed the eviction of a waiter. A holder is then left alone.
-        """
+        """Start to evict a holder or waiter."""
         self._check_change(request)
-        body = await _read_body(request, kind=str, name=str, token=int, admitted=bool)
-        forced: list[ClaimView] = []
-
-        def evict_claim() -> list[str]:
-            chosen = find_claims(self._client, body["kind"], body["name"], token=body["token"])
-            if not body["admitted"] and any(found.claim.admitted for found in chosen):
-                raise Misuse("nothing was evicted: this client no longer waits, but holds the lock now")
-            evicted = evict(self._client, chosen, on_forced=forced.append)
-            return [shown_owner(body["kind"], claim.owner) for claim in evicted]
-
-        owners = await run_in_threadpool(evict_claim)
-        if not owners:
-            raise Misuse(
-                "nothing to evict: the client with this fencing token no longer holds the lock or waits for it"
-            )
-        log.warning(
-            "evicted the client %s from %s:%s (fencing token %s)", owners[0], body["kind"], body["name"], body["token"]
-        )
-        self._hub.refresh()
-        return JSONResponse({"owner": owners[0], "was_forced": bool(forced)})
+        body = await _read_body(request, kind=str, name=str, token=int, id=str, admitted=bool)
+        key = f"evict {body['kind']}:{body['name']} {body['token']}"
+        return await self._start(key, partial(prepare_eviction, self._client, **body))
 
     async def hand_over(self, request: Request) -> Response:
-        """Hand an election over to its next candidate, and answer with the new leader."""
+        """Start to hand an election over to its next candidate."""
         self._check_change(request)
-        election = self._client.election((await _read_body(request, name=str))["name"])
-        leader = await run_in_threadpool(functools.partial(election.hand_over, timeout_s=HAND_OVER_S))
-        log.warning("handed over the leadership of %s to %s", election.name, leader.owner)
-        self._hub.refresh()
-        return JSONResponse({"owner": leader.owner})
+        body = await _read_body(request, name=str, leader_id=str)
+        return await self._start(f"hand over {body['name']}", partial(prepare_hand_over, self._client, **body))
 
     async def drain(self, request: Request) -> Response:
         """Move all data off a node of a store.
@@ -167,15 +142,14 @@ class Console:
         """
         self._check_change(request)
         body = await _read_body(request, store=str, node=str, epoch=int)
-        store = body["store"]
-        node = body["node"]
-        epoch = body["epoch"]
-        if not epoch:
-            planned = await run_in_threadpool(self._stores.plan, store, node)
+        if not body["epoch"]:
+            planned = await run_in_threadpool(self._stores.plan, body["store"], body["node"])
             return JSONResponse({"epoch": planned.before.epoch, "plan": str(planned)})
-        drain_id = await run_in_threadpool(self._stores.drain, store, node, epoch)
-        log.warning("draining the node %s of the store %s: its data is being moved to the other nodes", node, store)
-        return JSONResponse({"id": drain_id})
+        return await self._start(f"drain {body['store']}", partial(prepare_drain, self._stores, **body))
+
+    async def _start(self, key: str, prepare: Callable[[], Action]) -> Response:
+        """Answer with the id under which the updates report the action. The page knows the form of each ``key``."""
+        return JSONResponse({"id": await run_in_threadpool(self._actions.start, key, prepare)}, 202)
 
     def _check_change(self, request: Request) -> None:
         """Raise an HTTP error if the console is read-only, or the access token is missing or wrong."""
@@ -226,8 +200,8 @@ async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
 
 
 async def _engine_error(request: Request, error: Exception) -> Response:
-    """Answer 409 if the error says what became of the request, and 503 if that is unknown."""
-    return JSONResponse({"error": str(error)}, 409 if isinstance(error, Misuse | AcquireTimeout) else 503)
+    """Answer with a refusal. A request only prepares its action, so nothing has been changed."""
+    return JSONResponse({"error": str(error)}, 409)
 
 
 async def _http_error(request: Request, error: Exception) -> Response:

@@ -1,34 +1,29 @@
 // The actions that change something: evicting a lock's holder or waiter, handing over leadership, and draining a
 // store's node. Each needs the user's confirmation and the console's access token.
 
+import { end_of, running, UNKNOWN_OUTCOME } from "./actions.js";
 import { confirm, is_asking, is_refusal, request } from "./confirm.js";
-import { is_rate_limit, kind_of, name_of, number } from "./format.js";
+import { is_rate_limit, kind_of, name_of } from "./format.js";
 import { Notice } from "./notices.js";
 
 export const changes = { allowed: false };
 
-const under_way = new Map(); // the promise of each change that has no outcome yet, by its key
-const drains = new Map(); // the drain that this page follows, by the name of its store
-
-// Ask the user to confirm a change, and then call `act(notice)`, which gives the notice its outcome or throws. `doing`
-// describes the change meanwhile. If the change with this `key` is under way already, show that instead.
-function confirm_change({ doing, act, ...question }) {
-  const { key } = question;
-  const carry_out = async () => {
-    const notice = new Notice(doing);
+// Ask the user to confirm a change, and then have the console start it by posting `body` to `path`. If the change with
+// this `key` is under way already, show that instead. The keys are those of app.py.
+function confirm_change({ path, body, ...question }) {
+  const { key, title } = question;
+  const act = async () => {
     try {
-      await act(notice);
+      const { id } = await request(path, body);
+      await end_of(id);
     } catch (wrong) {
-      if (!is_refusal(wrong)) wrong.message += ". The outcome is unknown: check the page before you try again.";
-      if (is_asking(key)) notice.remove(); // the dialog shows the error
-      else notice.warn(`${doing}: ${wrong.message}`);
+      if (!is_refusal(wrong)) wrong.message += `. ${UNKNOWN_OUTCOME}`;
+      if (!is_asking(key)) new Notice(`${title} ${wrong.message}`).warn(); // or else the dialog shows the error
       throw wrong;
-    } finally {
-      under_way.delete(key);
     }
   };
-  const start = () => under_way.set(key, carry_out()).get(key);
-  return confirm({ ...question, act: start, under_way: under_way.get(key) });
+  const earlier = running(key);
+  return confirm({ ...question, act, under_way: earlier && end_of(earlier.id) });
 }
 
 function effect_of_eviction(lock, claim) {
@@ -42,39 +37,33 @@ function effect_of_eviction(lock, claim) {
 }
 
 export function evict(lock, claim) {
-  const kind = kind_of(lock), name = name_of(lock), { owner, token, admitted } = claim;
-  const target = `${owner} from ${kind}:${name}`;
+  const kind = kind_of(lock), name = name_of(lock), { owner, token, id, admitted } = claim;
   confirm_change({
-    key: `evict ${token} ${target}`,
+    key: `evict ${kind}:${name} ${token}`,
     title: `Evict ${owner}?`,
     text: effect_of_eviction(lock, claim),
     verb: "Evict",
-    doing: `evicting ${target}`,
-    async act(notice) {
-      const { was_forced } = await request("evict", { kind, name, token, admitted });
-      if (was_forced) notice.warn(`evicted ${target} by force: its command did not stop in time, and may still run`);
-      else notice.succeed(`evicted ${target}`);
-    },
+    path: "evict",
+    body: { kind, name, token, id, admitted },
   });
 }
 
-export function hand_over({ name }) {
+export function hand_over({ name, leader }) {
   confirm_change({
     key: `hand over ${name}`,
     title: `Hand over election:${name}?`,
-    text: "The present leader stops its work, and only then the next candidate leads. This takes as long as the leader needs to stop. " +
+    text: `${leader.owner} stops its work, and only then the next candidate leads. This takes as long as the leader needs to stop. ` +
       "The console waits for at most a minute. A leader that takes no such requests goes on.",
     verb: "Hand over",
-    doing: `handing over election:${name}`,
-    async act(notice) {
-      const { owner } = await request("handover", { name });
-      notice.succeed(`${owner} leads election:${name}`);
-    },
+    path: "handover",
+    body: { name, leader_id: leader.id },
   });
 }
 
+export const is_draining = (store) => Boolean(running(`drain ${store}`));
+
 export async function drain(store, node) {
-  const title = `Drain ${node}?`, target = `${node} of the store ${store}`;
+  const title = `Drain ${node}?`;
   const planned = await confirm({
     title,
     text: `Its data of ${store} moves to the other nodes.`,
@@ -83,37 +72,13 @@ export async function drain(store, node) {
   });
   if (!planned) return;
   confirm_change({
-    key: `drain ${target}`,
+    key: `drain ${store}`,
     title,
     text: `${planned.plan}. The store can be used meanwhile. The node stays in the list, without data.`,
     verb: "Drain",
-    doing: `draining ${target}`,
-    async act(notice) {
-      const { id } = await request("drain", { store, node, epoch: planned.epoch });
-      drains.set(store, { id, target, notice, was_seen: false });
-    },
+    path: "drain",
+    body: { store, node, epoch: planned.epoch },
   });
-}
-
-export const is_draining = (store) => drains.has(store.name) || Boolean(store.drain?.is_running);
-
-// Update the notice of a store's drain from the store's status. A drain may take hours, so no request waits for its end.
-export function follow_drain(store) {
-  const followed = drains.get(store.name);
-  if (!followed) return;
-  const { id, target, notice } = followed;
-  const is_reported = store.drain?.id === id;
-  if (!is_reported && !followed.was_seen) return; // this status is older than the drain
-  followed.was_seen = true;
-  if (is_reported && store.drain.is_running) {
-    const { progress } = store;
-    if (progress) notice.show(`draining ${target}: ${number(progress.done)} of ${number(progress.of)} partitions moved`);
-    return;
-  }
-  drains.delete(store.name);
-  if (!is_reported) notice.warn(`draining ${target}: the console has lost track of it. The outcome is unknown: check the store.`);
-  else if (store.drain.trouble) notice.warn(`draining ${target} failed: ${store.drain.trouble}`);
-  else notice.succeed(`drained ${target}`);
 }
 
 // Ask for the access token until the server accepts it.

@@ -1,6 +1,7 @@
 // The entry point of the web console's page. It passes updates from the server to the modules that display them, and
 // shows the connection status and the totals at the top.
 
+import * as actions from "./actions.js";
 import * as charts from "./charts.js";
 import { ask_for_token, changes } from "./changes.js";
 import { element, create, set_text } from "./dom.js";
@@ -64,6 +65,7 @@ const handlers = {
     tick();
   },
   polled: note_round,
+  actions: actions.update,
   stores: stores.update,
   times: charts.update,
   events: fleet.update_events,
@@ -77,6 +79,14 @@ const handlers = {
     figures();
   },
 };
+
+// `why` says why no updates are arriving, and is "" if they are.
+function note_connection(why) {
+  if (why === silent) return;
+  silent = why;
+  if (silent) actions.lose_track();
+  state();
+}
 
 function note_round(round) {
   last_round = round;
@@ -163,4 +173,4 @@ setInterval(() => {
   figures();
 }, 1000);
 figures();
-follow(handlers, (why) => { if (why !== silent) { silent = why; state(); } }, ask_for_token);
+follow(handlers, note_connection, ask_for_token);

@@ -2,7 +2,7 @@
 // nodes.
 
 import { element, create, set_rows, set_text, create_table } from "./dom.js";
-import { changes, drain, follow_drain, is_draining } from "./changes.js";
+import { changes, drain, is_draining } from "./changes.js";
 import { number } from "./format.js";
 
 const parts = new Map();
@@ -11,7 +11,6 @@ export function update(stores) {
   element("stores").hidden = !stores.length;
   for (const one of stores) {
     if (!parts.has(one.name)) parts.set(one.name, new_part(one.name));
-    follow_drain(one);
     show(parts.get(one.name), one);
   }
 }
@@ -30,7 +29,7 @@ function new_part(name) {
 }
 
 function show({ state, nodes, bar, trouble }, one) {
-  set_text(trouble, one.trouble || one.drain?.trouble);
+  set_text(trouble, one.trouble);
   trouble.hidden = !trouble.textContent;
   bar.hidden = !one.moving;
   nodes.hidden = !one.nodes;
@@ -43,7 +42,7 @@ function show({ state, nodes, bar, trouble }, one) {
   const state_of = (node) =>
     [node.state, node.trouble, node.hinted.length && `hints for ${node.hinted.join(", ")}`].filter(Boolean).join(", ");
   const has_spare_node = one.nodes.filter((node) => node.weight > 0).length > one.replicas;
-  const can_drain = changes.allowed && has_spare_node && !one.moving && !is_draining(one);
+  const can_drain = changes.allowed && has_spare_node && !one.moving && !is_draining(one.name);
   set_rows(nodes.tBodies[0], one.nodes, (node) => [
     { text: node.name, kind: "wraps" },
     { text: node.url, kind: "wraps" },
