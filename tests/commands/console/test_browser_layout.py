@@ -11,30 +11,10 @@ import pytest
 import holdfast
 from holdfast.lab.servers.redis import RedisServer
 from tests.support.commands import Commands
-from tests.support.console import ROWS, open_console
+from tests.support.console import CUT_OFF, ROWS, open_console
 from tools.browser import Browser
 
 pytestmark = [pytest.mark.live, pytest.mark.slow]
-
-CUT_OFF = """(selector) => {
-  const cut = [], texts = document.createTreeWalker(document.querySelector(selector), NodeFilter.SHOW_TEXT);
-  while (texts.nextNode()) {
-    const text = texts.currentNode, range = new Range();
-    if (!text.data.trim() || text.parentElement.closest('.unseen')) continue;
-    if (!text.parentElement.checkVisibility({ visibilityProperty: true })) continue;
-    range.selectNode(text);
-    const box = range.getBoundingClientRect();
-    let is_cut = box.left < 0 || box.right > innerWidth;
-    for (let around = text.parentElement; around; around = around.parentElement) {
-      const { overflowX, overflowY } = getComputedStyle(around), frame = around.getBoundingClientRect();
-      is_cut ||= overflowX != 'visible' && (box.left < frame.left - 1 || box.right > frame.right + 1);
-      is_cut ||= overflowY == 'hidden' && box.bottom > frame.bottom + 3;
-    }
-    if (is_cut) cut.push(text.data);
-  }
-  return cut;
-}"""
-"""A JavaScript function that returns the texts in an element that are clipped, or need scrolling sideways."""
 
 WIDEST_DURATIONS = r"""
 for (const cell of document.querySelectorAll('td.number')) {

@@ -79,5 +79,5 @@ export function show_detail(one, outage) {
     { text: end_text(one, claim), kind: "number" },
     { text: String(claim.token), kind: "number" },
     changes.allowed ? { text: "Evict…", button: `Evict ${claim.owner}` } : "",
-  ]);
+  ], (claim) => `${claim.token} ${claim.owner}`);
 }

@@ -8,6 +8,7 @@ import { is_rate_limit, kind_of, name_of, number, span } from "./format.js";
 import { show_detail } from "./lock_detail.js";
 
 const SPARE = 6; // how many extra rows are rendered above and below the visible area
+const SHORT = 30; // a list of up to this many rows is rendered whole, so its rows may be as high as their names need
 const list = element("list"), body = list.querySelector("tbody"), empty = list.querySelector(".empty");
 // These two empty rows take up the height of all rows that are not rendered.
 const above = create("tr"), below = create("tr");
@@ -125,28 +126,40 @@ export function draw() {
   drawing = true;
   requestAnimationFrame(() => {
     drawing = false;
-    const focused = document.activeElement.closest("#list tr")?.item;
+    const row = document.activeElement.closest("#list tr"), focused = row?.item, place = row?.place;
+    const is_by_keyboard = has_focus_ring();
     if (stale && performance.now() - (sort_all.last ?? -1e9) > 900) {
       sort_all.last = performance.now();
       if (is_pointed_at()) update_in_place();
       else sort_all();
     }
     paint();
-    if (focused) focus_on(focused);
+    if (focused) focus_on(focused, is_by_keyboard && place_of(focused) !== place);
     if (open) detail();
   });
 }
 
+const has_focus_ring = () => document.activeElement.matches(":focus-visible");
+const place_of = (one) => shown.findIndex(({ kind, name }) => name === one.name && kind === one.kind);
+const row_height = () => parseFloat(getComputedStyle(list).getPropertyValue("--row")); // depends on the window's width
+
 // Give the focus to a lock's row, which sorting may have changed. If that row is not rendered, the list gets the focus.
-function focus_on(one) {
-  const row = [...drawn.values()].find(({ item }) => address(item) === address(one));
-  (row?.querySelector("button") ?? list).focus({ preventScroll: true });
+function focus_on(one, should_scroll) {
+  const place = place_of(one);
+  if (should_scroll && place >= 0 && !drawn.has(place)) {
+    list.scrollTop = place * row_height();
+    paint();
+  }
+  const button = drawn.get(place)?.querySelector("button");
+  (button ?? list).focus({ preventScroll: true });
+  if (should_scroll) button?.scrollIntoView({ block: "nearest" });
 }
 
 function paint() {
-  const row_height = parseFloat(getComputedStyle(list).getPropertyValue("--row")); // depends on the window's width
-  const first = Math.max(0, Math.floor(list.scrollTop / row_height) - SPARE);
-  const last = Math.min(shown.length, Math.ceil((list.scrollTop + list.clientHeight) / row_height) + SPARE);
+  const height = row_height();
+  const is_long = list.classList.toggle("long", shown.length > SHORT);
+  const first = is_long ? Math.max(0, Math.floor(list.scrollTop / height) - SPARE) : 0;
+  const last = Math.min(shown.length, is_long ? Math.ceil((list.scrollTop + list.clientHeight) / height) + SPARE : SHORT);
   const some = shown.slice(first, last);
   if (!above.isConnected) body.append(above, below);
   const free = [];
@@ -160,10 +173,11 @@ function paint() {
     fill(row, current(shown[place]), place);
     next = row;
   }
-  above.firstChild.style.height = `${first * row_height}px`;
-  below.firstChild.style.height = `${(shown.length - last) * row_height}px`;
+  above.firstChild.style.height = `${first * height}px`;
+  below.firstChild.style.height = `${(shown.length - last) * height}px`;
   above.hidden = first === 0;
   below.hidden = last === shown.length;
+  show_ends();
   list.querySelector("table").ariaRowCount = String(shown.length + 1);
   empty.hidden = shown.length > 0 || !complete;
   const unseen = !shown.length && order.some((one) => !one.at);
@@ -171,6 +185,15 @@ function paint() {
   set_text(empty, unseen ? "No lock matches so far. Not all holders are known yet." : nothing);
   empty.nextElementSibling.hidden = order.length > 0 || !complete;
   set_view([...new Set([...(open ? [address(open)] : []), ...searched(), ...some.map(address)])]);
+}
+
+// Names often differ only at their end, as those of pods do. So one that does not fit its row is cut in the middle.
+function show_ends() {
+  const boxes = [...body.querySelectorAll(".text")];
+  for (const box of boxes) delete box.dataset.end;
+  // All boxes are measured before any is changed, so that the browser lays them out only once.
+  const cut = boxes.filter((box) => box.scrollHeight > box.clientHeight + 3);
+  for (const box of cut) box.dataset.end = box.querySelector("span").textContent;
 }
 
 // Return the addresses that the filter may mean. It may be the full name, or kind:name, of a lock that is not listed yet.
@@ -185,27 +208,31 @@ function searched() {
 }
 
 function new_row() {
-  const name = create("th", { scope: "row", className: "name" }, create("button", { type: "button" }, create("small"), create("span")));
-  const who = create("td", { className: "who" }, create("span"));
+  const name = create("th", { scope: "row", className: "name" }, create("button", { type: "button", className: "text" }, create("small"), create("span")));
+  const who = create("td", { className: "who" }, create("div", { className: "text" }, create("span"), create("i")));
   return create("tr", {}, name, who, ...[1, 2, 3].map(() => create("td", { className: "number" })));
 }
 
+// Return who holds a lock, and the remark that follows an owner's name.
 function held_by(one) {
-  if (!one.first) return one.gone ? "free now" : one.at ? "" : "…";
-  if (is_rate_limit(one)) return usage(one);
-  if (record(one)) return `nobody: ${record(one)}`;
+  if (!one.first) return [one.gone ? "free now" : one.at ? "" : "…"];
+  if (is_rate_limit(one)) return [usage(one)];
+  if (record(one)) return [`nobody: ${record(one)}`];
   const more = one.holders > 1 ? ` and ${one.holders - 1} more` : "";
   const limit = one.limit ? `, limit ${number(one.limit)}` : "";
-  return one.first.owner + more + limit + (delay.is_on ? " (may be held back)" : "");
+  return [one.first.owner, more + limit + (delay.is_on ? " (may be held back)" : "")];
 }
 
 function fill(row, one, place) {
   row.item = one;
+  row.place = place;
   row.ariaRowIndex = String(place + 2);
   const [name, who, age, waiting, longest] = row.cells;
   set_text(name.firstChild.firstChild, kind_of(one));
   set_text(name.firstChild.lastChild, name_of(one));
-  set_text(who.firstChild, held_by(one));
+  const [owner, remark] = held_by(one);
+  set_text(who.firstChild.firstChild, owner);
+  set_text(who.firstChild.lastChild, remark);
   set_text(age, one.first ? since_text(one, one.first) : "");
   set_text(waiting, one.waiting ? number(one.waiting) : "");
   set_text(longest, one.next ? span(wait(one)) : "");
@@ -234,7 +261,7 @@ function detail() {
 
 element("detail").addEventListener("close", () => {
   if (element("detail").open) return; // it was opened again before this event arrived
-  focus_on(open);
+  focus_on(open, has_focus_ring());
   open = null;
 });
 element("detail").addEventListener("click", ({ target }) => {
