@@ -49,5 +49,5 @@ function show({ state, nodes, bar, trouble }, one) {
     { text: state_of(node), kind: node.state === "serving" && !node.trouble ? "good" : "warn" },
     { text: node.weight === 0 ? "drained" : String(node.weight), kind: "number" },
     can_drain && node.weight > 0 ? { text: "Drain…", button: `Drain ${node.name}` } : "",
-  ]);
+  ], (node) => node.name);
 }
