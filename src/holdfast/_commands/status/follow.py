@@ -5,6 +5,7 @@ A change that is undone between two polls goes unnoticed.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
@@ -61,7 +62,7 @@ class StatusFollower:
         self._delays = DelayHistory()
         self._watched: dict[str, Turnstile] = {}
         self._looked_at = 0.0
-        self._took_s = 0.0
+        self._took_s = deque[float](maxlen=2)  # the durations of the last polls since an outage
 
     async def look(self) -> list[StatusEvent]:
         """Read the status, and return the changes since the last call.
@@ -76,7 +77,7 @@ class StatusFollower:
         except Misuse, Unsupported:
             raise
         except HoldfastError as trouble:
-            self._took_s = 0.0
+            self._took_s.clear()
             self.trouble = str(trouble)
             if self.out_since is not None:
                 return []
@@ -85,7 +86,7 @@ class StatusFollower:
         view = view.with_delay(await read_delay(self._session, self.view.delay if self.view else None))
         self._delays.note(view.delay, runtime.wall())
         view = replace(view, past_delays=tuple(self._delays.past))
-        self._took_s = runtime.now() - self._looked_at
+        self._took_s.append(runtime.now() - self._looked_at)
         before = self.view
         self.view = self._remember(view)
         return [*self._back(), *changes(before, self.view)]
@@ -104,7 +105,8 @@ class StatusFollower:
     async def wait(self) -> None:
         """Wait until the engine signals a change, or the next poll is due."""
         runtime = self._session.runtime
-        rest_s = max(LEAST_S, self._took_s / BUSY_SHARE)
+        # A single slow poll may have waited for a stalled server, or for retries.
+        rest_s = max(LEAST_S, min(self._took_s, default=0.0) / BUSY_SHARE)
         signal = await runtime.wait_signal(self.mailbox, self._looked_at + max(self._every_s, rest_s))
         if signal is not None and signal.kind == model.CHANGED:
             pause_s = self._looked_at + rest_s - runtime.now()
