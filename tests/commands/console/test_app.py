@@ -16,7 +16,8 @@ import pytest
 import holdfast
 from holdfast._commands.console import collector, updates
 from holdfast._commands.console.app import ConsoleSettings
-from holdfast._commands.console.collector import SHARE, StatusCollector
+from holdfast._commands.console.collector import StatusCollector
+from holdfast._commands.console.pacing import SHARE
 from holdfast._commands.console.serve import TOKEN, ConsoleServer, listen
 from holdfast._commands.core_access import claim_state_of
 from holdfast._runtime.threads import drive

@@ -13,6 +13,7 @@ import pytest
 import holdfast
 from holdfast._commands.console.collector import EVERY_S, StatusCollector
 from holdfast._commands.console.pacing import ENOUGH, REMEMBERED
+from holdfast._commands.status.follow import StatusFollower
 from holdfast._runtime.threads import drive
 from holdfast.lab.proxy import TcpProxy
 from holdfast.lab.servers.redis import RedisServer
@@ -96,6 +97,18 @@ def test_failed_polls_do_not_put_off_the_next_one(hf: FakeClient, monkeypatch: p
     assert console.last["engine"]["out_since"] is not None
     network.is_down = False
     console.poll_until(lambda: console.last["engine"]["out_since"] is None, 2 * EVERY_S)
+
+
+def test_one_stalled_poll_does_not_put_off_the_next_of_watch(hf: FakeClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    network = Network(hf, monkeypatch)
+    follower = StatusFollower(hf.session)
+    drive(follower.look())
+    network.round_trip_s = 0.3
+    drive(follower.look())
+    assert follower.out_since is None
+    stalled_until = hf.clock.now()
+    drive(follower.wait())
+    assert hf.clock.now() - stalled_until <= EVERY_S
 
 
 @pytest.mark.parametrize("round_trip_s", [0.01, 0.05])
@@ -200,7 +213,10 @@ def test_the_recovery_delay_is_shown_soon_after_a_long_outage(
         browser.until(f"{STATUS} == 'the engine does not answer'")
         time.sleep(REMEMBERED * EVERY_S)
         redis_server.start()
+        seconds_left = "document.querySelector('#pause').innerText.match(/([0-9]+) s left/)?.[1]"
         browser.until(f"{STATUS} == 'live' && !document.querySelector('#pause').hidden")
+        first = browser.until(seconds_left)
+        browser.until(f"{seconds_left} < {first}")
 
 
 @pytest.mark.live
@@ -224,3 +240,20 @@ def test_a_distant_engine_is_read_every_second(
                 browser.until(f"{read_at} != '{browser.run(read_at)}'", SOON_S)
         with new.election("scheduler").campaign():
             browser.until(f"{ELECTIONS}.includes('new:2') && {STATUS} == 'live'")
+
+
+@pytest.mark.live
+@pytest.mark.slow
+def test_the_page_is_not_live_while_rounds_go_on_without_reading_the_fleet(browser: Browser, tmp_path: Path) -> None:
+    prelude = """
+from holdfast._commands.console.collector import StatusCollector
+
+async def read_once(collector, read=StatusCollector._read_fleet):
+    await read(collector)
+    collector._fleet_at = collector._signalled_at = float("inf")
+
+StatusCollector._read_fleet = read_once
+"""
+    with contextlib.closing(Commands(tmp_path, f"sqlite:///{tmp_path / 'engine.db'}")) as on:
+        open_console(browser, on, prelude=prelude)
+        browser.until(f"{STATUS} == 'updates are late'")

@@ -12,7 +12,7 @@ import { follow } from "./updates.js";
 import * as stores from "./stores.js";
 import { clock, set_clock, now, number, span } from "./format.js";
 
-const LATE_MS = 3000; // the console ends a round of polls every second, so data is old after this long without one
+const LATE_MS = 3000; // data is old this long after it was read
 
 let engine = null, has_locks = false;
 let has_fleet = false; // whether this connection has brought an answer of the engine
@@ -20,8 +20,12 @@ let listed_at = null; // when the last complete listing of names began
 let held_back_until = 0;
 let silent = "connecting"; // why no updates are arriving, or "" if they are
 let last_round = null; // the outcome of the latest round of polls that this connection has brought
-let is_late = false; // whether the next round is overdue, as when the console is paused or a request hangs
+let is_late = false; // whether the next read is overdue, as when the console is paused or a request hangs
 let late_timer;
+
+// The parts of the recovery delay's banner. Screen readers would announce the time left every second.
+const delay_end = create("span"), delay_left = create("time", { ariaHidden: "true" }), delay_reason = create("span");
+element("pause").append(delay_end, delay_left, delay_reason);
 
 // The console sends an empty list of locks also before its first answer from the engine.
 const has_data = () => has_locks && has_fleet;
@@ -90,9 +94,10 @@ function note_connection(why) {
 
 function note_round(round) {
   last_round = round;
-  is_late = false;
+  const left_ms = LATE_MS - 1000 * (round?.age_s ?? 0);
+  is_late = left_ms <= 0;
   clearTimeout(late_timer);
-  late_timer = setTimeout(() => { is_late = true; state(); }, LATE_MS);
+  late_timer = setTimeout(() => { is_late = true; state(); }, left_ms);
   state();
 }
 
@@ -121,20 +126,20 @@ function state() {
 function show_recovery_delay(delay) {
   // Each poll computes the end anew. Screen readers would announce the text whenever that flips to another second.
   if (delay && Math.abs(delay.until - held_back_until) > 1) held_back_until = delay.until;
-  const text = delay && `Locks are held back until ${clock(held_back_until)} at the latest, because ${delay.why}. ` +
-    "If you know that no forgotten holder is at work, end the wait: holdfast evict --pause";
-  set_text(element("pause"), text ?? "");
+  set_text(delay_end, delay ? `Locks are held back until ${clock(held_back_until)} at the latest` : "");
+  set_text(delay_reason, delay ? `, because ${delay.why}. If you know that no forgotten holder is at work, end the wait: holdfast evict --pause` : "");
   element("pause").hidden = !delay;
 }
 
 // Update the text beside the status: when the data was read and, during an outage, its duration and cause.
-// Update the age of the list too.
+// Update the age of the list and the rest of the recovery delay too.
 function tick() {
   const since = engine?.out_since;
   const seen = fleet.seen();
   const as_of = seen ? `as of ${clock(seen)}` : "";
   const outage = since && [`for ${span(now() - since)}`, as_of].filter(Boolean).join("; ") + `: ${engine.trouble}`;
   set_text(element("status-time"), engine ? outage || last_round?.trouble || as_of : "");
+  set_text(delay_left, ` (${span(held_back_until - now())} left)`);
   set_text(element("listed"), engine && listed_at ? `(the list is ${span(now() - listed_at)} old)` : "");
 }
 
