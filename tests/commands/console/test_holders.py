@@ -112,12 +112,14 @@ def test_a_party_at_a_barrier_waits(browser: Browser, on: Commands, client: Clie
     with ThreadPoolExecutor() as pool:
         party = pool.submit(barrier.wait, timeout_s=120)
         try:
-            open_console(browser, on)
+            open_console(browser, on, "--changes")
             browser.until(f"{FIGURES}.startsWith('held0waiting1')")
             assert "web-1" not in browser.run(ROWS)[0]
             open_first_lock(browser)
             assert "A barrier for 2 parties; 1 waiting" in browser.run(DETAIL)
             assert browser.run(CLAIMS)[0][:2] == ["web-1", "waits"]
+            browser.click("#detail tbody button")
+            browser.until("document.querySelector('#confirm-text').textContent.startsWith('It waits for barrier')")
             assert "web-1 waits" in status(on)
             assert [claim["waits"] for claim in on.status("barrier:")[0]["claims"]] == [True]
         finally:

@@ -29,7 +29,7 @@ function confirm_change({ path, body, ...question }) {
 function effect_of_eviction(lock, claim) {
   const kind = kind_of(lock), name = name_of(lock);
   if (kind === "once") return `This deletes the record ${kind}:${name}, so its work may run again.`;
-  if (!claim.admitted) return `It waits for ${kind}:${name}. It will join the queue again, at the end.`;
+  if (claim.waits) return `It waits for ${kind}:${name}. It will join the queue again, at the end.`;
   if (is_rate_limit(lock)) return `The rate limit ${name} will no longer count this call.`;
   return `It holds ${kind}:${name}. A run, lead or each first gets up to 20 s to stop its commands. Any other holder learns of this ` +
     "when it renews its lease. Until then it may still act, and is refused only by cells and by other resources " +

@@ -28,7 +28,7 @@ let open = null; // the lock whose details dialog is open
 let outage = ""; // why the page is out of date, or "" if it is live
 
 export const set_complete = () => { if (!complete) { complete = stale = true; draw(); } };
-export const set_delay = (is_on, past = []) => { Object.assign(delay, { is_on, past }); draw(); };
+export const set_delay = (is_on, past) => { Object.assign(delay, { is_on, past }); draw(); };
 export const set_more_records = (value) => { if (value !== more_records) { more_records = value; stale = true; draw(); } };
 export const set_kinds = (value) => { kinds = value; };
 export const set_outage = (value) => { if (value !== outage) { outage = value; draw(); } };
