@@ -74,7 +74,7 @@ are Unix timestamps. All fields but the last are lists:
   groups      {name, members}
   partitions  {name, count, epoch, members, handing_over, unowned, held_back, declined}
   locks       {kind, name, capacity, limit, holders, waiting, claims}, for everything else that is held or waited for
-  failovers   {kind, name, at, what, why, by, took_s, steps}, latest first; a step is {at, what}
+  failovers   {kind, name, at, what, why, by, took_s, is_unfinished, steps}, latest first; a step is {at, what}
   pause       the recovery delay as {why, until, left_s}, or null if there is none or it could not be read
 
 A claim is {owner, token, weight, admitted, age_s, held_s, remaining_s, id}. age_s includes the wait, and held_s does
@@ -88,7 +88,7 @@ a run that keeps lock:NAME while it waits for shared:NAME. limit is the N of `ru
 
 A member of a group or election is a claim with a text payload, and a health of alive or suspect. On etcd and ZooKeeper
 its held_s is an upper bound, so use since_s for a leader. took_s is null after a crash, for a first leader, and until
-partitions have finished moving.
+partitions have finished moving. is_unfinished is true while a former owner still keeps a partition.
 
 \b
 In each entry of partitions:

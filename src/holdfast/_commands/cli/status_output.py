@@ -110,7 +110,7 @@ class StatusTables:
         for election, member in shown:
             leads = member is election.leader
             since_s = election.since_s if leads else member.claim.age_s
-            state = self._state_of_leader(election) if leads else "stands by"
+            state = _state_of_leader(election) if leads else "stands by"
             payload = election.payload if leads else b""
             left = lease(member) if self._shows_renewals else "unknown"
             cells = state, "unknown" if since_s is None else span(since_s), left, str(member.claim.token)
@@ -123,11 +123,6 @@ class StatusTables:
         for election in elections:
             if election.leader is None:
                 yield Text(f"nobody leads {printable_name(election.name)}", style="red")
-
-    def _state_of_leader(self, election: ElectionStatus) -> str:
-        if self._is_held_back and election.since_s is None:  # it has not recorded that it leads
-            return "admitted"
-        return printable(election.state) or "leads"
 
     def groups(self, groups: Sequence[GroupStatus]) -> Iterator[RenderableType]:
         table = self._table("name", "who", "health", "since", "token", wide=("payload",))
@@ -425,5 +420,13 @@ def story(failover: Failover) -> Iterator[str]:
     yield f"  took: {_took(failover)}"
 
 
+def _state_of_leader(election: ElectionStatus) -> str:
+    if election.since_s is None:  # it has not recorded that it leads, and may have died
+        return "admitted"
+    return printable(election.state) or "leads"
+
+
 def _took(failover: Failover) -> str:
+    if failover.is_unfinished:
+        return "unfinished"
     return "unknown" if failover.took_s is None else exact(failover.took_s)
