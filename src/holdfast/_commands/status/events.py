@@ -106,8 +106,8 @@ def _delays(was: Overview, now: Overview) -> Iterator[_Change]:
 
 def _leaders(was: Overview, now: Overview) -> Iterator[_Change]:
     for name, (old, new) in _paired(was.elections, now.elections).items():
-        former = old and old.leader
-        leader = new and new.leader
+        former = old.leader if old else None
+        leader = new.leader if new else None
         is_same_term = (former and former.claim.id) == (leader and leader.claim.id)
         if is_same_term and (_is_led(old) or not _is_led(new)):
             continue
