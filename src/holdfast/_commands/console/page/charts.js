@@ -1,7 +1,7 @@
 // Two charts of the last 15 minutes. One shows how long it took to call the engine and to take a lock. The other
 // shows how many clients were waiting.
 
-import { element, create, set_text } from "./dom.js";
+import { element, set_text } from "./dom.js";
 import { ms, number } from "./format.js";
 
 const KEPT = 900;
@@ -50,8 +50,6 @@ function chart(id, lines, format) {
   return { plot, lines: lines.map(([, , line]) => line) };
 }
 
-// Load this stylesheet from the script, so that it does not delay the first paint.
-document.head.append(create("link", { rel: "stylesheet", href: "vendor/uplot.css" }));
 addEventListener("load", draw);
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => {
   for (const { plot } of charts) plot.destroy();
