@@ -242,6 +242,7 @@ def test_a_claim_is_evicted_by_keyboard_behind_a_confirmation_and_the_token(scen
     browser.type(TOKEN)
     browser.press("Enter")
     browser.until("document.querySelector('#notice').textContent.includes('evicted web-2:4712 from lock:stuck')")
+    browser.until("!document.querySelector('#confirm').open")
     with pytest.raises(holdfast.LeaseLost):
         lease.release()
     browser.press("Escape")
@@ -264,6 +265,7 @@ def test_an_election_is_handed_over_to_who_stands_by(scene: Scene) -> None:
     browser.run(f"document.querySelector('#token').value = {json.dumps(TOKEN)}")
     browser.click("#proceed")
     browser.until("document.querySelector('#notice').textContent.includes('web-3:4713 leads election:backup')")
+    browser.until("!document.querySelector('#confirm').open")
     follows.join()
 
 
