@@ -237,6 +237,11 @@ async def current_delay(session: Session) -> RecoveryDelay | None:
     return await recovery.current_delay(session.renewer)
 
 
+def last_delay(session: Session) -> tuple[float, float] | None:
+    """Return when the last known recovery delay began, and its latest end, on the session's clock."""
+    return session.renewer.continuity.last_delay()
+
+
 def shares_delay(client: ClientBase) -> bool:
     """Return whether the engine has a place where clients note a recovery delay and its end."""
     has_board = client.session.renewer.continuity.board is not None

@@ -158,3 +158,17 @@ def test_a_holders_time_leaves_out_the_recovery_delay(browser: Browser, tmp_path
             browser.run("location.reload()")
             since = browser.until(f"/^≥ (\\d+) s$/.exec({SINCE})?.[1]")
             assert int(since) < on.look("deploy").admitted[0].held_s - 4
+
+
+def test_a_recovery_delay_is_left_out_although_it_ended_before_the_console_started(
+    browser: Browser, redis_server: RedisServer, tmp_path: Path
+) -> None:
+    url = f"{redis_server.url}?recovery_s=600"
+    with contextlib.closing(Commands(tmp_path, url)) as on:
+        queue_up(on)
+        eventually(lambda: on.look("deploy").admitted[0].held_s > 4)
+        assert on.run("evict", "--pause").code == 0
+        assert "holds at least" in status(on)
+        open_console(browser, on)
+        since = browser.until(f"/^≥ (\\d+) s$/.exec({SINCE})?.[1]")
+        assert int(since) < on.look("deploy").admitted[0].held_s - 3

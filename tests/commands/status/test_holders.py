@@ -11,6 +11,7 @@ from holdfast._commands.processes.run_lock import MOST_HOLDERS, _permits
 from holdfast._commands.status.holders import limit_of, link
 from holdfast._commands.status.overview import Overview
 from holdfast._commands.status.recovery_delay import DelayHistory, DelayStatus
+from holdfast.continuity import Continuity
 from holdfast.model import UNBOUNDED, ClaimView, Snapshot
 
 
@@ -62,3 +63,15 @@ def test_only_a_holder_that_was_admitted_in_a_recovery_delay_counts_from_its_end
     text = printed(StatusTables.for_view(view, 120, None), view)
     for row in ("before host:1 holds 50 s", "during host:1 holds at least 25 s", "after host:1 holds 12 s"):
         assert row in text
+
+
+def test_the_last_recovery_delay_is_known_after_it_has_passed_or_was_ended() -> None:
+    continuity = Continuity(lambda: 1000.0)
+    assert continuity.last_delay() is None
+    continuity.lost("Redis was flushed", age_s=100.0)
+    assert continuity.recovery_delay() is None
+    assert continuity.last_delay() == (900.0, 915.0)
+    continuity.end(800.0)
+    assert continuity.last_delay() == (900.0, 915.0)
+    continuity.end(904.0)
+    assert continuity.last_delay() == (900.0, 904.0)

@@ -14,7 +14,7 @@ from ..core_access import Session, drive
 from ..status.document import document_pieces
 from ..status.listing import find, find_exactly
 from ..status.overview import Overview, gather, look_at, look_at_linked
-from ..status.recovery_delay import read_delay
+from ..status.recovery_delay import read_delay, recorded_delays
 from .engine_options import looking_options
 from .output import console_for_results, printable
 from .parameters import flag_option
@@ -195,7 +195,8 @@ def in_pages(
 
 
 def with_delay(session: Session, view: Overview) -> Overview:
-    return view.with_delay(drive(read_delay(session)))
+    view = view.with_delay(drive(read_delay(session)))
+    return replace(view, past_delays=recorded_delays(session))
 
 
 def named(prefix: str, exact: bool) -> str:

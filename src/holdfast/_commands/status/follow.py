@@ -17,7 +17,7 @@ from ..core_access import Session
 from .events import StatusEvent, changes
 from .members import LeaseLengths
 from .overview import GroupStatus, Overview, gather
-from .recovery_delay import DelayHistory, read_delay
+from .recovery_delay import DelayHistory, read_delay, recorded_delays
 
 PATIENCE_S = 1.0
 """How long the engine may take to answer before an outage is reported."""
@@ -85,7 +85,7 @@ class StatusFollower:
             return [StatusEvent(self.out_since, "", "out", f"the engine cannot be reached, still trying: {trouble}")]
         view = view.with_delay(await read_delay(self._session, self.view.delay if self.view else None))
         self._delays.note(view.delay, runtime.wall())
-        view = replace(view, past_delays=tuple(self._delays.past))
+        view = replace(view, past_delays=(*self._delays.past, *recorded_delays(self._session)))
         self._took_s.append(runtime.now() - self._looked_at)
         before = self.view
         self.view = self._remember(view)

@@ -7,10 +7,13 @@ from typing import NamedTuple
 
 from ...errors import HoldfastError
 from ...model import Turnstile
-from ..core_access import DELAY_MARKS, Session, current_delay
+from ..core_access import DELAY_MARKS, Session, current_delay, last_delay
 
 REMEMBERED = 10
 """How many past recovery delays a poller keeps."""
+
+NOTICE_S = 5.0
+"""A loss is dated at its latest possible time, so the engine may have admitted claims this long before that date."""
 
 
 class DelayStatus(NamedTuple):
@@ -54,6 +57,17 @@ async def read_delay(session: Session, known: DelayStatus | None = None) -> Dela
     except HoldfastError:
         return known if known is not None and known.until > session.runtime.wall() else None
     return None if delay is None else DelayStatus(delay.why, session.runtime.wall() + delay.left_s)
+
+
+def recorded_delays(session: Session) -> tuple[PastDelay, ...]:
+    """Return the delay after the last loss that the engine has a record of, if any. Call `read_delay` first."""
+    last = last_delay(session)
+    if last is None:
+        return ()
+    now = session.runtime.now()
+    wall = session.runtime.wall()
+    lost_at, ended_at = last
+    return (PastDelay(wall - (now - lost_at) - NOTICE_S, wall - max(0.0, now - ended_at)),)
 
 
 def is_delay_mark(turnstile: Turnstile) -> bool:
