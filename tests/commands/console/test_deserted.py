@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import signal
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import holdfast
+from holdfast._commands.console import deserted
 from holdfast._commands.console.collector import StatusCollector
 from holdfast._commands.status.follow import MOST_DESERTED
 from holdfast._runtime.threads import drive
+from holdfast.contract import Request
+from holdfast.engines.memory import MemoryEngine
 from holdfast.lab.servers import eventually
+from holdfast.model import CellNames
 from holdfast.testing.threads import FakeClient
 from tests.support.commands import Commands
 from tests.support.console import open_console
@@ -73,6 +78,40 @@ def test_only_so_many_are_shown(hf: FakeClient) -> None:
     with hf.election("with a leader").campaign():
         leaders = [election["leader"] for election in first_fleet(hf)["elections"]]
     assert (len(leaders), leaders.count(None)) == (MOST_DESERTED + 1, MOST_DESERTED)
+
+
+def test_a_programs_own_cells_are_not_shown(hf: FakeClient) -> None:
+    hf.election("scheduler").campaign().resign()
+    for name in ("election:2028", "partitions:disk"):
+        with hf.lock(name) as lease:
+            hf.cell(name).open(lease).put(b'{"votes": 3}')
+    fleet = first_fleet(hf)
+    assert [election["name"] for election in fleet["elections"]] == ["scheduler"]
+    assert fleet["partitions"] == []
+
+
+def test_the_rest_is_shown_if_cells_cannot_be_listed(hf: FakeClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse() -> CellNames:
+        raise holdfast.Misuse("permission denied")
+
+    monkeypatch.setattr(MemoryEngine, "cell_names", lambda *_: Request("list", refuse))
+    with hf.election("scheduler").campaign():
+        assert [election["name"] for election in first_fleet(hf)["elections"]] == ["scheduler"]
+
+
+def test_a_long_search_does_not_hold_up_the_page(hf: FakeClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    starts: list[str] = []
+
+    def cell_names(engine: MemoryEngine, prefixes: Sequence[str], start: str = "") -> Request[CellNames]:
+        starts.append(start)
+        is_last = len(start) == deserted.PAGES_AT_ONCE
+        return Request("list", lambda: CellNames(("election:scheduler",)) if is_last else CellNames((), start + "."))
+
+    monkeypatch.setattr(MemoryEngine, "cell_names", cell_names)
+    hf.election("scheduler").campaign().resign()
+    search = deserted.DesertedSearch(hf.session)
+    assert [drive(search.step(())) for _ in range(3)] == [[], ["election:scheduler"], []]
+    assert len(starts) == deserted.PAGES_AT_ONCE + 1
 
 
 @pytest.mark.live

@@ -277,6 +277,13 @@ async def read_records(session: Session, addresses: Sequence[str], patience_s: f
     return {address: cell.value for address, cell in zip(addresses, replies, strict=True) if cell.value is not None}
 
 
+def is_record(address: str, value: bytes) -> bool:
+    """Return whether a cell's value is a readable record of the election or set of partitions at ``address``."""
+    if address.startswith("election:"):
+        return LeadershipRecord.load(value) is not None
+    return bool(_assignment(value).places)
+
+
 async def read_save_reports(
     session: Session, cells: Mapping[str, bytes], patience_s: float | None = None
 ) -> dict[str, Mapping[str, bytes]]:
