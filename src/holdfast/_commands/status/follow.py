@@ -37,6 +37,9 @@ MOST_DESERTED = 100
 GatherOverview = Callable[[LeaseLengths, float], Awaitable[Overview]]
 """Reads the status, given the estimates of TTLs and the timeout of each request in seconds."""
 
+PUBLISHERS = "group:each:publishing:"
+"""The prefix of the group of processes that add items to a job. It is empty once they are done, which is no outage."""
+
 
 class StatusFollower:
     """A poller of the status. ``view`` is what the last `look` has read.
@@ -96,7 +99,7 @@ class StatusFollower:
 
     def _remember(self, view: Overview) -> Overview:
         """Update `remembered`, and return ``view`` with the groups that have lost all members."""
-        present = dict.fromkeys(view.with_members())
+        present = dict.fromkeys(address for address in view.with_members() if not address.startswith(PUBLISHERS))
         deserted = [address for address in self.remembered if address not in present][:MOST_DESERTED]
         self.remembered = [*present, *deserted]
         empty = [GroupStatus(address.partition(":")[2], ()) for address in deserted if address.startswith("group:")]
