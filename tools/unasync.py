@@ -20,8 +20,6 @@ Code that these rules cannot convert is written by hand for each API. It is in `
 in the ``lifetime`` modules of clients and stores.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess
@@ -116,7 +114,8 @@ def _only_asyncio(source: str) -> list[tuple[int, int, str]]:
     ends: dict[int, int] = {}  # one change for each line, which has two statements if a probe of mutants is in it
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.stmt) and "# asyncio only" in lines[node.lineno - 1]:
-            ends[node.lineno] = node.end_lineno or node.lineno
+            decorators = node.decorator_list if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) else []
+            ends[min(one.lineno for one in (node, *decorators))] = node.end_lineno or node.lineno
     return [(starts[first - 1], starts[last], "") for first, last in ends.items()]
 
 
@@ -193,7 +192,11 @@ def blocking_module(origin: str, source: str) -> str:
     """Return a module that can be imported in place of the blocking version of ``origin``. It is not formatted yet."""
     # Every file gets the import of `drive`. Ruff later removes it from files that do not use it.
     drive = f"from {'.' * len(Path(FILES[origin]).parts)}_runtime.threads import drive"
-    return re.sub(r"import annotations.*\n", rf"\g<0>{drive}\n", translate(source), count=1)
+    text = translate(source)
+    first_import = re.search(r"(?m)^(import |from (?!__future__)[\w.]+ import )", text)
+    if first_import is None:
+        raise Untranslatable("it has no import, before which that of `drive` could stand")
+    return f"{text[: first_import.start()]}{drive}\n{text[first_import.start() :]}"
 
 
 def blocking_files() -> dict[Path, str]:

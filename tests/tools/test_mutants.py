@@ -88,7 +88,7 @@ def test_a_mutant_keeps_its_id_when_lines_are_added_above_it():
 
 @pytest.mark.parametrize(("a", "b", "ok"), [(1, 2, True), (2, 2, True), (3, 2, True), (2, 2, False)])
 def test_probes_change_no_result_and_mark_each_mutant_that_would(a, b, ok, monkeypatch):
-    source = b"from __future__ import annotations\ndef f(a, b, ok):\n    return max(a, b) if ok and (a) < b else a\n"
+    source = b"'Choose.'\ndef f(a, b, ok):\n    return max(a, b) if ok and (a) < b else a\n"
     mutants = list(named("file", source, python_rules.changes(source)))
     numbers = {probe: number for number, probe in enumerate({mutant.change.probe for mutant in mutants})}
     module = types.ModuleType("holdfast._probes")
@@ -137,7 +137,7 @@ def test_a_run_tells_killed_from_surviving_and_continues_with_new_tests(tmp_path
     write("tools/__init__.py", "")
     write("src/holdfast/__init__.py", "")
     write("pyproject.toml", '[tool.pytest.ini_options]\naddopts = ["-p", "no:holdfast"]')  # this package has no plugin
-    write("src/holdfast/core/rule.py", "from __future__ import annotations\ndef fits(a, b):\n    return a <= b\n")
+    write("src/holdfast/core/rule.py", "'A rule.'\ndef fits(a, b):\n    return a <= b\n")
     source = (tmp_path / "src/holdfast/core/rule.py").read_text()
     write("tests/core/test_less.py", "from holdfast.core.rule import fits\ndef test_less():\n    assert fits(1, 2)\n")
 
@@ -257,7 +257,7 @@ def test_a_forked_trial_stops_the_servers_that_the_simulator_keeps_until_the_exi
     files = {
         "tools/__init__.py": "",
         "src/holdfast/__init__.py": "",
-        "src/holdfast/core/rule.py": "from __future__ import annotations\ndef fits(a, b):\n    return a == b\n",
+        "src/holdfast/core/rule.py": "'A rule.'\ndef fits(a, b):\n    return a == b\n",
         "pyproject.toml": '[tool.pytest.ini_options]\naddopts = ["-p", "no:holdfast"]',
         "tests/core/test_rule.py": f"""
 import multiprocessing.util, os, pathlib

@@ -5,6 +5,8 @@ from __future__ import annotations
 import ast
 import importlib
 import inspect
+from annotationlib import Format
+from functools import partial
 import math
 import pkgutil
 import re
@@ -97,9 +99,10 @@ def test_each_signature_has_the_parameters_and_defaults_that_python_finds() -> N
             if not call:
                 continue
             names = {"math": math}
-            exec(f"from __future__ import annotations\ndef {call[1]}: ...", names)
-            shown = inspect.signature(names[call[1].partition("(")[0]]).parameters.values()
-            real = inspect.signature(pkgutil.resolve_name(path)).parameters.values()
+            exec(f"def {call[1]}: ...", names)
+            signature = partial(inspect.signature, annotation_format=Format.STRING)
+            shown = signature(names[call[1].partition("(")[0]]).parameters.values()
+            real = signature(pkgutil.resolve_name(path)).parameters.values()
             real = [parameter for parameter in real if parameter.name != "self" and parameter.annotation != "Never"]
             assert [one.name for one in shown] == [one.name for one in real], path
             for ours, theirs in zip(shown, real, strict=True):

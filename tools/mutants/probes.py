@@ -110,11 +110,13 @@ def probed(data: bytes, probes: dict[Probe, int]) -> bytes:
     edits = sorted(edit for probe, number in probes.items() for edit in _edits(data, probe, number))
     for at, _, text in reversed(edits):
         data = data[:at] + text.encode() + data[at:]
-    future = b"from __future__ import annotations"
-    assert future in data
-    data = data.replace(future, future + b"; import holdfast._probes as _probes", 1)
-    Source(data)  # so that a probe in a wrong place is reported here, and not by every test
-    return data
+    source = Source(data)  # this also reports a probe in a wrong place, which would otherwise fail every test
+    # The import shares a line with the docstring, or with a future import, which no other import may precede.
+    body = source.tree.body
+    futures = [node for node in body if isinstance(node, ast.ImportFrom) and node.module == "__future__"]
+    assert futures or ast.get_docstring(source.tree), "the file must begin with a docstring"
+    _, end = source.span(futures[-1] if futures else body[0])
+    return data[:end] + b"; import holdfast._probes as _probes" + data[end:]
 
 
 def _edits(data: bytes, probe: Probe, number: int) -> Iterator[tuple[int, tuple[int, ...], str]]:

@@ -1,7 +1,5 @@
 """Write signatures as a caller needs them: with the values of defaults, and without private names of types."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator
@@ -161,6 +159,8 @@ def _assigned(variable: Definition) -> ast.expr | None:
 
 def _aliased(variable: Definition) -> ast.expr | None:
     """Return the type for which a variable is another name, or None if it is no such alias."""
+    if isinstance(variable.node, ast.TypeAlias):
+        return None if variable.node.type_params else variable.node.value  # a generic alias is shown by its name
     value = _assigned(variable)
     is_type = variable.name.lstrip("_")[0].isupper() and isinstance(value, ast.Subscript | ast.BinOp | ast.Name)
     return value if is_type else None

@@ -31,7 +31,7 @@ class Definition:
 
     @property
     def is_variable(self) -> bool:
-        return isinstance(self.node, ast.Assign | ast.AnnAssign)
+        return isinstance(self.node, ast.Assign | ast.AnnAssign | ast.TypeAlias)
 
     def decorators(self) -> list[str]:
         """Return the names of the decorators, without their modules and arguments."""
@@ -96,7 +96,7 @@ class Module:
                 case ast.ClassDef() | ast.FunctionDef() | ast.AsyncFunctionDef():
                     if not any(self.text(one).endswith(".setter") for one in node.decorator_list):
                         found[node.name] = Definition(self, node.name, node, ast.get_docstring(node) or "")
-                case ast.AnnAssign(target=target) | ast.Assign(targets=[target]):
+                case ast.AnnAssign(target=target) | ast.Assign(targets=[target]) | ast.TypeAlias(name=target):
                     name = self.text(target).removeprefix("self.")
                     found[name] = Definition(self, name, node, docstring_in(after))
                 case _:
