@@ -10,8 +10,6 @@ the server's caches cold.
   that about half of the calls are refused, and ask for the time to retry after each refusal.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import statistics
@@ -32,7 +30,7 @@ ROUNDS = 200
 BATCH = 100
 NEVER_REACHED = 1_000_000
 
-Times = dict[str, list[float]]
+type Times = dict[str, list[float]]
 """The server's microseconds for one kind of call, by library."""
 
 

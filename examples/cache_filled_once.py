@@ -9,8 +9,6 @@ key. Who finds the value there needs no lock at all.
     python examples/cache_filled_once.py --engine redis://localhost --processes 8 --threads 16
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

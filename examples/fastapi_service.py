@@ -19,8 +19,8 @@ from holdfast import Change, TransientError, aio
 from holdfast.integrations.starlette import client, exception_handlers, lifespan
 
 HF = Annotated[aio.Client, Depends(client)]
-Item = Literal["tea", "coffee"]
-Key = Annotated[str, Header(pattern=r"^[!-~]{1,200}$")]  # a key that cannot be stored would fail its whole batch
+type Item = Literal["tea", "coffee"]
+type Key = Annotated[str, Header(pattern=r"^[!-~]{1,200}$")]  # a key that cannot be stored would fail its whole batch
 STOCK = 100
 MAX_WAITERS = 1000  # for each item and worker
 

@@ -1,7 +1,5 @@
 """What the examples share: options, and processes that are killed every so often while others take their place."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -9,8 +9,6 @@ elsewhere should be keyed by that number.)
     python examples/leader_only_scheduler.py --engine redis://localhost --runs 100 --kill-every 2
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import tempfile

@@ -9,8 +9,6 @@ late; only the service that is called could refuse that.)
     python examples/rate_limiter.py --engine redis://localhost --calls 100 --per-window 20 --window 1
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import tempfile

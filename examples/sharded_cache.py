@@ -9,8 +9,6 @@ outage can therefore serve stale values, so every key gets a TTL. `holdfast.Shar
     python examples/sharded_cache.py a=redis://cache-a b=redis://cache-b c=redis://cache-c
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """A document store of your own, on a SQLite table. docs/other-engines.md shows how to use and test it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """Run many seeds of the simulator, and describe the first one that fails: ``python -m simulator --seeds 1-20000``."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

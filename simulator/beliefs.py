@@ -3,8 +3,6 @@
 This is no check, since an eviction or a wild fault makes a client wrong too. It explains what a check has found.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

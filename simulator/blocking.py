@@ -1,15 +1,11 @@
 """Runs the blocking API in virtual time. A thread is a greenlet, whose task waits in its place."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from greenlet import getcurrent, greenlet
 
 from .runtime import SimulatedRuntime
-
-T = TypeVar("T")
 
 WAITS = ("call", "call_many", "listen", "watch", "unwatch", "sleep", "wait_signal", "shield")
 """The methods of a runtime that wait."""
@@ -19,7 +15,7 @@ class _Thread(greenlet):  # type: ignore[misc]
     """A thread of the application. It has a stack and a context of its own."""
 
 
-async def as_thread(function: Callable[[], T]) -> T:
+async def as_thread[T](function: Callable[[], T]) -> T:
     """Call a function that blocks. An interrupt of the running task is raised where it blocks."""
     thread = _Thread(function)
     result = thread.switch()
@@ -33,7 +29,7 @@ async def as_thread(function: Callable[[], T]) -> T:
     return cast(T, result)
 
 
-def _blocking(method: Callable[..., Awaitable[T]]) -> Callable[..., Awaitable[T]]:
+def _blocking[T](method: Callable[..., Awaitable[T]]) -> Callable[..., Awaitable[T]]:
     async def wait(*args: Any) -> T:
         thread = getcurrent()
         if isinstance(thread, _Thread):

@@ -1,7 +1,5 @@
 """The clocks of a simulated machine. They are derived from the simulation's global time, but can drift and jump."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .scheduler import Act, Process, Scheduler

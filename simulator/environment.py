@@ -1,7 +1,5 @@
 """The shared state of one simulated run: its settings, virtual time, network and event log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

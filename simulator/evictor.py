@@ -2,8 +2,6 @@
 code as ``holdfast evict``.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from holdfast.core.eviction import remove_claim

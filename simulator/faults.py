@@ -4,8 +4,6 @@ These strike at chosen kinds of request, round or signal, for 0.3 to 2.5 TTLs: b
 server has applied it, before the reply is read, or before it is used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from random import Random
 from typing import NamedTuple

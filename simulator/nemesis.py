@@ -1,7 +1,5 @@
 """Injects faults, such as crashes and lost messages, into a simulated run, and ends them on schedule."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The simulated network: one-way routes between processes, with random delays."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any

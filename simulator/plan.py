@@ -30,8 +30,6 @@ A fault at a random time seldom falls between a request and its reply, so faults
 protocol.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace

@@ -3,8 +3,6 @@
 Each language has a `Meter`. Worker processes collect marks with it, and the main process turns all marks into lines.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Generator, Hashable, Iterator
 

@@ -4,8 +4,6 @@ Redis offers scripts no debug hooks. So each script is loaded with a probe befor
 of the probes that ran to the server's log. That changes neither its data nor its reply.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib
 import re

@@ -1,7 +1,5 @@
 """What the meter of each language offers to `reach`."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 from pathlib import Path
 from typing import NamedTuple, Protocol

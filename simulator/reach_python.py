@@ -1,7 +1,5 @@
 """Measures with coverage.py which statements of ``core/`` and of the engines' protocol code the simulator runs."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 from collections.abc import Generator, Hashable, Iterator

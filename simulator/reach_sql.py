@@ -1,7 +1,5 @@
 """Measures which statements of PostgreSQL's functions the simulator runs. Each gets a notice in front of it."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Hashable, Iterator

@@ -1,7 +1,5 @@
 """Runs many simulations in parallel on all CPU cores, one per random seed, and adds up their results."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import hashlib

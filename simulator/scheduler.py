@@ -4,15 +4,13 @@ Every action belongs to a `Process`. Actions of a paused process wait until it i
 dropped.
 """
 
-from __future__ import annotations
-
 import types
 from collections.abc import Callable, Coroutine, Generator
 from heapq import heappop, heappush
 from random import Random
 from typing import Any
 
-Act = Callable[[Any], object]
+type Act = Callable[[Any], object]
 """A callback that the simulator runs at a scheduled time. It receives the ``arg`` that was passed to `Scheduler.at`."""
 
 

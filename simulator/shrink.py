@@ -2,8 +2,6 @@
 as long as it still fails.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from .plan import Plan

@@ -4,22 +4,18 @@ A step is a kind of request, such as "renew", and one of four moments in its lif
 such as "document write". Each of its messages then belongs to both kinds. What a server sends unasked is a "signal".
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from .faults import APPLIED, ARRIVES, OF_ROUTES, SENDS, SIGNAL, USES, Fault
 from .scheduler import Act, Process, Scheduler, Task, Wake, suspended
 
-T = TypeVar("T")
-
-Kinds = tuple[str, ...]
-Strike = Callable[[Fault, int, Task | None], None]
+type Kinds = tuple[str, ...]
+type Strike = Callable[[Fault, int, Task | None], None]
 """Injects a fault for the host with this index, whose task is at the step."""
 
-Answered = Callable[[int, str, float], None]
+type Answered = Callable[[int, str, float], None]
 """Learns that the host with this index has the reply to a request of this kind, after so many seconds."""
 
 
@@ -64,7 +60,7 @@ class HostSteps:
 
     # -- in the client
 
-    async def take(self, kind: str, send: Callable[..., Awaitable[T]], *args: Any) -> T:
+    async def take[T](self, kind: str, send: Callable[..., Awaitable[T]], *args: Any) -> T:
         """Return ``await send(*args)``, which is a request or a round of this kind."""
         task, began = self._scheduler.task, self._scheduler.now
         outer = self._under_way.get(task, ())
@@ -84,11 +80,11 @@ class HostSteps:
                 del self._under_way[task]
                 self._steps.on_request_end(self._host, kind, began)
 
-    def of_call(self, call: Callable[[Any, float], Awaitable[T]]) -> Callable[[Any, float], Awaitable[T]]:
+    def of_call[T](self, call: Callable[[Any, float], Awaitable[T]]) -> Callable[[Any, float], Awaitable[T]]:
         """Return a link's ``call`` with steps."""
         return lambda request, timeout_s: self.take(request.op, call, request, timeout_s)
 
-    def of_batch(self, call: Callable[[Any, float], Awaitable[T]]) -> Callable[[Sequence[Any], float], Awaitable[T]]:
+    def of_batch[T](self, call: Callable[[Any, float], Awaitable[T]]) -> Callable[[Sequence[Any], float], Awaitable[T]]:
         """Return a link's ``call_many`` with steps. The requests of a batch are all of one kind."""
         return lambda batch, timeout_s: self.take(batch[0].op if batch else "", call, batch, timeout_s)
 

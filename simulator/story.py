@@ -8,8 +8,6 @@ differ about a claim. ``--events`` lists the whole run. ``--changes`` turns shri
 failure of ``tests/simulator/test_seeds.py``.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

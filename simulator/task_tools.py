@@ -1,7 +1,5 @@
 """What `holdfast.aio` takes from asyncio or trio, for simulated tasks: a lock, and the cancellation of a block."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from .scheduler import Scheduler, Task, Wake, suspended

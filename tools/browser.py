@@ -1,7 +1,5 @@
 """A browser for tests and pictures: Chromium without a window, controlled by the DevTools protocol over a pipe."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

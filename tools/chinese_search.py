@@ -4,8 +4,6 @@ Chinese has no spaces. Sphinx's own support cuts the pages with a dictionary, bu
 terms that the dictionary lacks. Here both are cut into overlapping pairs of characters: 高可用 is 高可 and 可用.
 """
 
-from __future__ import annotations
-
 import re
 
 from sphinx.application import Sphinx

@@ -4,8 +4,6 @@ With ``--run``, scenarios are measured first. Each replaces the saved result of 
 and all other results stay. ``--cluster``, ``--event``, ``--scenario`` and ``--again`` choose among the scenarios.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import datetime
@@ -32,9 +30,9 @@ ROOT = Path(__file__).resolve().parents[1]
 PAGE = ROOT / "evidence" / "clusters.md"
 SAVED = ROOT / "evidence" / "clusters.jsonl"
 
-Row = dict[str, Any]
+type Row = dict[str, Any]
 """The ``findings`` of a scenario, with the ``day``, the ``machine`` and its ``load``."""
-LineOf = Callable[[ClusterFindings], tuple[str, str]]
+type LineOf = Callable[[ClusterFindings], tuple[str, str]]
 """Names the line of a table to which a scenario belongs: its deployment and its events."""
 
 OVERLOADED = 10

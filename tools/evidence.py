@@ -4,8 +4,6 @@ That takes many hours, so each part is saved when it ends. The same command goes
 Results that a page shows go to evidence/, and the others to build/evidence.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

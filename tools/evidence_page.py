@@ -3,8 +3,6 @@
 A test fails if a table is out of date. The tables of the long run are on no page, since its parts may be of any commit.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

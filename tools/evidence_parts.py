@@ -1,7 +1,5 @@
 """The parts of the whole run: what each one executes, and how its results are read."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import json
@@ -24,7 +22,7 @@ from holdfast.lab.storm.targets import SITES
 from holdfast.lab.storm.workloads.counter import BARE, FENCED
 from simulator.protocols import KINDS, PROTOCOLS
 
-Run = dict[str, Any]
+type Run = dict[str, Any]
 
 OUT = "build/results/part"
 """The folder that a part writes its results to."""

@@ -4,8 +4,6 @@ The input is rings, keys, batches, and arguments of wrong types. `make sanitize`
 end the process at the first invalid memory access.
 """
 
-from __future__ import annotations
-
 import ctypes
 import importlib.util
 import random

@@ -3,8 +3,6 @@
 Use it as ``python -m pytest -p tools.no_skips``. It also works with pytest-xdist.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 import pytest

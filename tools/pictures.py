@@ -4,8 +4,6 @@ The pictures are readable on both light and dark backgrounds. Where possible, ho
 For example, it decides which claims are admitted, and which node a key belongs to.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
@@ -269,7 +267,7 @@ ROOM = 0.05
 their labels from overlapping.
 """
 
-Place = tuple[float, float]
+type Place = tuple[float, float]
 
 
 def ring() -> str:

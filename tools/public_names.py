@@ -9,8 +9,6 @@ that, and need plain imports. So each of these ``__init__.py`` has its names in 
 A ``*`` marks a class that users get from a call and never construct themselves. Its constructor is not documented.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import textwrap

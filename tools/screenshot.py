@@ -1,7 +1,5 @@
 """Write a screenshot of a whole page: ``python -m tools.screenshot PAGE.html PICTURE.png [WIDTH [HEIGHT]]``."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Copy figures from bench/results into the READMEs and docs/performance.md: ``python -m tools.summary_tables``."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Literal, NamedTuple
@@ -12,8 +10,8 @@ from bench.common.tables import table
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = ("README.md", "README.zh.md", "docs/performance.md")
 
-Language = Literal["en", "zh"]
-Text = dict[Language, str]
+type Language = Literal["en", "zh"]
+type Text = dict[Language, str]
 
 HEADINGS: dict[Language, list[str]] = {
     "en": ["scenario", "compared with", "holdfast", "the other tool"],

@@ -6,8 +6,6 @@ which the page was translated.
 After you have updated the translations, run this tool with ``--write`` to store the new hashes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import sys

@@ -5,15 +5,12 @@ expire. `bench.common.parts` has the options. ``--part locks --publish`` writes 
 results of hashing. ``--part safety``, ``--part pairs`` and ``--part hashing`` can also be published alone.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import TypeVar
 
 from ..common import parts
 from . import page, pairs, safety, trial
@@ -26,10 +23,8 @@ from .tally import Downtime
 RECOVERY_S = 45.0
 QUICK_RECOVERY_S = 8.0
 
-T = TypeVar("T")
 
-
-def _side_by_side(
+def _side_by_side[T](
     measure: Callable[[Service, Fault, float], T],
     candidates: Sequence[Contender],
     fault: Fault,

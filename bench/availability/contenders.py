@@ -1,7 +1,5 @@
 """The libraries that a service takes its lock from, and elects its leader with."""
 
-from __future__ import annotations
-
 import enum
 import threading
 import time
@@ -28,7 +26,7 @@ TTL_S = 15.0
 LOCK = "stock"
 ELECTION = "leader"
 
-Callback = Callable[[], None]
+type Callback = Callable[[], None]
 
 
 class Held(NamedTuple):
@@ -40,7 +38,7 @@ class Held(NamedTuple):
     connection: psycopg.Connection[Any] | None = None
 
 
-Work = Callable[[Held], None]
+type Work = Callable[[Held], None]
 
 
 class Guard(enum.Enum):

@@ -1,7 +1,5 @@
 """The servers that the services use, and how to fill or erase each."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -10,7 +8,7 @@ from holdfast.lab.servers.postgres import PostgresServer
 from holdfast.lab.servers.redis import RedisServer
 from holdfast.lab.servers.zookeeper import ZooKeeperServer
 
-Server = RedisServer | PostgresServer | ZooKeeperServer
+type Server = RedisServer | PostgresServer | ZooKeeperServer
 
 
 class Engine(NamedTuple):

@@ -1,7 +1,5 @@
 """What happens to a service. Each function injects a fault, and returns when its cause has gone."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The tables of bench/results/availability.md."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 
 from ..common import aims, pages

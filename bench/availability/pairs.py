@@ -1,7 +1,5 @@
 """Put holdfast and one peer through the same fault, on the same kind of server, often enough to take a median."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple, cast
 from urllib.parse import urlsplit

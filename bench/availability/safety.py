@@ -1,7 +1,5 @@
 """Count second holders and stale writes, while a fault hits a holder in the middle of a long job."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """A service as its supervisor and its load balancer see it: workers that start and end, and get requests in turn."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import multiprocessing

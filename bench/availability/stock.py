@@ -1,7 +1,5 @@
 """The data under the lock: one row of SQL, which counts the stale writes that it accepts."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Pace steady requests, turn those that were not served into seconds, and count second holders."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import time

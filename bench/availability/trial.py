@@ -1,7 +1,5 @@
 """Send steady requests to one service while one fault comes and goes."""
 
-from __future__ import annotations
-
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial

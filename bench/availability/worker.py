@@ -1,7 +1,5 @@
 """One process of a service. It answers the requests from a pipe in a bounded pool of threads."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import logging

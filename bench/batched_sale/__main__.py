@@ -4,8 +4,6 @@ A full run writes bench/results/batched_sale.md. A fault or an error of any subj
 `bench.common.parts` has the options that all benches share.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import functools

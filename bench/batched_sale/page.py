@@ -1,7 +1,5 @@
 """The tables of bench/results/batched_sale.md, and the aims."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """The two parts of the bench: a sale at the load that saturates batching, and a lone caller."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence

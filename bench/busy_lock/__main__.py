@@ -4,8 +4,6 @@ A full run writes bench/results/busy_lock.md. A fault or an error of any subject
 `bench.common.parts` has the options that all benches share.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import functools

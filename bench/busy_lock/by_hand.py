@@ -5,8 +5,6 @@ released before anyone is answered. An order that times out never runs, and an e
 It has no fencing token, no renewal and no hooks, and a buyer must not be cancelled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import queue

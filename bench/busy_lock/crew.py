@@ -1,7 +1,5 @@
 """Start the processes of a subject, and measure their rounds."""
 
-from __future__ import annotations
-
 import contextlib
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """What the processes of one subject do."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal, TypedDict
 
@@ -10,7 +8,7 @@ MAX_SIZE = 500
 """The most orders in a batch."""
 START_S = 60.0
 
-Api = Literal["threads", "asyncio", "http"]
+type Api = Literal["threads", "asyncio", "http"]
 Kind = Literal["peer", "limit", "lock", "sticky", "batched", "by-hand", "none"]
 """What guards a sale.
 

@@ -1,7 +1,5 @@
 """The tables of bench/results/busy_lock.md, and the aims. Only this source tree is judged."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterator, Sequence

@@ -4,8 +4,6 @@ The mutex in front of a peer keeps the timeout. kazoo and the advisory lock get 
 cost them time, and their queues have only one caller of each process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

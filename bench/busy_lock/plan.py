@@ -1,7 +1,5 @@
 """The three parts of the bench. In each round, every subject runs once, and only those runs are compared."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import statistics

@@ -1,7 +1,5 @@
 """What one process notes about a round. All times are of the monotonic clock, which processes share."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from typing import NamedTuple

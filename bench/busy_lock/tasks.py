@@ -1,7 +1,5 @@
 """One process's callers, as asyncio tasks. `threads` is the same for the blocking API."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -19,9 +17,9 @@ from .job import MAX_SIZE, OF_HOLDFAST, START_S, Job, LockOptions
 from .tally import Tally
 from .watch import Watch, has_token
 
-Sell = Callable[[int | None, int], Awaitable[None]]
+type Sell = Callable[[int | None, int], Awaitable[None]]
 """The work under the lock. It takes the holder's token, and the number of orders."""
-Buy = Callable[[], Awaitable[None]]
+type Buy = Callable[[], Awaitable[None]]
 
 
 def serve(job: Job, pipe: Connection) -> None:

@@ -1,7 +1,5 @@
 """One process's callers, as threads. `tasks` is the same for asyncio."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import threading
@@ -20,9 +18,9 @@ from .job import MAX_SIZE, OF_HOLDFAST, START_S, Job, LockOptions
 from .tally import Tally
 from .watch import Watch, has_token
 
-Sell = Callable[[int | None, int], None]
+type Sell = Callable[[int | None, int], None]
 """The work under the lock. It takes the holder's token, and the number of orders."""
-Buy = Callable[[], None]
+type Buy = Callable[[], None]
 
 
 def serve(job: Job, pipe: Connection) -> None:

@@ -1,7 +1,5 @@
 """Check that holders come one at a time, and that their tokens rise."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

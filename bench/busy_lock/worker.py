@@ -5,8 +5,6 @@ when the input ends. A descriptor is a pipe to the bench or, over HTTP, a listen
 workers a second of imports.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import logging

@@ -4,8 +4,6 @@
 bench/results/choosing.md. It uses `choose.measure_locks`, the same code that ``--measure`` runs on a user's own server.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """Write the table of deployments in bench/results/choosing.md from the data of `holdfast choose lock`."""
 
-from __future__ import annotations
-
 import re
 import sys
 

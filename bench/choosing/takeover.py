@@ -1,7 +1,5 @@
 """Measures how soon a waiter gets the lock of a child process that is killed."""
 
-from __future__ import annotations
-
 import contextlib
 import multiprocessing
 import os

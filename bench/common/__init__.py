@@ -1,7 +1,5 @@
 """Helpers for all benchmarks: start a server, and describe the machine."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import platform
@@ -9,22 +7,18 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import TypeVar
 
 from holdfast.lab.servers import ServerProcess
 
-T = TypeVar("T")
-S = TypeVar("S", bound=ServerProcess)
-
 
 @contextlib.contextmanager
-def serving(kind: Callable[[Path], S]) -> Iterator[S]:
+def serving[S: ServerProcess](kind: Callable[[Path], S]) -> Iterator[S]:
     """Start a server in a temporary folder, and stop it at the end of the block."""
     with tempfile.TemporaryDirectory() as folder, kind(Path(folder)) as server:
         yield server
 
 
-def in_turns(subjects: Mapping[str, T], round_number: int) -> list[tuple[str, T]]:
+def in_turns[T](subjects: Mapping[str, T], round_number: int) -> list[tuple[str, T]]:
     """Return the subjects in their order for this round. Each goes first equally often, since that one runs cold."""
     items = list(subjects.items())
     first = round_number % max(1, len(items))

@@ -1,7 +1,5 @@
 """An aim with its verdict. The benches print these; the manual does not show them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The relay is a process of its own, so that it does not compete with a client for
 because the timeouts of ``epoll`` and of asyncio are whole milliseconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import socket

@@ -1,7 +1,5 @@
 """Put figures into the pages in bench/results. Their text is written by hand, and their tables by the benches."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path

@@ -3,8 +3,6 @@
 The results are pickled in build/bench/NAME, those of ``--quick`` in build/bench/NAME-quick.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import math
@@ -23,7 +21,7 @@ from . import machine
 SAVED = Path(__file__).parents[2] / "build" / "bench"
 _STARTED = time.monotonic()
 
-Results = Mapping[str, Any]
+type Results = Mapping[str, Any]
 """What each part returned, by the part's name."""
 
 

@@ -1,7 +1,5 @@
 """A relay between a client and its server that counts round trips."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -4,8 +4,6 @@ Redis executes one command at a time, so all other clients must wait while a loc
 time goes into reading requests, sending replies and waking up. That overhead is about the same for every request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time
@@ -19,7 +17,7 @@ from holdfast.lab.servers import ServerProcess
 PROCESSES: dict[str, list[int]] = {}
 """The ids of the processes that the benchmark has started, by the URL of their server."""
 
-CommandTimes = Mapping[str, tuple[int, float]]
+type CommandTimes = Mapping[str, tuple[int, float]]
 """How often each command was executed, and the µs that this took in total."""
 
 

@@ -4,8 +4,6 @@ Numbers are taken as they are printed. Times are converted to seconds, and perce
 in brackets becomes a list, and one without a number becomes null.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path
@@ -17,7 +15,7 @@ MEASURED = Path(__file__).parents[2] / "src" / "holdfast" / "_commands" / "choos
 NUMBER = r"([\d,]*\.?\d+)(?: (ms|s)\b| ?(%))?"
 CELL = re.compile(rf"{NUMBER}(?: \((?:even: )?{NUMBER}(?: … {NUMBER})?\))?")
 UNITS = {"ms": 1e-3, "s": 1.0, "%": 1e-2, None: 1.0}
-Number = float | list[float] | None
+type Number = float | list[float] | None
 
 
 def ship(name: str, origin: Origin, markdown: str) -> None:

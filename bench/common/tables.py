@@ -1,7 +1,5 @@
 """Format figures as Markdown tables."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 

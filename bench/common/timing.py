@@ -4,21 +4,18 @@ They measure the thread's CPU time in many short rounds. In each round, every fu
 compared only within a round, where other load on the machine slows both alike.
 """
 
-from __future__ import annotations
-
 import gc
 import statistics
 import tracemalloc
 from collections.abc import Callable, Mapping, Sequence
 from itertools import cycle, islice
 from time import thread_time_ns
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 ROUNDS = 41
 ROUND_NS = 3_000_000
 
-Made = TypeVar("Made")
-Batch = tuple[Callable[[], object], int]
+type Batch = tuple[Callable[[], object], int]
 """A function to be timed, and the number of operations, such as key lookups, that one call of it performs."""
 
 
@@ -109,7 +106,7 @@ def least_ms(call: Callable[[], object], rounds: int) -> float:
     return min(spent)
 
 
-def traced(make: Callable[[], Made]) -> tuple[Made, int]:
+def traced[Made](make: Callable[[], Made]) -> tuple[Made, int]:
     """Call ``make``, and return its result and the bytes of memory that the result uses."""
     gc.collect()
     tracemalloc.start()

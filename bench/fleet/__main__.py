@@ -4,8 +4,6 @@ A full run writes bench/results/fleet.md. The storms run only with ``--part stor
 `bench.common.parts` has the options.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import sys

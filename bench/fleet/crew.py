@@ -1,7 +1,5 @@
 """Member processes of the fleet benchmark: start them together, send commands, and kill them."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import select

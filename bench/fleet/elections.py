@@ -2,8 +2,6 @@
 already waiting to take over.
 """
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple
 

@@ -2,8 +2,6 @@
 and which lease TTL to use.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import tempfile

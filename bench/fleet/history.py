@@ -6,8 +6,6 @@ This module does no I/O, and uses only the events ``own``, ``lost`` and ``killed
 behaved correctly; `holdfast.lab.checkers` does that.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """Read the event logs of a benchmark's worker processes while they are still writing them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

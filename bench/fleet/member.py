@@ -3,8 +3,6 @@
 `Member` is their base class for all compared libraries. Its subclasses in this file use holdfast.
 """
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

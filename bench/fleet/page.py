@@ -1,7 +1,5 @@
 """The results of `make bench-fleet`: the full tables and aims that it prints, and the tables of its page."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterator, Mapping, Sequence

@@ -6,8 +6,6 @@ kazoo's SetPartitioner locks each partition, and releases all of them whenever a
 partitioned groups, each worker builds a hash ring of the workers that it has seen.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from typing import Any

@@ -4,8 +4,6 @@ It reads its options from stdin as one line of JSON, creates a `Member`, and pri
 further line names a method of that `Member` to call, such as ``join``. The process ends when its stdin is closed.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -3,8 +3,6 @@
 One of the shop's worker processes is killed every second. The benchmark counts orders and errors.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from . import sale_buckets

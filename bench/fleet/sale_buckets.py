@@ -7,8 +7,6 @@ the bucket's lock, and the cell refuses whoever was paused past its lease. Who d
 once went on from an empty bucket to the next will do so again, and is not served twice.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import secrets

@@ -1,7 +1,5 @@
 """Measure how soon all partitions are owned after members start, after one is killed, and after one joins."""
 
-from __future__ import annotations
-
 import math
 import time
 from typing import NamedTuple

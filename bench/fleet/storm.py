@@ -3,8 +3,6 @@
 Measure how long there was no leader, and how long partitions had no owner.
 """
 
-from __future__ import annotations
-
 import statistics
 import sys
 import tempfile

@@ -4,8 +4,6 @@
 hold on a busy machine too, the rates only on a quiet one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -6,8 +6,6 @@ from statistics that the server reports.
 ``python -m bench.hand_overs.herd [ENGINE …]`` prints a table for each named engine, or for all of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -38,7 +36,7 @@ SAMPLE = 200
 passes to the next waiter.
 """
 
-Placed = contextlib.AbstractContextManager[tuple[str, Read]]
+type Placed = contextlib.AbstractContextManager[tuple[str, Read]]
 
 
 @contextlib.contextmanager

@@ -3,8 +3,6 @@
 The first second of a contest has a row of its own, because holdfast's clients then open their second connections.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -4,8 +4,6 @@ A full run writes locks.md, servers.md and waiting.md in bench/results, and the 
 `holdfast choose` shows. `bench.common.parts` has the options.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import functools

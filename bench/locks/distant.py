@@ -3,8 +3,6 @@
 On loopback, a lock's time is mostly the client's own work. Across a network, the number of round trips decides.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import statistics

@@ -4,8 +4,6 @@ Each library runs one leader and two standby processes, with leases of 15 s. Run
 ``python -m bench.locks.kubernetes [--kills N]``. `make bench` includes this benchmark too.
 """
 
-from __future__ import annotations
-
 import argparse
 import queue
 import shutil
@@ -31,7 +29,7 @@ BUILT = ROOT / "build" / "bench-go" / "election"
 CANDIDATES, TTL_S = 3, 15
 LEAVES, KILLED = "leaves", "is killed"
 
-Elections = dict[tuple[str, str], list[float]]
+type Elections = dict[tuple[str, str], list[float]]
 """The measured seconds without a leader. Each key is a library's name and what happened to the old
 leader: "leaves" or "is killed".
 """

@@ -1,7 +1,5 @@
 """Measure what it costs to renew many leases, and to import holdfast."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

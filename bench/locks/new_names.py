@@ -4,8 +4,6 @@ All locks take turns in many short rounds, and a ratio is the median of the roun
 tenth, although the speed of a shared machine changes from one second to the next.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib
@@ -32,7 +30,7 @@ WARM_UP_S = 0.5
 
 _NAMES = map("order:{}".format, itertools.count(1_000_000))
 
-Run = Callable[[int], None]
+type Run = Callable[[int], None]
 """Acquires and releases so many locks, each with a new name."""
 
 

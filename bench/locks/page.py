@@ -1,7 +1,5 @@
 """The tables of bench/results/locks.md: a few figures of each lock."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 from collections.abc import Mapping, Sequence

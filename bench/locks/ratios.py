@@ -3,8 +3,6 @@
 It takes about five minutes. With ``--publish``, it writes these two tables of bench/results/locks.md.
 """
 
-from __future__ import annotations
-
 import argparse
 
 from .. import rate_limits

@@ -3,8 +3,6 @@
 The two take turns in each round, so other load on the machine affects both. Each figure is the median of the rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import functools
@@ -29,7 +27,7 @@ THEIRS = "redis-py, 0.1 s"
 OURS = "compat.RedisLock"
 PAIRS = 300
 
-Samples = dict[tuple[str, str], list[float]]
+type Samples = dict[tuple[str, str], list[float]]
 """The figure of each round, by its title and the lock's name."""
 
 

@@ -1,7 +1,5 @@
 """The full tables that `make bench` prints for each engine."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

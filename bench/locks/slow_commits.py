@@ -4,8 +4,6 @@ An enter that holds the lock's row while its commit is flushed delays the releas
 It takes about 90 seconds. With ``--publish``, it writes only its own table of bench/results/locks.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import time

@@ -1,7 +1,5 @@
 """The aims of `make bench`."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
@@ -18,7 +16,7 @@ REDIS_PY = "redis-py, 0.1 s"
 BATCHED = "holdfast, sticky, 5 ms"
 HANDOVERS, IN_COMMANDS = "hand-overs/s", "in commands µs"
 
-Values = Sequence[float] | None
+type Values = Sequence[float] | None
 """A figure in each round, or None if it was not measured."""
 
 

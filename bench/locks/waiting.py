@@ -1,7 +1,5 @@
 """Measure the ways of waiting on Redis, as `holdfast bench waiting` does, for bench/results/waiting.md."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

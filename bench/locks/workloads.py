@@ -7,8 +7,6 @@ Each benchmark is repeated in several rounds. Every round runs all libraries in 
 machine affects them equally.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -77,10 +75,10 @@ FIRST_WAIT_S = 0.1
 
 QUICK = Effort(pair_rounds=5, name_rounds=10, pairs=30, rounds=1, seconds=0.5, counting_s=0.2, kills=1)
 
-Say = Callable[[str], object]
-Urls = Mapping[str, str]
+type Say = Callable[[str], object]
+type Urls = Mapping[str, str]
 """The URLs of the running servers, by engine."""
-Figures = dict[str, list[float]]
+type Figures = dict[str, list[float]]
 """Benchmark results: maps the name of a metric or library to its values, one per repetition of the benchmark.
 
 Values at the same index were measured at about the same time, so they can be compared with each other.
@@ -253,7 +251,7 @@ class Contender:
         self._stack.close()
 
 
-Contests = dict[tuple[int, float], dict[str, Figures]]
+type Contests = dict[tuple[int, float], dict[str, Figures]]
 """Results of the lock contention benchmark, indexed as ``results[processes, hold_seconds][library][metric]``."""
 
 
@@ -293,7 +291,7 @@ def contests(of: Engine, urls: Urls, peers: list[Peer], effort: Effort, say: Say
     return found
 
 
-Measure = Callable[[float, float], Contest]
+type Measure = Callable[[float, float], Contest]
 """A function that makes processes compete for a lock, and returns the results.
 
 Its arguments are the duration of the run, and how long each acquisition holds the lock, both in seconds.

@@ -3,8 +3,6 @@
 One real record of `once` is copied in bulk. The commands run in this process, so Python's start is not counted.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import sqlite3
@@ -47,7 +45,7 @@ _COPY_IN_SQLITE = (
     FROM numbers, claim WHERE turnstile = ?3""",
 )
 
-Copy = Callable[[int, int], None]
+type Copy = Callable[[int, int], None]
 """Copies the record of `ORIGINAL` to the keys with a range of numbers."""
 
 

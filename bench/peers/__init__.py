@@ -4,8 +4,6 @@
 many times. For asyncio both are asynchronous.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

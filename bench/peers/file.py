@@ -1,7 +1,5 @@
 """Locks for one machine: holdfast on SQLite, and libraries that lock a file."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import tempfile

@@ -1,7 +1,5 @@
 """Redisson, Curator and ShedLock: build bench/java with Maven if its sources have changed, and run its processes."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -1,7 +1,5 @@
 """The lock implementations that `make bench` compares on a single Kubernetes API server."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -4,8 +4,6 @@ Here commits do not wait for the disk, just as MySQL's in-memory GET_LOCK never 
 a server whose commits do wait.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -4,8 +4,6 @@ to disk, as is the default.
 Only uncontended locks are measured.
 """
 
-from __future__ import annotations
-
 from . import mysql
 
 ENGINE = mysql.ENGINE._replace(

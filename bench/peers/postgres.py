@@ -4,8 +4,6 @@ Here fsync is off, so no lock waits for the disk. That puts all of them on a par
 live only in memory. The module `postgres_disk` benchmarks a server with fsync on.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import Counter

@@ -4,8 +4,6 @@ holdfast's locks survive a server crash, so each acquire waits for the disk. Onl
 A contest would follow the speed of this machine's disk, so `bench.locks.slow_commits` runs it with a fixed delay.
 """
 
-from __future__ import annotations
-
 from holdfast.lab.servers.postgres import PostgresServer
 
 from . import Peer, postgres, served

@@ -1,7 +1,5 @@
 """The lock implementations that `make bench` compares on a quorum of five independent Redis servers."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from collections.abc import Iterator

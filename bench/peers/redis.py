@@ -4,8 +4,6 @@ The list also has one lock that does not use Redis, as a yardstick: PostgreSQL's
 first-come, first-served lock on any engine.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

@@ -1,7 +1,5 @@
 """The lock implementations that `make bench` compares on a single ZooKeeper server."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 A full run writes bench/results/placement.md and the figures of `holdfast choose ring`. `parts` has the options.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import sys
@@ -95,7 +93,7 @@ def _changes(_: argparse.Namespace) -> dict[str, Changes]:
     return {who: _changed(make, rounds) for who, (make, rounds) in makers.items()}
 
 
-Maker = Callable[[list[str], int], Any]
+type Maker = Callable[[list[str], int], Any]
 
 
 def _changed(make: Maker, rounds: int) -> Changes:

@@ -4,8 +4,6 @@ It measures lookup time, memory, and the time to add or remove a node. It also m
 how many keys move when the nodes change.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import statistics

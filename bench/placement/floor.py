@@ -3,8 +3,6 @@
 Benchmarks use it as the baseline for how fast a lookup can be.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import sysconfig
 from pathlib import Path

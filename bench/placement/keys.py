@@ -1,7 +1,5 @@
 """Realistic keys for benchmarks: file paths, line references and numeric ids."""
 
-from __future__ import annotations
-
 import os
 import random
 import sysconfig

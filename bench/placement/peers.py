@@ -3,8 +3,6 @@
 They come from other libraries, and from holdfast with and without its compiled extension module.
 """
 
-from __future__ import annotations
-
 import importlib
 import logging
 import sys
@@ -30,7 +28,7 @@ from .keys import node_names
 POINTS = 160
 """Points per node in all rings, which is the default of holdfast and uhashring."""
 
-Get = Callable[[str], object]
+type Get = Callable[[str], object]
 
 
 class _Plain(MetaPathFinder):

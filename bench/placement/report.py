@@ -1,7 +1,5 @@
 """The results of `make bench-placement`: the full tables and aims that it prints, and the tables of its page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 

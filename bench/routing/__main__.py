@@ -3,8 +3,6 @@
 ``python -m bench.routing`` takes about fifteen minutes; ``--part cost`` a few seconds.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools
@@ -37,7 +35,7 @@ TIMEOUT_S, CALLS_PER_S, THREADS = 0.5, 200, 100
 BACK_S = 8.0
 """How long a run waits for the first answer of a server that is well again."""
 
-Ask = Callable[[str, "Call"], str]
+type Ask = Callable[[str, "Call"], str]
 """Makes a call for a key, and returns the node that answered."""
 
 

@@ -3,8 +3,6 @@
 ``python -m bench.routing.batches`` takes about half a minute.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import statistics
@@ -27,7 +25,7 @@ NODES = [f"node-{number}" for number in range(5)]
 CALLS_PER_ROUND = {1: 200, 10: 50, 100: 30, 10_000: 1}
 """For each number of keys, enough calls for a round of some milliseconds."""
 
-Pairs = list[tuple[list[str], Any]]
+type Pairs = list[tuple[list[str], Any]]
 
 
 class Cache:

@@ -1,7 +1,5 @@
 """HTTP servers to route to, and proxies before them. ``python -m bench.routing.http_servers PORT`` runs one server."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import random

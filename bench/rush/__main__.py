@@ -4,8 +4,6 @@ A full run writes bench/results/rush.md and its picture. ``--quick`` runs fewer 
 lock only jams after the first timeouts. `bench.common.parts` has the options.
 """
 
-from __future__ import annotations
-
 import argparse
 import resource
 import sys

@@ -1,7 +1,5 @@
 """Draw served against offered load: one panel for each engine, and one line for each lock."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 

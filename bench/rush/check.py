@@ -4,8 +4,6 @@ It fails on a second holder, a stall, or an error such as `Unavailable`. It writ
 Run it on an idle machine: a crowd that lacks the processor time for its own timeouts stalls too.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Run a crowd in processes of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The engines that a rush runs on."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from collections.abc import Callable, Iterator

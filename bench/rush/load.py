@@ -1,7 +1,5 @@
 """The description of one crowd."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The figures of one load, from the reports of its processes."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 from collections import Counter, defaultdict

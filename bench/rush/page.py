@@ -1,7 +1,5 @@
 """The results of `make bench-rush`: the full tables and aims that it prints, and the tables of its page."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from ..common import aims, pages
@@ -14,7 +12,7 @@ from .load import FEW
 from .outcome import Outcome
 from .plan import HAND_OVERS, KINDS, Row, of_part
 
-Rows = Mapping[str, Sequence[Row]]
+type Rows = Mapping[str, Sequence[Row]]
 """Rows by their engine's name."""
 
 _HARM = ("latest timeout, ms", "other errors", "overlaps")

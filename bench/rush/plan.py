@@ -1,7 +1,5 @@
 """The parts of the bench. Most crowds differ from `RUSH` in one respect, since all combinations would take hours."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Each is a function of a client, a name, a timeout, and the work to do once the caller is admitted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """What one process notes about its callers. All times are of the monotonic clock, which processes share."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """The aims of `make bench-rush`. Peers are not judged."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from ..common.aims import Aim

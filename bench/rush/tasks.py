@@ -1,7 +1,5 @@
 """One process's part of a crowd of asyncio tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

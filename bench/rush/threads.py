@@ -1,7 +1,5 @@
 """One process's part of a crowd of threads."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -3,8 +3,6 @@
 It takes about two minutes, and also prints the costs, and two predictions beside real runs.
 """
 
-from __future__ import annotations
-
 from ..common import machine
 from . import page, runs
 from .costs import BATCH, measure

@@ -4,8 +4,6 @@ Requests come one at a time, so the server wakes up for each. It does more with 
 Not counted: waiting for a disk, replication, and the later deletion of unused rows and documents.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import statistics
@@ -39,7 +37,7 @@ GROUP = Turnstile("group", "web", UNBOUNDED, announces=True)
 CLIENTS, ROUNDS, ROUND_S = 8, 5, 0.2
 TTL_S = TIMEOUT_S = 30.0
 
-Meter = Callable[[], float]
+type Meter = Callable[[], float]
 """Returns the seconds that a server has been busy: those of one core, or those of its quota."""
 
 NAMES = map("order:{}".format, itertools.count(1_000_000))

@@ -7,8 +7,6 @@ The members of a process share its event loop. If they are too many, each step o
 rings are rebuilt, and a join can fail. So the table has the longest stall of a loop.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

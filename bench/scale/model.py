@@ -1,7 +1,5 @@
 """Derive an engine's capacities from its costs."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

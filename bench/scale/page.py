@@ -1,7 +1,5 @@
 """Format the capacities and costs, and put the figures into bench/results/choosing.md."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

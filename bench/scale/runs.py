@@ -1,7 +1,5 @@
 """Real runs: locks spread over several Redis servers, and loads that test the model's predictions."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import tempfile

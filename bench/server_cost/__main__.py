@@ -5,8 +5,6 @@ with a minimal hand-written lock.
 `make bench` writes holdfast's costs to bench/results/servers.md, as multiples of the hand-written lock's costs.
 """
 
-from __future__ import annotations
-
 import sys
 
 from ..common import machine

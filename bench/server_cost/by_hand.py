@@ -5,8 +5,6 @@ Each implementation has two clients, numbered 0 and 1. There is no polling or no
 simply knows when a lock is free again.
 """
 
-from __future__ import annotations
-
 import itertools
 import sqlite3
 import time

@@ -3,8 +3,6 @@
 The two implementations are measured alternately, so other load on the machine does not skew the comparison.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Format the results of the server cost benchmark as Markdown tables."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Mapping
 

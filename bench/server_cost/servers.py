@@ -1,7 +1,5 @@
 """Start servers for a benchmark, and provide functions that read their CPU time and how many bytes they wrote."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import tempfile

@@ -3,8 +3,6 @@
 Start it with ``python -m bench.soak`` or `make soak`.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

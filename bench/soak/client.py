@@ -1,7 +1,5 @@
 """The client process of a soak test, which does one kind of work and measures itself."""
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import functools

@@ -1,7 +1,5 @@
 """Measures a document store in a soak test, through the store's own interface."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator, Sequence

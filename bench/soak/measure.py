@@ -4,8 +4,6 @@ Usage after a third of the operations is compared with usage after all of them. 
 is compared with that at the start.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import NamedTuple

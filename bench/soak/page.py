@@ -1,13 +1,11 @@
 """Show the results of a soak test as a table or as JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from .measure import Soaked
 
-Results = Mapping[tuple[str, str], Soaked]
+type Results = Mapping[tuple[str, str], Soaked]
 """The results of a soak test, keyed by (engine name, workload name)."""
 
 HEAD = (

@@ -1,7 +1,5 @@
 """What a soak test measures of an engine's servers."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Sequence

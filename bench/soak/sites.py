@@ -1,7 +1,5 @@
 """Start the servers for each engine of a soak test, and measure their stored entries, memory and CPU time."""
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import os

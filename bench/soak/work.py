@@ -1,7 +1,5 @@
 """The workloads of a soak test. Each repeats one lock operation many times in a single process, to reveal leaks."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

@@ -3,8 +3,6 @@
 A full run writes bench/results/store.md. `bench.common.parts` has the options.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import sys

@@ -1,7 +1,5 @@
 """Measure how long it takes to copy the keys of one Redis server into a store, and to scan the keys of the store."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Adapters that give the benchmarked key-value libraries a common interface, and start servers for each of them."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from collections.abc import Callable, Iterator, Sequence

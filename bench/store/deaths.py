@@ -1,7 +1,5 @@
 """Measure a key-value store's latency and errors under load, while one node is killed or paused and then restored."""
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 from collections import Counter

@@ -6,8 +6,6 @@ writes only its section of bench/results/store.md.
 Each backend has its own servers and processes, so that no backend pays for the background threads of another.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

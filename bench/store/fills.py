@@ -1,7 +1,5 @@
 """Measure the fill of a store's node, at a size and at ten times that size: ``python -m bench.store.fills``."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import logging

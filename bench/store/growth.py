@@ -3,8 +3,6 @@
 The results include the latency and errors that clients see, and the time and memory needed to move the data.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

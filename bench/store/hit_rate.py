@@ -3,8 +3,6 @@
 The caches of a policy run side by side, and get the same reads. A miss is followed by a write. CONFIG is forbidden.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import time

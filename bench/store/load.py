@@ -3,8 +3,6 @@
 Each thread uses its own keys, so it knows which values are correct.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 import time
@@ -22,7 +20,7 @@ SIZE = 100
 
 EVERY_NTH_SETS, EVERY_NTH_IS_MANY = 5, 20
 
-Event = tuple[float, Callable[[], object]]
+type Event = tuple[float, Callable[[], object]]
 """An action during the load, with its time in seconds since the load began."""
 
 

@@ -3,8 +3,6 @@
 These are the memory of the hints for a dead node, and the time and the client's memory of `set_many` and `get_many`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import logging

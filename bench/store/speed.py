@@ -3,8 +3,6 @@
 Every round of the benchmark measures each library in turn.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import statistics

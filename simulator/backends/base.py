@@ -1,7 +1,5 @@
 """What the simulator needs from a kind of engine, and the faults that any server can have."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from random import Random

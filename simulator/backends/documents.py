@@ -1,7 +1,5 @@
 """The document engine on a simulated store. The seed decides which optional features the store has."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

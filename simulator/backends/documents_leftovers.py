@@ -1,7 +1,5 @@
 """Checks that the queues which a run leaves in a document store are deleted by the short jobs of a later day."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

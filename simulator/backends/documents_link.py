@@ -1,11 +1,9 @@
 """The link of a simulated client to a document store. It carries out the steps of the engine's `LinkOperations`."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from holdfast._transport.operations import run_async
 from holdfast.contract import Deliver, Request
@@ -23,8 +21,6 @@ from ..network import Route
 from ..scheduler import Process, Scheduler, Task, Wake, suspended
 from ..steps import HostSteps
 from .documents_server import BLOCKING, DocumentServer
-
-T = TypeVar("T")
 
 REFUSED_S = 0.001
 """How long it takes to get "connection refused" from a stopped server."""
@@ -66,7 +62,7 @@ class Wire:
             task.joined = Wake(self._scheduler.task)
             await suspended()
 
-    async def run(self, operation: Steps[T]) -> T:
+    async def run[T](self, operation: Steps[T]) -> T:
         return await run_async(operation, self.exchange)
 
     async def exchange(self, step: Step, alarm: Alarm | None = None) -> Any:
@@ -192,10 +188,10 @@ class DocumentLink:
                 lambda turnstile, document: received.append(operations.look(turnstile, document)),
             )
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         return await self._wire.run(self._operations.call(request, timeout_s))
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         now = self._wire.clock.now
         until, unsent = now() + timeout_s, enumerate(requests)
         replies: list[Any] = [None] * len(requests)

@@ -1,7 +1,5 @@
 """Checks that a machine which has never seen a queue finds its dead claims expired at its first try."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any

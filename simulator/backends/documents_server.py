@@ -1,7 +1,5 @@
 """A simulated document store: the store in memory, behind a process that can stop, with a clock of its own."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import math
@@ -16,7 +14,7 @@ from holdfast.errors import Unavailable
 from ..clocks import Clock
 from ..scheduler import Process, Scheduler
 
-Reply = Callable[[Any], None]
+type Reply = Callable[[Any], None]
 
 BLOCKING = ("wait", "changes")
 """The calls that the server answers when a document changes, or when their timeout is over.

@@ -1,19 +1,15 @@
 """An asyncio event loop in virtual time, for links that use asyncio's tasks, futures and timers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from holdfast.errors import HoldfastError
 
 from ..scheduler import Wake, suspended
 from .green_threads import Threads
-
-T = TypeVar("T")
 
 
 class _Handle:
@@ -42,7 +38,7 @@ class EventLoop:
         threads.watchers.append(self._plan)
         threads.at_exit(self._close_tasks)
 
-    async def run(self, function: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
+    async def run[T](self, function: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
         """Run a coroutine function in the loop. An interrupt of the simulator's task cancels it."""
         scheduler = self._threads.scheduler
         wake = Wake(scheduler.task)
@@ -111,7 +107,7 @@ class EventLoop:
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)  # type: ignore[arg-type]
 
-    def create_task(self, coroutine: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
+    def create_task[T](self, coroutine: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         task = asyncio.Task(coroutine, loop=self, **options)  # type: ignore[arg-type]
         self._tasks[task] = None
         task.add_done_callback(self._task_ended)

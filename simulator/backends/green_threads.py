@@ -3,21 +3,17 @@
 A thread runs until it waits, so runs repeat exactly. Races between threads elsewhere than at a wait stay outside.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import queue
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from greenlet import getcurrent, greenlet
 
 from ..clocks import Clock
 from ..scheduler import Process, Scheduler, Task, Wake, suspended
-
-T = TypeVar("T")
 
 
 class Threads:
@@ -35,7 +31,7 @@ class Threads:
         self._blocked: dict[Wake, Callable[[], object]] = {}
         self._idents = itertools.count(1)
 
-    async def run(self, function: Callable[..., T], *args: Any) -> T:
+    async def run[T](self, function: Callable[..., T], *args: Any) -> T:
         """Call a function that may block in `wait`. An interrupt of the running task is raised where it blocks."""
         thread = greenlet(function)
         result = thread.switch(*args)

@@ -1,12 +1,10 @@
 """The engine in memory as a server: the model that the other engines are held against."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import Any, ClassVar, TypeVar, cast
+from typing import Any, ClassVar, cast
 
 from holdfast.continuity import Continuity
 from holdfast.contract import Request
@@ -19,8 +17,6 @@ from ..clocks import Clock
 from ..environment import Environment
 from ..scheduler import Process
 from .single_server import SingleServer, Wire
-
-T = TypeVar("T")
 
 
 class Memory(SingleServer):
@@ -100,10 +96,10 @@ class ClientsEngine:
 class MemoryLink(Wire):
     """The link of a client. A request of this engine is a function, which the server calls."""
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         return request.parse(await self.send(request.op, _function_of(request), timeout_s))
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not requests:
             return []
         try:

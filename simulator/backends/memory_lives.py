@@ -1,7 +1,5 @@
 """The engine in memory, with clients that notice when it has forgotten their claims."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

@@ -1,12 +1,10 @@
 """What the links to PostgreSQL run on in a simulated process: a `System` with its sockets, and a stand-in for libpq."""
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Callable, Collection
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import psycopg
 from psycopg import pq
@@ -23,8 +21,6 @@ from .green_threads import Threads
 from .postgres_sessions import Reply, Request, Session, SessionServer
 from .real_postgres import Command
 from .rollbacks import RollbackReporter
-
-T = TypeVar("T")
 
 LATE_S = 3.0
 """The longest time that a request stays in the network after its connection was reset."""
@@ -300,7 +296,7 @@ class SimulatedSystem(System):
     def thread(self, function: Callable[[], None], name: str) -> Any:
         return green_threads.Thread(self.threads, function)
 
-    def in_own_thread(self, function: Callable[[], T], timeout_s: float | None = None) -> T:
+    def in_own_thread[T](self, function: Callable[[], T], timeout_s: float | None = None) -> T:
         done = self.queue()
 
         def call() -> None:

@@ -1,7 +1,5 @@
 """Joins the simulator's runtime to the two links of the PostgreSQL engine, as `ThreadRuntime` and asyncio's do."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, cast
 

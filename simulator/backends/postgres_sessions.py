@@ -1,7 +1,5 @@
 """The sessions of a simulated PostgreSQL server: what each has received, listens to, has locked, and waits for."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
@@ -17,7 +15,7 @@ from ..reach_sql import METER
 from ..scheduler import Process
 from .real_postgres import Command, Executed, RealPostgres, message_of
 
-Request = bytes | Sequence[Command] | None
+type Request = bytes | Sequence[Command] | None
 """What a client sends: a simple query, the commands of a pipeline up to its sync, or None as it closes."""
 
 WAKE_S = 0.0002

@@ -1,10 +1,8 @@
 """The quorum engine as it ships. Each node runs its scripts in a database of the real Redis server, at its own time."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
-from typing import Any, ClassVar, TypeVar, cast
+from typing import Any, ClassVar, cast
 
 from holdfast._transport.operations import run
 from holdfast._transport.redis.nodes.connections import RequestPacker
@@ -31,8 +29,6 @@ from .quorum_link import QuorumLink, SimulatedTasks
 from .quorum_rounds import ROUNDS
 from .quorum_server import NodeWire, QuorumServer
 from .real_redis import Database
-
-T = TypeVar("T")
 
 
 class Quorum(Backend):
@@ -156,7 +152,7 @@ class Quorum(Backend):
         snapshot = self._ask(self._scratch, self._reader.read(name, ()))
         return None if snapshot is None else snapshot.value
 
-    def _ask(self, databases: list[Database], request: Request[T]) -> T | None:
+    def _ask[T](self, databases: list[Database], request: Request[T]) -> T | None:
         """Run a request of a check, outside the network. Return None if too few nodes have a vote, as at the start."""
 
         def exchange(round: QuorumRound) -> list[Any]:

@@ -4,8 +4,6 @@ Such a grant harms no holder, and a look does not show it. But it blocks its nod
 unavailable as soon as one more node fails.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The kinds of a quorum's rounds, as steps for faults. A round is named after its script."""
 
-from __future__ import annotations
-
 from holdfast._transport.redis.script import Script
 from holdfast.engines.quorum import cell_scripts, scripts
 from holdfast.engines.quorum.rounds import QuorumRound

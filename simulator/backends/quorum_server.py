@@ -1,7 +1,5 @@
 """One node of a simulated quorum: a process with a clock and connections, whose data is on the real Redis server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 

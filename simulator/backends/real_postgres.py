@@ -1,7 +1,5 @@
 """A real PostgreSQL server inside the simulation. One session executes each transaction at the time that it is told."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import signal

@@ -3,8 +3,6 @@
 Each simulated server is one of its databases, so that one real server is enough for a process.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import shutil
@@ -23,7 +21,7 @@ from .virtual_clock import VirtualClock, compiler, one_per_process
 
 DATABASES = 32
 
-Published = list[tuple[bytes, bytes]]
+type Published = list[tuple[bytes, bytes]]
 """The messages that commands published, each as its channel and its text."""
 
 _LAST_CHANNEL = b"end"

@@ -1,7 +1,5 @@
 """Tells a simulated client of rollbacks, which a real link finds out when it connects to the server."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from holdfast.continuity import Continuity

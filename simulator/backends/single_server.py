@@ -4,8 +4,6 @@ What a request does is up to the backend. After a failover its data exists in se
 primary, and that of a former primary which some hosts still reach.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -14,8 +14,6 @@ There is no network, and all processes read the same clocks. The faults are thes
 Cells survive all of them: they stand for data in another database, which has not failed.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from functools import partial

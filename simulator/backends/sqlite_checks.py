@@ -3,10 +3,8 @@
 The other checks allow a whole lease for that. These read the tables directly, and change nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from holdfast.contract import Request
 from holdfast.engines.sqlite import watcher
@@ -17,8 +15,6 @@ from holdfast.model import Claim, ClaimStatus, Snapshot, State, Turnstile
 from ..faults import Fault
 from ..plan import Plan
 from .sqlite_machine import SLOWEST, Machine
-
-T = TypeVar("T")
 
 HARMLESS = ("kill", "kill in a write", "interrupt", "wall")
 """The faults during which a death must be noticed in time. Any other one may stop a waiter or block the file."""
@@ -145,7 +141,7 @@ class _Checked:
         return _then(self._engine.look(turnstile), lambda snapshot: self._checks.looked(address, snapshot))
 
 
-def _then(request: Request[T], check: Callable[[T], None]) -> Request[T]:
+def _then[T](request: Request[T], check: Callable[[T], None]) -> Request[T]:
     def parse(reply: Any) -> T:
         result = request.parse(reply)
         check(result)

@@ -1,10 +1,8 @@
 """The link of a simulated client to the SQLite engine. It does what `AsyncSqliteLink` does, in virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from holdfast.contract import LISTEN_S, Deliver, Request
 from holdfast.engines.sqlite.file_locks import FileBusy
@@ -16,8 +14,6 @@ from ..scheduler import Process, Wake, suspended
 from ..steps import HostSteps
 from .single_server import Failure
 from .sqlite_machine import Machine, Receiver
-
-T = TypeVar("T")
 
 
 class Thread:
@@ -117,7 +113,7 @@ class SqliteLink:
         self.inbox = client.inbox
         self._machine, self._client, self._loop = machine, client, loop
 
-    async def in_thread(self, work: Callable[[], T], timeout_s: float) -> T:
+    async def in_thread[T](self, work: Callable[[], T], timeout_s: float) -> T:
         """Call ``work`` once the file's write lock is free. Raises `FileBusy` if that takes over ``timeout_s``."""
         Thread(self._machine, self.inbox, work, timeout_s, Wake(self._machine.scheduler.task), self._steps)
         outcome = await suspended()
@@ -125,10 +121,10 @@ class SqliteLink:
             raise outcome.error
         return cast(T, outcome)
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         return await self.in_thread(partial(self._client.call, request, 0.0), timeout_s)
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         now = self._machine.clock.now
         until = now() + timeout_s
         replies: list[T | Exception] = []

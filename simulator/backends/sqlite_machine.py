@@ -4,15 +4,13 @@ The database is a real one, in memory. All processes share one connection to it,
 single step of the scheduler.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import sqlite3
 from collections import deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from holdfast.engines.sqlite import liveness, signals
 from holdfast.engines.sqlite.engine import SqliteEngine
@@ -24,8 +22,6 @@ from holdfast.errors import OutcomeUnknown, Unavailable
 
 from ..environment import Environment
 from ..scheduler import Process
-
-T = TypeVar("T")
 
 PATH = Path("/simulated/holdfast.db")
 
@@ -156,7 +152,7 @@ class System(OperatingSystem):
     def remove_signal_port(self, inbox: str) -> None:
         self._machine.sockets.pop(inbox, None)
 
-    def uninterrupted(self, function: Callable[[], T]) -> T:
+    def uninterrupted[T](self, function: Callable[[], T]) -> T:
         return function()
 
 
@@ -176,7 +172,7 @@ class Connection:
     def sync_log(self) -> None:
         """Do nothing, since a simulated power cut loses neither cells nor marks."""
 
-    def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float) -> T:
+    def run[T](self, work: Callable[[sqlite3.Connection], T], timeout_s: float) -> T:
         machine = self._machine
         db = machine.db
         if machine.writer is not None:

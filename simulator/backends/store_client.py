@@ -4,13 +4,11 @@ Only the network and the clock are simulated. Reads, writes, health checks and m
 holdfast's production code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from copy import copy
 from functools import partial
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from holdfast._transport.redis.nodes.connections import allowed_silence_s
 from holdfast.errors import HoldfastError, OutcomeUnknown, StaleToken, Unavailable, Unsupported
@@ -27,9 +25,6 @@ from ..clocks import Clock
 from ..environment import Environment
 from ..scheduler import Process, Wake, suspended
 from .store_server import StoreServer
-
-T = TypeVar("T")
-
 
 REFUSED_S = 0.001
 """The simulated delay, in seconds, before a client gets "connection refused" from a stopped server."""
@@ -116,7 +111,7 @@ class StoreClient:
 
     # -- running reads and writes on the store's nodes
 
-    async def run(self, operation: Operation[T], within_s: float) -> T:
+    async def run[T](self, operation: Operation[T], within_s: float) -> T:
         """Run ``operation``, such as a read or a write, on the store's nodes, and return its result.
 
         Wait for the nodes' replies for at most ``within_s`` seconds in total.
@@ -230,7 +225,7 @@ class StoreClient:
     def now_ms(self) -> int:
         return self._time.now_ms()
 
-    async def execute(self, operation: Operation[T]) -> T:
+    async def execute[T](self, operation: Operation[T]) -> T:
         return await self.run(operation, STEP_S)
 
     async def sleep(self, delay_s: float) -> None:

@@ -1,7 +1,5 @@
 """Storage for a node in memory: for tests and the simulator, and a reference for other kinds of storage."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 

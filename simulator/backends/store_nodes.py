@@ -3,8 +3,6 @@
 Reads, writes, health checks, maintenance and the moving of data between nodes all use holdfast's production code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """The nodes of a store as they ship: the packed requests and the Lua, on a real Redis server in virtual time."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from pathlib import Path

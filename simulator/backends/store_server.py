@@ -1,7 +1,5 @@
 """A simulated node of a store. It can lose its data or a part of it, and may refuse writes while it answers reads."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,10 +1,8 @@
 """Nodes of a store that sync every write, and are put back from snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from holdfast._runtime.threads import drive
 from holdfast.errors import Unavailable
@@ -17,8 +15,6 @@ from ..clocks import Clock
 from ..faults import Fault
 from .store_nodes import StoreNodes
 from .store_server import StoreServer
-
-T = TypeVar("T")
 
 
 class SnapshotServer(StoreServer):
@@ -52,7 +48,7 @@ class _Operator:
     def __init__(self, server: StoreServer, map: StoreMap, random: Callable[[], float]) -> None:
         self._server, self.map, self.random = server, map, random
 
-    async def execute(self, operation: Operation[T]) -> T:
+    async def execute[T](self, operation: Operation[T]) -> T:
         try:
             step = next(operation)
             while True:

@@ -1,7 +1,5 @@
 """Real servers in virtual time: a wall clock that the simulation sets, and one such server for each process."""
 
-from __future__ import annotations
-
 import mmap
 import multiprocessing.util
 import os
@@ -11,7 +9,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from holdfast.lab.servers.server import NotInstalled
 
@@ -50,8 +48,6 @@ class Closable(Protocol):
     def close(self) -> None: ...
 
 
-S = TypeVar("S", bound=Closable)
-
 _closers: list[Callable[[], object]] = []
 
 
@@ -64,7 +60,7 @@ def exit_now(number: int, _: object) -> None:
         os._exit(128 + number)
 
 
-def one_per_process(start: Callable[[], S]) -> Callable[[], S]:
+def one_per_process[S: Closable](start: Callable[[], S]) -> Callable[[], S]:
     """Return a function that starts a server at its first call in a process. The server is closed when that ends."""
     servers: dict[int, S] = {}
 

@@ -11,8 +11,6 @@ outlasted both of its bounds:
 For a holder, the second bound is its TTL plus the first bound.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -40,7 +38,7 @@ FITS = "fits, but is not admitted"
 MARKS = (recovery.LOSS.address, recovery.ENDED.address)
 """The turnstiles in which a client leaves a claim on purpose, to tell later clients of a loss."""
 
-Queues = Mapping[str, Snapshot]
+type Queues = Mapping[str, Snapshot]
 
 
 class Difference(NamedTuple):

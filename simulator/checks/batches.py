@@ -18,8 +18,6 @@ No fault excuses these, since they depend only on the client. The check reads th
 - ``answered``: the caller of ``id`` has got an ``outcome``. With `LeaseLost`, ``result`` is that of the error.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 Nothing is decided here: `excuses` says which check relies on which assumption.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum

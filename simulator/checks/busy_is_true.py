@@ -6,8 +6,6 @@ count, since nobody may overtake them. So do claims that no caller uses, such as
 "Busy" is `AcquireTimeout`, `RateLimited`, None or a skipped job.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate

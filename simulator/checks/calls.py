@@ -1,7 +1,5 @@
 """Pairs each call of a history with its end, for the checkers of recipes."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from holdfast.lab.history import Event

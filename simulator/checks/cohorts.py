@@ -14,8 +14,6 @@ No fault excuses these, since the client knows all that they depend on. The chec
   engine has confirmed the claim since it was passed on. It is holder ``number`` of at ``most`` so many.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

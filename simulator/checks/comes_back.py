@@ -7,8 +7,6 @@ the trigger leaves a lease or a pause running, the time counts from the end of t
 relapse, since it watches for only 1.5 s.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from statistics import median

@@ -7,8 +7,6 @@ It skips a waiter whose lease Redis or PostgreSQL has cut short, since a waiter 
 when its client begins to hold it. On Redis, two of three seeds count subscribers wrongly, so live waiters are cut too.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from holdfast.lab.checkers import Verdict

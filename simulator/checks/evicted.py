@@ -1,7 +1,5 @@
 """What an eviction means: a waiter is never told that it has acquired the lock, and a holder soon notices."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from holdfast.lab.checkers import Verdict

@@ -135,8 +135,6 @@ The checks also allow for the following:
 ``deadlines``, ``pauses``, ``comes_back``, ``resumes`` and ``busy_is_true`` state their own allowances.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The other checks would not notice if lease renewal were broken. They only requir
 time that its lease has ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from holdfast.lab.checkers import Verdict

@@ -19,8 +19,6 @@ The check reads seven events besides the usual ones:
   excuse of its own.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 

@@ -10,8 +10,6 @@ A fault that delays a client excuses that client's wait, and its failure to tell
 The length of a pause is allowed 3 % for drift, and at most 0.4 s for messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from holdfast.lab.checkers import Verdict, admission

@@ -4,8 +4,6 @@
 lease while all its writes are refused. This check counts only work that succeeded, and no fault excuses it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from holdfast.core.groups.watch import LOOK_S

@@ -1,7 +1,5 @@
 """Splits the check of tokens into the part that holds under all faults, and the part that needs mutual exclusion."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from holdfast.lab.checkers import Verdict, tokens

@@ -1,7 +1,5 @@
 """Run ordinary days of the cache and the router beside a bare ring: ``python -m simulator.days``."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -18,8 +18,6 @@ too, and its lines begin with "refused".
 is up. Such calls are counted as `Outcome.third_tries`, and always reported, but make no day red.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 from collections import defaultdict

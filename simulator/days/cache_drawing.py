@@ -1,7 +1,5 @@
 """Draws a day of a cache from a seed."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ A process with ``keep=False`` may skip a node until its own calls have shown tha
 node's keys are not calm until then. No other read is judged, except that its value must have been written to that key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 

@@ -4,17 +4,13 @@ A blocking call cannot be suspended as a task can, so each program has a thread.
 the scheduler chooses which. So a seed repeats its run.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from threading import Semaphore, Thread
-from typing import Any, TypeVar
+from typing import Any
 
 from ..scheduler import Dead, Process, Scheduler, Task
-
-T = TypeVar("T")
 
 
 class Caller:
@@ -43,7 +39,7 @@ class Caller:
             self.proceed()
         self._thread.join()
 
-    def wait_for(self, process: Process, work: Coroutine[Any, Any, T]) -> T:
+    def wait_for[T](self, process: Process, work: Coroutine[Any, Any, T]) -> T:
         """Block the program until a task of ``process`` has done ``work``, and return the result."""
         outcome: Future[T] = Future()
 

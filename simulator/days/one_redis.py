@@ -11,8 +11,6 @@ The cache differs from one Redis in two ways. A key whose results are right but 
   node, another process can read the earlier value there. The writer's own reads have no such excuse.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field, replace
 

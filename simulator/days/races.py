@@ -4,8 +4,6 @@ Each process has a `ShardedCache` of its own, and makes one call at a time. It m
 calls ``get`` only right after its own write. The module ``one_redis`` judges the results.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 from contextlib import ExitStack

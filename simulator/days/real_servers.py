@@ -1,7 +1,5 @@
 """The servers of a day as real Redis processes. The plain way asks them with redis-py."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Generator

@@ -9,8 +9,6 @@ the loop has served. Nothing is excused, not even a call that the loop served by
 All times are counted in timeouts of one try. The router has its default options.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -79,7 +77,7 @@ class Day(NamedTuple):
         return next((out for out in self.outages if out.node == node and out.since <= now < out.until), None)
 
 
-Send = Callable[[Request, str], Awaitable[None]]
+type Send = Callable[[Request, str], Awaitable[None]]
 """Sends a request to a node. Raises an `OSError` unless the node answers in time."""
 
 

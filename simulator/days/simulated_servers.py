@@ -4,8 +4,6 @@ Only its connections, threads and clocks are replaced. A call runs the scheduler
 of all processes goes on meanwhile. In `SimulatedServers.race`, several calls are under way at once.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable, Coroutine, Generator, Sequence
@@ -13,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from unittest.mock import patch
 
 from holdfast import ShardedStore
@@ -33,8 +31,6 @@ from ..scheduler import Process, Scheduler, Task, Wake, suspended
 from .cache_drawing import EVICT, FLUSH, HANG, NAMES, RESTART, RESTORE, RESUME, SAVE, STOP, Day
 from .callers import Callers
 from .race_drawing import RaceDay
-
-T = TypeVar("T")
 
 ROUND_TRIP_S = 0.0004
 
@@ -141,14 +137,14 @@ class _Link:
         self._used_at = 0.0
         self._caller: Task | None = None
 
-    def run(self, operation: Operation[T], until: float) -> T:
+    def run[T](self, operation: Operation[T], until: float) -> T:
         return self._world.finish(self.process, self._call(operation, until))
 
-    async def _call(self, operation: Operation[T], until: float) -> T:
+    async def _call[T](self, operation: Operation[T], until: float) -> T:
         self._caller = self._scheduler.task
         return await self.perform(operation, until)
 
-    async def perform(self, operation: Operation[T], until: float) -> T:
+    async def perform[T](self, operation: Operation[T], until: float) -> T:
         try:
             step = next(operation)
             while True:
@@ -292,7 +288,7 @@ class _Link:
                 self._servers.health.mark_alive(name)
             exchange.receive(name, answers)
 
-    def _carry(self, name: str, execute: Callable[[], T], receive: Callable[[T], None]) -> None:
+    def _carry[T](self, name: str, execute: Callable[[], T], receive: Callable[[T], None]) -> None:
         """Have a server ``execute`` a message, and pass the result to ``receive``."""
         server = self._world.servers[name]
         connection = self._connections[name]
@@ -321,13 +317,13 @@ class _RunningStore(running.RunningStore):
     def _start_thread(self, what: str, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         Task(self._world.scheduler, cast(_Link, self.link).process, work())
 
-    async def execute(self, operation: Operation[T]) -> T:
+    async def execute[T](self, operation: Operation[T]) -> T:
         return await self._wait_for(cast(_Link, self.link).perform(operation, self.now() + state.BACKGROUND_S))
 
     async def sleep(self, delay_s: float) -> None:
         await self._wait_for(self._world.scheduler.rest(max(0.0, delay_s)))
 
-    async def _wait_for(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _wait_for[T](self, work: Coroutine[Any, Any, T]) -> T:
         is_in_call = self._world.scheduler.running is None
         return self._world.finish(cast(_Link, self.link).process, work) if is_in_call else await work
 
@@ -374,7 +370,7 @@ class SimulatedServers:
         """Run blocking programs side by side, until all have ended."""
         self._callers.run(programs)
 
-    def finish(self, process: Process, work: Coroutine[Any, Any, T]) -> T:
+    def finish[T](self, process: Process, work: Coroutine[Any, Any, T]) -> T:
         """Run all processes until ``work`` has ended, and return its result."""
         if self._callers.current is not None:
             return self._callers.current.wait_for(process, work)

@@ -12,8 +12,6 @@ faults. Each of these is one fault:
 One client is enough to find a second holder, because its belief is compared with the engine.
 """
 
-from __future__ import annotations
-
 from .parts import Program
 from .search import Bound
 

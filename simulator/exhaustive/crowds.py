@@ -4,8 +4,6 @@ A caller that another one wakes does not run at once. So the search also tries e
 halves of a hand-over: a cancellation, a message, a close, or time.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Coroutine
 from dataclasses import dataclass

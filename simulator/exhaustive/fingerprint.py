@@ -3,8 +3,6 @@
 A new field of the product is included by itself. Only what is listed here is left out.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import gc

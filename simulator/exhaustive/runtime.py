@@ -1,7 +1,5 @@
 """A `Runtime` that does nothing by itself: the search decides when time passes, and how each call ends."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable, Coroutine, Generator, Sequence

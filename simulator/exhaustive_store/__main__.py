@@ -1,7 +1,5 @@
 """Search the scenes whose names contain one of the arguments, or all: ``python -m simulator.exhaustive_store``."""
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -4,8 +4,6 @@ A coroutine cannot be copied. So the client is run again from its start whenever
 Two points are one if the client's variables are equal in them.
 """
 
-from __future__ import annotations
-
 import gc
 import types
 import zlib
@@ -13,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Callable, Coroutine, Generator, Iterable, Mapping
 from contextlib import closing, suppress
 from operator import length_hint
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from holdfast.errors import Unavailable
 from holdfast.store.data.map import Servers, StoreMap
@@ -25,8 +23,6 @@ from holdfast.store.transport.node_health import NodeHealth, NodeVitals
 
 from ..exhaustive.fingerprint import fingerprint
 from .nodes import CELL, NOW_MS, Nodes, UseMap
-
-T = TypeVar("T")
 
 ROUND_S = 0.01
 """How far a client's own monotonic clock moves in each round."""
@@ -70,7 +66,7 @@ class Client:
         return NOW_MS + self._ahead_ms
 
     @types.coroutine
-    def execute(self, operation: Operation[T]) -> Generator[Round, Any, T]:
+    def execute[T](self, operation: Operation[T]) -> Generator[Round, Any, T]:
         try:
             step = next(operation)
             while True:
@@ -104,7 +100,7 @@ class Client:
         pass
 
 
-Heard = tuple[str, int]
+type Heard = tuple[str, int]
 
 
 class Point:

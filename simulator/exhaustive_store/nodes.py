@@ -1,7 +1,5 @@
 """The nodes of a store as values: `StoreNode` computes each step once, and the search looks it up afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

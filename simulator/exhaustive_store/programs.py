@@ -1,7 +1,5 @@
 """What the actors of a scene do. All of it calls the code that ships."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any
@@ -28,7 +26,7 @@ KEY = b"k"
 ROUNDS = 6
 """After how many rounds an operation gives up."""
 
-Program = Callable[[Client], Coroutine[Any, Any, None]]
+type Program = Callable[[Client], Coroutine[Any, Any, None]]
 
 
 def calls(*verbs: str) -> Program:

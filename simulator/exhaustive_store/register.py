@@ -1,7 +1,5 @@
 """What a linearizable key may hold, given the calls and results so far."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, NamedTuple
 

@@ -11,8 +11,6 @@ The search of a scene is complete within these bounds:
 - An operation gives up after six rounds. In most scenes with a purge, the slow client cannot reach one of the nodes.
 """
 
-from __future__ import annotations
-
 from holdfast.store.data.fill_progress import SIFTING
 
 from .actors import Actor

@@ -1,7 +1,5 @@
 """Goes through all states of a scene, and checks in each what a read from any quorum would return."""
 
-from __future__ import annotations
-
 import gc
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence

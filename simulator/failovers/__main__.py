@@ -1,7 +1,5 @@
 """Check the failovers of clients with ``wait_replicas=strict``: ``python -m simulator.failovers``."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

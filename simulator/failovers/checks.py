@@ -1,7 +1,5 @@
 """The checks of a run, besides `holdfast.lab.checkers.admission`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from holdfast.lab.checkers import Verdict

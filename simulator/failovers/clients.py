@@ -1,7 +1,5 @@
 """The real client on the real link to a Sentinel service, and the work that it does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

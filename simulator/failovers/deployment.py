@@ -1,7 +1,5 @@
 """A primary, its replicas and three sentinels, and the faults and failovers that strike them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

@@ -1,18 +1,16 @@
 """What a seed draws: the deployment, its clients, and what goes wrong around each failover."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Literal, NamedTuple
 
-Trouble = Literal["none", "lags", "restarts", "is silent"]
+type Trouble = Literal["none", "lags", "restarts", "is silent"]
 """What happens to a replica before the failover.
 
 One that lags gets no more writes. One that restarts does so from an older snapshot, when its primary has just ended.
 One that is silent falls silent then, and so misses the failover.
 """
 
-Ending = Literal["is killed", "crashes twice", "hangs", "loses the sentinels", "is replaced by command"]
+type Ending = Literal["is killed", "crashes twice", "hangs", "loses the sentinels", "is replaced by command"]
 """What happens to the primary. Between two crashes it starts from an older snapshot, which its replicas then load."""
 
 SETTLED_S = 16.0

@@ -1,7 +1,5 @@
 """The connections between clients and servers, which a cut silences and a server's end closes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A replica that is *in step* gets each write at once, and so needs no data of its
 when it falls out of step. A write that was in flight at a crash is modelled by a lag that began just before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any, NamedTuple

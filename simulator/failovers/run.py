@@ -1,7 +1,5 @@
 """Carries out a scene, and judges it."""
 
-from __future__ import annotations
-
 import gc
 import math
 from random import Random

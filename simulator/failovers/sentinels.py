@@ -1,7 +1,5 @@
 """A model of a sentinel: what it knows of the servers, and how it tells clients. `deployment` leads the failovers."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

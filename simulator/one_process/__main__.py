@@ -1,7 +1,5 @@
 """The command line: ``python -m simulator.one_process --seeds 1-1000``."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

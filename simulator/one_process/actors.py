@@ -1,7 +1,5 @@
 """Executes the steps of a program on holdfast's public API, in a thread or in a task."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -5,8 +5,6 @@ which the hasty callers give up. So there is a race between a caller that gives 
 that takes items.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import replace

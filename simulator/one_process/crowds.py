@@ -1,7 +1,5 @@
 """Makes a handful of callers overload a lock, in the programs that have the word ``crowd``."""
 
-from __future__ import annotations
-
 from random import Random
 
 from ..constants import CROWDS, modules_with

@@ -1,7 +1,5 @@
 """Draws a program from a seed and a vocabulary of what users do."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Collection, Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """An asyncio event loop in virtual time, on which a task may be held back or cancelled at any await."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from types import FrameType

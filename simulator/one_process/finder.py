@@ -1,7 +1,5 @@
 """`Finder`, which has plans carried out in another process."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

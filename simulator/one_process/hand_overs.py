@@ -4,8 +4,6 @@ Three callers of one client queue for a lock: the *giver*, its *heir*, and one m
 Besides the usual checks, the callers behind it must soon get the lock.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The classes and generators in which programs hold a lock, so that holdfast sees no plain ``with`` statement."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable, Generator
 from typing import Any
 

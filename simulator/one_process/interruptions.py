@@ -6,8 +6,6 @@ exception there would show faults that no program can have, so only the real pla
 where CPython switches threads, so a stall comes there too, even in the middle of a line.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The function of the programs' batches, and the checks of what becomes of each item. They read only the public API."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """What the program believes that it holds, and the checks of those beliefs. They read only the public API."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from dataclasses import dataclass, field

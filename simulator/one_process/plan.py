@@ -1,7 +1,5 @@
 """What a run is to do, and what came of it. Both are plain data, which travels between processes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import StrEnum

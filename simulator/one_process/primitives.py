@@ -3,8 +3,6 @@
 The replacements sit below holdfast, so they need only one of its inner names: the local that tells a thread's end.
 """
 
-from __future__ import annotations
-
 import _thread
 import os
 import random

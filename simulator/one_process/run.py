@@ -1,7 +1,5 @@
 """Carries out one plan in this process, which cannot be used for anything else afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Runs real threads one at a time, in virtual time, and switches between them at lines of holdfast."""
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import importlib.util

@@ -1,7 +1,5 @@
 """Simplifies a failing plan for as long as it breaks the same promise."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -10,7 +8,7 @@ from .plan import Outcome, Plan, Step
 
 MOST_RUNS = 300
 
-Steps = tuple[Step, ...]
+type Steps = tuple[Step, ...]
 
 
 def shrink(finder: Finder, plan: Plan, outcome: Outcome) -> tuple[Plan, Outcome]:

@@ -1,7 +1,5 @@
 """Describes a run: its program as Python, and the events that led to its end."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from .finder import Finder

@@ -1,7 +1,5 @@
 """The connections between holdfast's own Redis links and a real Redis server, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Check that service comes back after a trigger, and that "busy" is true: ``python -m simulator.recovery``."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

@@ -1,7 +1,5 @@
 """One call of each recipe, as an application makes it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from holdfast import aio

@@ -1,7 +1,5 @@
 """Draws the scene of a seed. Each load is one that a plain queue serves in full, even if all messages are slow."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from random import Random

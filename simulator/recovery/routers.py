@@ -1,7 +1,5 @@
 """Routers, or a bare ring, under a steady load on nodes that have a capacity and a queue. Time is virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import selectors

@@ -1,7 +1,5 @@
 """Carries out a scene, and judges it."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import itertools

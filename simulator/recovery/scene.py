@@ -1,7 +1,5 @@
 """What one run consists of: streams of calls, and a trigger."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import Literal
@@ -12,7 +10,7 @@ from holdfast.model import UNBOUNDED, Turnstile
 
 Recipe = Literal["lock", "semaphore", "rwlock", "rate", "once"]
 
-Manner = Literal["wait", "try", "skip", "cancel"]
+type Manner = Literal["wait", "try", "skip", "cancel"]
 """A caller passes its timeout, only tries, runs a job with ``on_busy="skip"``, or is cancelled at its timeout."""
 
 TriggerKind = Literal["stall", "outage", "loss", "hung shard", "slow network", "slow holder", "killed holder", "spike"]

@@ -1,14 +1,12 @@
 """The engine in memory, with a record of all claims that it ever had, and with a shard that can hang."""
 
-from __future__ import annotations
-
 import math
 import operator
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from random import Random
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from holdfast.contract import Request
 from holdfast.engines.memory import MemoryEngine
@@ -20,8 +18,6 @@ from ..checks.busy_is_true import Stay
 from ..clocks import Clock
 from ..environment import Environment
 from ..scheduler import Process, Task
-
-T = TypeVar("T")
 
 SHARDS = 3
 
@@ -64,7 +60,7 @@ class _Engine(MemoryEngine):
     def _is_frail(self, turnstile: Turnstile) -> bool:
         return _shard_of(turnstile.address) == self.server.frail_shard
 
-    def _routed(self, turnstile: Turnstile, request: Request[T]) -> Request[T]:
+    def _routed[T](self, turnstile: Turnstile, request: Request[T]) -> Request[T]:
         if not self._is_frail(turnstile):
             return request
         return Request(request.op, _OnFrailShard(cast("Callable[[], Any]", request.body)))
@@ -139,12 +135,12 @@ class _Link(_NoticingLink):
     def _hangs(self, request: Request[Any]) -> bool:
         return isinstance(request.body, _OnFrailShard) and self._scheduler.now < self._server.shard_hangs_until
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         if self._hangs(request):
             timeout_s = await self._outwait_shard([request], timeout_s)
         return await super().call(request, timeout_s)
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         hung = [request for request in requests if self._hangs(request)]
         if not hung:
             return await super().call_many(requests, timeout_s)

@@ -7,8 +7,6 @@ stall, slow replies, or a hung or dead node. The time counts from when the trigg
 replies must fail no call, and requests must settle at no more than 1.3 times their calm number.
 """
 
-from __future__ import annotations
-
 import gc
 import itertools
 import math

@@ -1,7 +1,5 @@
 """The base of the workloads that are written like applications, against the public API `holdfast.aio`."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Generator, Sequence

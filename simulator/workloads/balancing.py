@@ -1,7 +1,5 @@
 """A workload for members of partitions that have wishes: weights, zones, loads, and partitions that they decline."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 

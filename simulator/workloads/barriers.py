@@ -1,7 +1,5 @@
 """A workload with a barrier that is used round after round."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from holdfast.contract import Capabilities

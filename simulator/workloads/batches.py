@@ -5,8 +5,6 @@ cancelled, or are refused by ``max_waiters``. A batch increments a fenced counte
 result or an error for each item, raises, or returns too many results. `checks.batches` judges each item.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """A workload for the keyed entries of a cell: each put changes several of them and the value, all or none."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 

@@ -3,8 +3,6 @@
 Clients also try to write after they have lost the right to do so, for example after their lease has expired.
 """
 
-from __future__ import annotations
-
 from holdfast.core import cell as cells
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE, LockSpec

@@ -1,7 +1,5 @@
 """A workload for engines that pass a contended lock on in a way of their own."""
 
-from __future__ import annotations
-
 from random import Random
 
 from holdfast.core.locks import lease as leases

@@ -3,8 +3,6 @@
 The defaults are written here as the manual states them, so a run fails if the product has others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from random import Random
 from typing import Any

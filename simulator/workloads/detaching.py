@@ -1,7 +1,5 @@
 """A workload in which leases travel between processes, in messages that may be delivered twice."""
 
-from __future__ import annotations
-
 import contextlib
 from random import Random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A simulated workload for leader election: clients become leader one after another, while others watch who leads."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A workload in which supervised holders are asked to leave before they are evicted."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 

@@ -1,7 +1,5 @@
 """Checks that a member of partitions which comes back within its ``grace_s`` is not given up."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from holdfast.core.partitions.assignment import Assignment

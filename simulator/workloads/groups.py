@@ -1,7 +1,5 @@
 """A simulated workload for group membership: clients join and leave a group, while some watch who its members are."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from holdfast.contract import Capabilities

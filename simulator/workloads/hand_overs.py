@@ -1,7 +1,5 @@
 """A workload in which leaders resign only when they are asked to, by `Election.hand_over`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

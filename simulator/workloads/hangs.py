@@ -1,7 +1,5 @@
 """A workload for servers that hang for longer than a lease, and then execute what callers have given up."""
 
-from __future__ import annotations
-
 from random import Random
 
 from holdfast.core.locks import lease as leases

@@ -1,7 +1,5 @@
 """A workload for `Group.health`: each host is a member, and follows which of the others are alive."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from holdfast.aio.group import Health

@@ -1,7 +1,5 @@
 """A workload with a latch that is counted down, waited for and reset, all at once."""
 
-from __future__ import annotations
-
 from holdfast.contract import Capabilities
 from holdfast.core import latch
 from holdfast.errors import AcquireTimeout, HoldfastError

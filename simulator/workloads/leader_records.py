@@ -1,7 +1,5 @@
 """A workload for what leaders publish: their payloads and states, their predecessors, and the election's history."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from holdfast.aio.election import Election, Leadership

@@ -1,7 +1,5 @@
 """Workloads for leases that are extended, for sets of locks, and for looks at a lock's holders and waiters."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A workload that uses a lock in all the ways that the API has: blocks, calls and decorators, with any options."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Workloads with locks, semaphores and read-write locks."""
 
-from __future__ import annotations
-
 from holdfast.contract import Capabilities
 from holdfast.core.locks import lease as leases
 from holdfast.core.locks.options import QUEUE, LockSpec

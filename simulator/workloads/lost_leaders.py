@@ -1,7 +1,5 @@
 """A workload for ``campaign()`` on tasks: leaders work in a block, which the loss of their lease cancels."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import get_args
 

@@ -1,7 +1,5 @@
 """A workload for `Both`: three versions of a program run side by side, with an old lock, both locks, or the new one."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """A workload for programs that make mistakes. Each must be refused with a clear error, and must do no harm."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 from collections.abc import Callable, Generator

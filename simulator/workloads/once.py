@@ -1,7 +1,5 @@
 """Workloads whose hosts all want to do the same work, which must be done once."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from datetime import UTC

@@ -3,8 +3,6 @@
 Each partition has a stored counter. The partition's current owner increments it to simulate saving progress.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from holdfast.contract import Capabilities

@@ -4,8 +4,6 @@ Its server runs in memory, and forgets or only restarts. Its clients are busy, i
 have leases of seconds, of 15 s and of an hour.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

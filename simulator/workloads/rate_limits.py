@@ -1,7 +1,5 @@
 """A workload with a rate limit."""
 
-from __future__ import annotations
-
 from holdfast.contract import Capabilities
 from holdfast.core import rate_limit
 from holdfast.errors import HoldfastError

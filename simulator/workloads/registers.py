@@ -1,7 +1,5 @@
 """A counter without a fence, which only its lock protects."""
 
-from __future__ import annotations
-
 from ..checks.breaches import name_of
 from ..checks.excuses import excuse
 from ..host import Held, Host

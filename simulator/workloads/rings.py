@@ -1,7 +1,5 @@
 """A workload for `Group.ring`: each host serves at an address, drains and leaves, while two of them follow the ring."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """A workload for `Router`: tasks call nodes that refuse connections, stop answering and come back."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from concurrent.futures import Future

@@ -4,12 +4,10 @@ A program handles only the errors that the manual handles. It never rejoins or r
 that would hide a client that is stuck.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from holdfast.aio.election import Leadership
 from holdfast.aio.partitions import PartitionLease, Share
@@ -23,8 +21,6 @@ from ..checks import resumes
 from ..host import Host
 from ..plan import Plan
 from .application import Application, SimulatedClient, expect
-
-T = TypeVar("T")
 
 PARTITIONS = 3
 
@@ -200,7 +196,7 @@ class Service:
         partitions = self._client.partitions("x", PARTITIONS, self._ttl_s)
         return await self._start(partial(partitions.join, on_assigned=on_assigned, on_revoked=on_revoked))
 
-    async def _start(self, join: Callable[[], Awaitable[T]]) -> T:
+    async def _start[T](self, join: Callable[[], Awaitable[T]]) -> T:
         """Repeat a program's first call through an outage, as a supervisor would restart the program."""
         while True:
             try:
@@ -239,7 +235,7 @@ def _incremented(value: bytes | None) -> bytes:
     return b"%d" % (int(value or b"0") + 1)
 
 
-Program = Callable[[Service], Awaitable[None]]
+type Program = Callable[[Service], Awaitable[None]]
 
 
 class Writer(NamedTuple):

@@ -1,7 +1,5 @@
 """A record whose users hesitate, so that faults and timeouts often fall between a decision and its write."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 from holdfast.core.guarded_record import GuardedRecord, Record

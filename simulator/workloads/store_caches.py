@@ -1,7 +1,5 @@
 """A simulator workload that uses the replicated store as a cache, and checks that reads return valid, recent values."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from holdfast.lab.checkers import Verdict, progress

@@ -2,8 +2,6 @@
 that no increment is lost.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -5,8 +5,6 @@ missed a deletion before, or in a blackout of all nodes. Of four seeds of `Store
 one has clocks that are wrong by up to years, and in one an operator purges without the node that is away.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 from random import Random

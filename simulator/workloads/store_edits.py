@@ -1,7 +1,5 @@
 """A workload in which a cache's list of servers is edited and deployed several times."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, NamedTuple, cast
 

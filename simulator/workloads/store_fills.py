@@ -1,7 +1,5 @@
 """A workload in which each program that maintains a store ends before it can finish a fill."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, cast
 

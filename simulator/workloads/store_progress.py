@@ -12,8 +12,6 @@ The chore is a repair, a purge, a move, a fill, ``clear()``, or a purge beside a
 The check can miss work that is slow, but ends within ten minutes.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from random import Random

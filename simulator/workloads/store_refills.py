@@ -1,7 +1,5 @@
 """Workloads in which clients fill keys from a database, while others change the database and delete the keys."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from holdfast.lab.checkers import Verdict, progress

@@ -1,7 +1,5 @@
 """A workload in which nodes are put back from snapshots, and operators wait until the store is ready."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from holdfast.lab.checkers import Verdict

@@ -3,8 +3,6 @@
 Afterwards, the history of each key is checked for linearizability.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, ClassVar, cast
 

@@ -1,7 +1,5 @@
 """A workload for the blocking API, which has to tell which work of a thread holds a lock."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 from collections.abc import Callable, Generator
@@ -17,7 +15,7 @@ from ..blocking import BlockingRuntime, as_thread
 from ..host import Held, Host, Interrupted
 from .application import EXPECTED, Application, Attempt, count_under, expect
 
-Work = Callable[[], object]
+type Work = Callable[[], object]
 
 
 class BlockingClient(holdfast.Client):

@@ -1,7 +1,5 @@
 """A workload in which tasks take the smallest free worker id."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from holdfast.aio import WorkerId

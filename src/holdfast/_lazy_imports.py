@@ -5,7 +5,7 @@ Every ``import holdfast`` loads this module, since the gate could not guard its 
 Python 3.15 puts off no other import of holdfast: see `_keep_own_imports_eager`.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import _thread
 import contextlib

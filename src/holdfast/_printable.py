@@ -1,7 +1,5 @@
 """Makes text safe to show: no passwords of URLs, and no control characters."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote
 

@@ -1,7 +1,5 @@
 """A URL, a store or a cache whose list of servers is changed as a message says then works."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import warnings

@@ -1,7 +1,5 @@
 """A fence that refuses every holder after a move to another engine names the option that ends this."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator
@@ -18,7 +16,7 @@ from tests.support.advice import part
 
 pytestmark = pytest.mark.live
 
-Write = Callable[[holdfast.sync.Lease], object]
+type Write = Callable[[holdfast.sync.Lease], object]
 
 
 class Stock(Fenced, orm.declarative_base()):

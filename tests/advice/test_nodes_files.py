@@ -1,7 +1,5 @@
 """A file of nodes that is changed as its error says is then read as it was meant."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

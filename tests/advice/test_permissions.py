@@ -1,7 +1,5 @@
 """On each engine but Redis, a user who is given what a message asks for can then do what was refused."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

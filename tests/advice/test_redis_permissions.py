@@ -1,7 +1,5 @@
 """A Redis user who is given the ACL rules that a message names can then do what was refused."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -20,7 +18,7 @@ pytestmark = pytest.mark.live
 ORDINARY = ("~*", "&*", "+@all", "-@dangerous")
 """The rules that many applications have."""
 
-Allow = Callable[..., None]
+type Allow = Callable[..., None]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """The advice works that `attach` gives for a lease from a service of PostgreSQL."""
 
-from __future__ import annotations
-
 import platform
 from pathlib import Path
 from urllib.parse import urlsplit

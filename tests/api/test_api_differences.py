@@ -2,8 +2,6 @@
 
 # ruff: noqa: PT012 (a block that a lock guards is more than one statement)
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Bad input raises a clear typed error on real engines, and no lease is lost."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import time

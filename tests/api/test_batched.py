@@ -1,7 +1,5 @@
 """The promises of `Client.batched`, on threads, asyncio and trio. Each test is written once, as blocking code."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -1,7 +1,5 @@
 """A cancelled block keeps its lease until the threads that it awaited have ended."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

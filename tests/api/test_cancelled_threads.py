@@ -1,7 +1,5 @@
 """A cancellation stops no thread, so neither a partition nor the lock of a closing client moves while one works."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """A lease that is granted while its client closes starts no work, and is free at once."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 

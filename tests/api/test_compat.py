@@ -1,7 +1,5 @@
 """`ConsistentHash` and `DistributedLock`, used as in tutorials."""
 
-from __future__ import annotations
-
 import gc
 import os
 import threading

@@ -1,7 +1,5 @@
 """A `DistributedLock` lasts for its timeout, whatever becomes of its object and its client. Time is simulated."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Locks as decorators of methods, of partial objects, and of functions under other decorators."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

@@ -1,7 +1,5 @@
 """Every public duration accepts a timedelta. The signatures say which durations there are."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import inspect

@@ -1,7 +1,5 @@
 """`Client.evict` takes locks away as ``holdfast evict`` does."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -17,7 +15,7 @@ from holdfast.lab.servers import eventually
 from holdfast.model import Claim, Turnstile
 from tests.support.apis import Api, go
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 def enter(hf: holdfast.Client, kind: str, owner: str) -> None:

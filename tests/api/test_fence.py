@@ -1,7 +1,5 @@
 """Checks of fencing tokens in PostgreSQL, SQLite and Redis, by SQL and through SQLAlchemy."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib

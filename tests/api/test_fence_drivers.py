@@ -1,7 +1,5 @@
 """A fence refuses a stale token with each driver and in each of its modes, or says that it cannot."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Type checkers report a check of a token that nobody awaits, and accept the same call with a blocking driver."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

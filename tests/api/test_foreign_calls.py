@@ -1,7 +1,5 @@
 """Somebody who writes a call of redis-py's Lock on a native lock or lease is told the right one."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """An asyncio leader is cancelled when it no longer leads."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

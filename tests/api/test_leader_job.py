@@ -1,7 +1,5 @@
 """`Election.run` and `Election.running`, in threads, on asyncio and on trio."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """A leader's job that is cancelled keeps its lease while its step in an executor runs."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

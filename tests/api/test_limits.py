@@ -1,7 +1,5 @@
 """Input beyond a limit raises a typed error that names the limit, and docs/reference/limits.md has the limits."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

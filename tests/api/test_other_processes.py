@@ -1,7 +1,5 @@
 """Clients, locks and stores can be passed to other processes and used in subinterpreters."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import multiprocessing

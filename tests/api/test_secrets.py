@@ -1,7 +1,5 @@
 """Errors show no password, and neither do the local variables in their tracebacks."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import json
@@ -33,7 +31,7 @@ from holdfast.store.data.map import Server, StoreMap
 
 SECRET = "s3cret"
 
-Call = Callable[[str], Any]
+type Call = Callable[[str], Any]
 
 
 def shown_by(error: BaseException) -> Iterator[tuple[str, str]]:

@@ -1,7 +1,5 @@
 """What a user reads when the server is down, or when its name is mistyped."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket
@@ -44,7 +42,7 @@ each_engine = pytest.mark.parametrize(
     ],
 )
 
-Fail = Callable[[str, str], Unavailable]
+type Fail = Callable[[str, str], Unavailable]
 
 
 def kubeconfig(address: str) -> str:

@@ -1,7 +1,5 @@
 """What `AcquireTimeout` tells a user."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Locks and rate limits take the tuples that `once` takes, and never treat them as templates."""
 
-from __future__ import annotations
-
 import pickle
 from uuid import UUID
 

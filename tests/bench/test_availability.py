@@ -1,7 +1,5 @@
 """The bench of availability counts the right seconds, and its faults reach the service."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`python -m bench.batched_sale` finds saturation, runs each subject, notices wrong stock, and fills its page."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter

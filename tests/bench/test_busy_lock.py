@@ -1,7 +1,5 @@
 """`make bench-busy-lock` runs each subject, fails on a fault, compares within rounds, and fills its page."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The fleet benchmark works: its members use what is measured, and its page shows the results of a storm."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The figures of the fleet benchmark are correct for known histories."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from typing import Any

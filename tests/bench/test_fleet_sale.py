@@ -1,7 +1,5 @@
 """The flash sale that the bench of fleets measures."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.fleet import sale_buckets

@@ -1,7 +1,5 @@
 """The benchmarks work: every installed library acquires and releases its lock, and the results make a page."""
 
-from __future__ import annotations
-
 import gc
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A bench keeps what it has measured, and writes its page only from the results of all parts."""
 
-from __future__ import annotations
-
 import functools
 from pathlib import Path
 

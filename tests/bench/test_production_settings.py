@@ -1,7 +1,5 @@
 """CI's share of `make rehearsal`. It asserts only what holds on a busy machine, and leaves the seconds to the bench."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import sysconfig

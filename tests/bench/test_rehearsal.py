@@ -1,7 +1,5 @@
 """The rehearsal reads the guide, judges by its limits, and writes only its own part of the page."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

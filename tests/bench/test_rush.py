@@ -1,7 +1,5 @@
 """`make bench-rush` counts what becomes of each caller, notices harm, and fills its page."""
 
-from __future__ import annotations
-
 import math
 import multiprocessing
 import time

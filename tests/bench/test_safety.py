@@ -1,7 +1,5 @@
 """The bench counts the second holders and stale writes that happen, and no others."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`python -m bench.rush.sale` counts sales and waits, judges the bounded service, and fills its table."""
 
-from __future__ import annotations
-
 import math
 import time
 from pathlib import Path

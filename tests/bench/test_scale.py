@@ -1,7 +1,5 @@
 """The benchmark of scale measures its costs, and derives the table of bench/results/choosing.md from them."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.scale import page, runs

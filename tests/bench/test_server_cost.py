@@ -1,7 +1,5 @@
 """The benchmark of what operations cost a server works on every engine."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.locks.targets import of_server

@@ -1,7 +1,5 @@
 """The contest with slow commits runs on a server that delays them, and publishes nothing but its own table."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The soak test passes on every engine, and names each resource that keeps growing."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys

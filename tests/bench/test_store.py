@@ -1,7 +1,5 @@
 """The store benchmark gives all libraries the same work, notices wrong reads, and writes a page."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections import Counter

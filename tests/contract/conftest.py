@@ -1,14 +1,12 @@
 """Run each contract test on every engine, with its blocking and asyncio connections, and on trio."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import queue
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import trio
@@ -51,8 +49,6 @@ STORES = {
 }
 """Stores of documents with all optional features, and with one feature less."""
 
-T = TypeVar("T")
-
 
 class Trio(Loop):
     """The same with a run of trio, whose runtime stands for a link."""
@@ -72,7 +68,7 @@ class Trio(Loop):
     async def link(self, engine: Engine) -> Any:
         return TrioRuntime(engine.blocking_link())
 
-    def run(self, task: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, task: Coroutine[Any, Any, T]) -> T:
         async def whole() -> T:
             return await task
 

@@ -1,7 +1,5 @@
 """A schedule for races on PostgreSQL, whose operations are one request each and take too little time for chance."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """What every engine must do when the operations of several clients overlap."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The races find an engine that lacks a lock or a comparison. `test_races.py` shows that the right ones pass."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re
@@ -24,7 +22,7 @@ from holdfast.testing.contract.racing import Race, Schedule
 from holdfast.testing.contract.seats import CALL_S, Seat, eventually
 from tests.contract.held_commits import HeldCommits
 
-Check = Callable[[Race], None]
+type Check = Callable[[Race], None]
 
 RACES: dict[str, Check] = {
     "put_open": cells.test_a_put_that_races_an_open_lands_before_it_or_never,

@@ -1,7 +1,5 @@
 """Random operations have the same results on each engine as on the reference engine."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from typing import Any

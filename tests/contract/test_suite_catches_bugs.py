@@ -1,7 +1,5 @@
 """The contract suite finds bugs: an engine with a planted bug fails the test that is meant to find it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Barriers, in virtual time. The simulator's workload `barrier` adds faults at random moments."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """Wherever Ctrl-C strikes a blocking caller of `batched`, the lock becomes free, and the other callers are served."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

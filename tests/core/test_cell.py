@@ -1,7 +1,5 @@
 """Watches of cells."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import fields, replace
 from pathlib import Path

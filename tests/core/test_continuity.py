@@ -1,7 +1,5 @@
 """After an engine may have forgotten its holders, nobody is admitted until their leases have run out."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

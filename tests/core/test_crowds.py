@@ -1,7 +1,5 @@
 """A crowd of waiters costs no holder its renewal."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Elections: one leader at a time, how it stops, and what it is notified of. In virtual time, with both APIs."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

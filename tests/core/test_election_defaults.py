@@ -1,7 +1,5 @@
 """When a leader that cannot renew stops: for each choice of options, the default included, on each kind of engine."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The record of a leader: its predecessor, the reason for the change, and notes. In virtual time, with both APIs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """An outage is logged once, and with ``fail_fast_s`` new calls do not wait for it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Races between the callers of `Client.batched` and the thread that runs their batch, and what they leave behind."""
 
-from __future__ import annotations
-
 import gc
 import threading
 import time

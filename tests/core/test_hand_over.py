@@ -1,7 +1,5 @@
 """Handing over the lead of an election on request. In virtual time, with both APIs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

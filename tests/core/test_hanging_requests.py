@@ -1,7 +1,5 @@
 """A holder is told to stop while all requests hang. They hang until it was told, so no test has to measure a time."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

@@ -4,8 +4,6 @@ Each scenario first runs without an interrupt, to count its calls. Then it runs 
 there, and again with a second interrupt at each call of the clean-up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import time

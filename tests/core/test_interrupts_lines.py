@@ -1,7 +1,5 @@
 """After Ctrl-C between any two lines, no claim is left behind, and the client still works."""
 
-from __future__ import annotations
-
 import gc
 import linecache
 import sys

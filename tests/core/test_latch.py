@@ -1,7 +1,5 @@
 """Latches, in virtual time. The simulator's workload `latch` adds faults at random moments."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

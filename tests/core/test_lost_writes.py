@@ -1,7 +1,5 @@
 """A server loses a holder's last write to a cell, but keeps its lease."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

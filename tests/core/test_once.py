@@ -1,7 +1,5 @@
 """Once per period and once per key, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

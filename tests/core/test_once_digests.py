@@ -1,7 +1,5 @@
 """Stored records have these digests of their arguments. If one changes, a retry across a deploy raises `KeyReused`."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from datetime import date

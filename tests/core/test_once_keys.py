@@ -1,7 +1,5 @@
 """The keys of `once` and `once_per`: parts that run together, tuples, and keys that are refused."""
 
-from __future__ import annotations
-
 import enum
 import functools
 import importlib

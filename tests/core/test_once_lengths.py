@@ -1,7 +1,5 @@
 """Keys, placeholders and results beyond their limits are noticed early, and described in the caller's terms."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """What `once` does with results and arguments. Work that has run never runs again because of its result."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import json

@@ -1,7 +1,5 @@
 """A leader rides out what its lease allows, and a caller's timeout is used up for a fault that can pass."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Rate limits: at most so many calls in any period, whoever makes them. In virtual time, with both APIs."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from typing import Any

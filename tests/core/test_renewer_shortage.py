@@ -1,7 +1,5 @@
 """A client cannot start its renewer, because no thread is free."""
 
-from __future__ import annotations
-
 import pytest
 
 import holdfast

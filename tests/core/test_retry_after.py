@@ -1,7 +1,5 @@
 """A caller beyond ``max_waiters`` is told when to come back, by the size of the lock's backlog."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import math

@@ -1,7 +1,5 @@
 """How `call`, `enter`, `release` and `undo` of a session handle each possible outcome of a request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Leases in a session: renewals, losses, moves to other processes, and cells."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Silent connections and long outages: what waiters, calls and writes to cells do."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -162,7 +160,7 @@ def test_a_put_that_surely_did_nothing_is_not_done_later(runtime: Faulty) -> Non
     assert opening.version == 2
 
 
-Follow = Callable[[Runtime, cell.CellOpening], Any]
+type Follow = Callable[[Runtime, cell.CellOpening], Any]
 
 
 @pytest.mark.parametrize(

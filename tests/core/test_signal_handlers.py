@@ -1,7 +1,5 @@
 """Signal handlers and finalizers may use holdfast while they interrupt a call of it."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import inspect

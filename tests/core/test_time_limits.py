@@ -1,7 +1,5 @@
 """An exception that another thread raises, as a task queue's time limit does, frees locks and ends waits."""
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import itertools

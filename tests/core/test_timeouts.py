@@ -1,7 +1,5 @@
 """``timeout_s`` ends an acquire in time, whatever the engine does and however long ``patience_s`` is."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Calls that only look have a timeout of their own, for health checks with a second to answer. With both APIs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The rule of admission: the admitted claims are always the first in the order of tokens."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """``max_waiters`` bounds the callers of one client that wait for a lock, and refuses nobody else."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

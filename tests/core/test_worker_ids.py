@@ -1,7 +1,5 @@
 """Worker ids, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import gc

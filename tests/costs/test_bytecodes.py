@@ -1,7 +1,5 @@
 """A free lock with a new name on Redis, and a healthy cache's call, execute as many bytecodes as `record.toml` says."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 A count that has risen is a loss of speed. One that has fallen is a gain, which the record then protects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """One item of `holdfast each` costs one request, one process, and about as many calls as `record.toml` says."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """At ten times the usual size, a call or a background loop costs more only where `growth.toml` says so."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

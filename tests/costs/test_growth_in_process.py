@@ -1,7 +1,5 @@
 """At ten times the size, work that needs no server executes about as many bytecodes for each call."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import islice
 

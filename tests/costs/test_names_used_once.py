@@ -1,7 +1,5 @@
 """Names that are used once, such as ``order:4711``, keep little memory in a process."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`once` sends as many requests, and compares arguments with as many calls, as `record.toml` says."""
 
-from __future__ import annotations
-
 import functools
 import sys
 from decimal import Decimal

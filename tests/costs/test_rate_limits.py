@@ -1,7 +1,5 @@
 """A call to a full rate limit costs the same at ten times the size, while one permit after another expires."""
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import sqlite3

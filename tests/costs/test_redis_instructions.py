@@ -4,8 +4,6 @@ Redis runs under valgrind's callgrind, whose counts do not depend on the machine
 Redis, so the record is a multiple of what redis-py's lock takes on the same server.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 import shutil

@@ -1,7 +1,5 @@
 """`get_nodes` executes as many bytecodes as `record.toml` says: none, because the kernel finds the replicas."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What a router's calls cost: the threads of hedged calls, and the work for each key while many nodes fail."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import tomllib

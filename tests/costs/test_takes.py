@@ -1,7 +1,5 @@
 """A rate limit's `take` costs what `record.toml` says, and what the reference of `RateLimit` promises."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

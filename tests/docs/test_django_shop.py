@@ -1,7 +1,5 @@
 """The project of examples/django_shop, with a web server, a Celery worker and two beats, on Redis and PostgreSQL."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

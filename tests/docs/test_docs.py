@@ -9,8 +9,6 @@ A block whose first line is ``# counter.py`` is kept in a file of that name, whi
 ```sh runs.
 """
 
-from __future__ import annotations
-
 import configparser
 import json
 import subprocess

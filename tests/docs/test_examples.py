@@ -1,7 +1,5 @@
 """Each example does what it promises, on SQLite and on Redis."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The service of examples/fastapi_service.py, under uvicorn with two workers."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Each row of tests/FAULTS.md names tests that exist, and every engine has the most important rows."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import re

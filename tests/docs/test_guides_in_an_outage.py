@@ -1,7 +1,5 @@
 """The guides' loops go on after an outage of a minute, and their readiness check shows an outage."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The guide to high availability works on the servers that it names."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

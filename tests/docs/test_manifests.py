@@ -1,7 +1,5 @@
 """The commands and probes of the Kubernetes manifests work as in a pod."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

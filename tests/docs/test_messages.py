@@ -4,8 +4,6 @@ A *quote* is a code span in the first column of a table whose heading is ``messa
 a part that varies. A *text* is a string of the source, with ``…`` in place of each ``%s`` or ``{value}``.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import itertools

@@ -1,7 +1,5 @@
 """The example that moves cells and checkpoints leaves a new engine on which the same program goes on."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """The first program of the page on partitions keeps a partition during its batch."""
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The pictures in the documentation are those that `python -m tools.pictures` draws now."""
 
-from __future__ import annotations
-
 from xml.etree import ElementTree
 
 import pytest

@@ -1,7 +1,5 @@
 """The switchover in ``docs/postgres.md`` is run as printed, on a primary and an asynchronous standby."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The README's examples do what they say, and its one table is small, current and fair."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

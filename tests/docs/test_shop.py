@@ -1,7 +1,5 @@
 """The shop of examples/shop passes its audit, and fails it without the fence or without `once`."""
 
-from __future__ import annotations
-
 import ast
 import re
 import runpy

@@ -3,8 +3,6 @@
 An example that only defines a handler proves little by running, so those of the frameworks also get a request.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The example that consumes Redis Streams processes every record, through a kill, a restart of Redis and a deploy."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """On a server that forbids a command, the doctor fails exactly if locks do, and a client says why at once."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -113,7 +111,7 @@ def forbidding_to_scripts(command: str, port: int) -> contextlib.AbstractContext
     return serving(relay)
 
 
-Forbid = Callable[[str, str, str], str]
+type Forbid = Callable[[str, str, str], str]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """The doctor checks the folder in HOLDFAST_LIVENESS_DIR, and leaves it as it is."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The doctor's checks of this machine, and the lease duration that it suggests."""
 
-from __future__ import annotations
-
 import gc
 import itertools
 import math

@@ -1,7 +1,5 @@
 """What the doctor says about `wait_replicas=strict`, and about `min-replicas-to-write` before Redis 7."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The doctor names the setting that removes a pause of Redis after a harmless event."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

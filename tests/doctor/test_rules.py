@@ -1,7 +1,5 @@
 """The doctor reports each unsafe setting with a reason and a fix, and accepts safe ones."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -66,7 +64,7 @@ SQLITE = {
     "sqlite_version": "3.51.3",
 }  # fmt: skip
 
-Say = Mapping[str, str | None]
+type Say = Mapping[str, str | None]
 
 
 def nodes(says: Mapping[str, str], count: int, changes: Say) -> list[NodeFacts]:

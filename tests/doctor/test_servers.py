@@ -1,7 +1,5 @@
 """The doctor on real servers finds unsafe settings, reports what it could not read, and changes nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

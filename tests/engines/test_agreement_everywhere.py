@@ -1,7 +1,5 @@
 """Clients and real engines agree: all who fit are admitted, members come back, and a lease is attached once."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any
@@ -20,7 +18,7 @@ pytestmark = pytest.mark.live
 HOUR_S = 3600.0
 """A TTL with which no renewal comes to help while a test runs."""
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 @pytest.fixture(params=["sqlite", "redis", "etcd", "postgres"])

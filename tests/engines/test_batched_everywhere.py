@@ -1,7 +1,5 @@
 """Batches of two clients sell from a fenced cell, on every shared engine."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

@@ -1,7 +1,5 @@
 """Elections on every shared engine, while leaders are killed, resign or lose their connection."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable, Iterator

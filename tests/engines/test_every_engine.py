@@ -1,7 +1,5 @@
 """`holdfast run` and `each`, groups, partitions, cells and the doctor work on every shared engine."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os
@@ -11,7 +9,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -26,7 +23,6 @@ from tests.support.engines import ON_SESSIONS, SHARED
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")]
 
-T = TypeVar("T")
 
 TTL_S = 5
 """Short, so that the dead are not waited for long; long enough for a busy machine to be no death."""
@@ -143,7 +139,7 @@ def test_a_cell_refuses_who_held_before(connect: Callable[[], holdfast.sync.Clie
     assert theirs.cell("offset").read().value == b"2"
 
 
-def in_time(call: Callable[[], T]) -> T:
+def in_time[T](call: Callable[[], T]) -> T:
     """Tried again where a busy machine's engine did not answer within its time."""
     while True:
         with contextlib.suppress(Unavailable):

@@ -1,7 +1,5 @@
 """Many finished keys of `once` add no work to listings and clean-up, and looking at them writes nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator

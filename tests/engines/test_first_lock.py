@@ -1,7 +1,5 @@
 """A process's first lock finds nothing loaded, connected or started, unlike the locks of most other tests."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

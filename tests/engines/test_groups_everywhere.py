@@ -1,7 +1,5 @@
 """Groups of real processes on every engine, while members are stopped and servers restart."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Signal handlers may acquire and release locks in the middle of any call, on every shared engine."""
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

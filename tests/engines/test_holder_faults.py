@@ -1,7 +1,5 @@
 """Holders and waiters that are killed, paused, deadlocked or forked. What only one engine does is in its folder."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal
@@ -22,8 +20,8 @@ from tests.support.zookeeper_live import Waiter
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-StartPeer = Callable[..., Peer]
+type Connect = Callable[..., Any]
+type StartPeer = Callable[..., Peer]
 
 SERVERS = ("redis", "quorum", "postgres", "etcd", "zookeeper", *DOCUMENTS)
 """SQLite notices a killed process at once, which its own tests require."""

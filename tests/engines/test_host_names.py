@@ -1,7 +1,5 @@
 """etcd, ZooKeeper and the document stores under a host name, while the name server or the network fails."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket
@@ -22,7 +20,7 @@ from tests.support.name_server import NameServer, silent_address
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 DIALING = ("etcd", "zookeeper", "kubernetes", "consul", "dynamodb", "minio")
 ALL = (*DIALING, "mongodb")

@@ -1,7 +1,5 @@
 """Wherever a signal handler's exception ends a request, it reaches the caller, and no reply goes to another request."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

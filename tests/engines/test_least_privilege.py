@@ -1,7 +1,5 @@
 """Users as in docs/managed-services.md can do all that a client needs, and cannot touch other data."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

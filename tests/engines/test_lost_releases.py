@@ -1,7 +1,5 @@
 """A release that only the former primary has got frees the lock on its successor too."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 

@@ -1,7 +1,5 @@
 """A client whose requests work, but whose connection for signals cannot be opened again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from typing import Any

@@ -1,7 +1,5 @@
 """Many waiting tasks, threads or processes need few connections, and cause little load on the server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

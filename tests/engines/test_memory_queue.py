@@ -1,7 +1,5 @@
 """A queue in memory is edited in place, and yet each version keeps its claims, whatever interrupts a change."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

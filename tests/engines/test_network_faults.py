@@ -1,7 +1,5 @@
 """Replies that are lost, and connections that break or go silent. What only one engine does is in its folder."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time
@@ -23,7 +21,7 @@ from tests.support.zookeeper_live import Waiter
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 SERVERS = ("redis", "postgres", "etcd", "zookeeper")
 

@@ -1,7 +1,5 @@
 """Once per period and once per key on real engines."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sqlite3

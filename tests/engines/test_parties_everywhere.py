@@ -1,7 +1,5 @@
 """Barriers, latches and worker ids on real engines, with both APIs."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The URL option ``tokens_above`` raises every token that a user sees, on every engine."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Rate limits on every engine that has them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """etcd, Consul and MongoDB take a new login from the URL's file when the old one is refused."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json
@@ -19,7 +17,7 @@ from tests.support import blocking
 
 pytestmark = pytest.mark.live
 
-Rotate = Callable[[str, Callable[[], object], str], None]
+type Rotate = Callable[[str, Callable[[], object], str], None]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """The size of a semaphore changes while processes with the old and the new size contend for it, on every engine."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The callers of one client pass a claim on, on every shared engine that has spare tokens."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

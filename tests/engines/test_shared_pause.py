@@ -1,7 +1,5 @@
 """After etcd, ZooKeeper or a document store has lost its data, all clients share one pause, which can be ended."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

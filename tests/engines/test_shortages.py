@@ -1,7 +1,5 @@
 """A client whose first call finds no free file descriptor or thread raises `Unavailable`, and works again later."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Spare tokens in memory, in a new SQLite file, and with ``tokens_above``."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """How clients of PostgreSQL and MySQL get a connection: host names, slow and dead networks, and rotated passwords."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -38,7 +36,7 @@ from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
 from tests.support.name_server import NameServer, silent_address
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 pytestmark = pytest.mark.live
 on_postgres = pytest.mark.parametrize("account", ["postgresql"], indirect=True)

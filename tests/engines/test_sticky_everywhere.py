@@ -1,7 +1,5 @@
 """A sticky lease is released when another client wants the lock, long before a renewal, on every shared engine."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Callable, Iterator
@@ -21,7 +19,7 @@ TTL_S = 600.0
 SESSION_S = 38.0
 """The longest leases that ZooKeeper gives."""
 
-Connect = Callable[[], Client]
+type Connect = Callable[[], Client]
 
 
 @pytest.fixture(params=SHARED)

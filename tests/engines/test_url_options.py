@@ -1,7 +1,5 @@
 """The tables in docs/reference/urls.md have each option that the engines' URLs accept, and no other."""
 
-from __future__ import annotations
-
 import inspect
 import re
 

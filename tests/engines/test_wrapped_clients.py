@@ -1,7 +1,5 @@
 """A subclass or a wrapper of a driver's client is accepted wherever the client is, and a mock is refused."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

@@ -1,7 +1,5 @@
 """What hooks, metrics and traces show of `Client.batched`, on threads, asyncio and trio."""
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 from functools import partial

@@ -1,7 +1,5 @@
 """The metrics of the checkpoints that members of partitions save."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The dashboard and the alerts use only metrics and labels that the Prometheus hook exports."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Logs and metrics show real faults."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any
@@ -22,7 +20,7 @@ from tests.support.redis_live import LiveRedis
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 class Watched:

@@ -1,7 +1,5 @@
 """Hooks and metrics learn that a claim is held back."""
 
-from __future__ import annotations
-
 import logging
 import re
 

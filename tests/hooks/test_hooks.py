@@ -1,7 +1,5 @@
 """Hooks get every event in the life of a lease exactly once, however it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random
@@ -118,7 +116,7 @@ def test_a_client_that_is_closed_as_a_waiter_waits_tells_that_it_gave_up() -> No
 
 # -- every way in which a lease may end, on both APIs
 
-Way = Callable[[Any], Coroutine[Any, Any, None]]
+type Way = Callable[[Any], Coroutine[Any, Any, None]]
 
 
 async def is_released(hf: Any) -> None:

@@ -1,7 +1,5 @@
 """The kinds of events that the source reports are those that the hooks know and the docstrings explain."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

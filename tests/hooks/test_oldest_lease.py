@@ -1,7 +1,5 @@
 """The metrics by which a stuck holder is found before it releases its lock."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Events and metrics tell an outage from a busy lock, and a clean exit from a loss."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

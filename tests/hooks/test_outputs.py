@@ -1,7 +1,5 @@
 """The names and values that the hooks for Prometheus, OpenTelemetry and logs report."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import json

@@ -1,7 +1,5 @@
 """Both kinds of metrics count the replays of `once`, and the tokens that a fence refuses."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

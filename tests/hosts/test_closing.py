@@ -1,7 +1,5 @@
 """A closing client frees no lease under which another thread or task still works."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import subprocess

@@ -1,7 +1,5 @@
 """Background work belongs to no request. What is told about a lease is told in the context of its own request."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

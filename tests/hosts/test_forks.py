@@ -1,7 +1,5 @@
 """A forked child does not hold its parent's locks. It can acquire its own, and does not disturb its parent."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import json
@@ -28,7 +26,7 @@ pytestmark = [
     pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork"),
 ]
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 @pytest.fixture(params=["memory", "sqlite", "redis"])

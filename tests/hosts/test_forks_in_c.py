@@ -1,7 +1,5 @@
 """A fork by C code, as in uWSGI, runs none of Python's hooks. The child shares nothing with its parent all the same."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

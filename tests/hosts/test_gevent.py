@@ -1,7 +1,5 @@
 """Under gevent, greenlets acquire a lock in turns, their leases are renewed, and SIGTERM releases them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

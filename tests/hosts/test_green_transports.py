@@ -1,7 +1,5 @@
 """Each kind of transport works under gevent, whenever gevent patches, and under eventlet."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The same application keeps its promises in every host of tests/hosts/README.md."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
@@ -87,7 +85,7 @@ LIMITS: dict[str, tuple[Host, dict[str, Any], str | None]] = {
     "RQ, job_timeout": (RQ, {"job_timeout": LIMIT_S}, "JobTimeoutException"),
 }  # fmt: skip
 
-Start = Callable[..., Observer]
+type Start = Callable[..., Observer]
 
 
 @pytest.fixture

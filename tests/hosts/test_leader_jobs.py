@@ -1,7 +1,5 @@
 """A leader's job under real application servers, with a paused leader, a restarted engine and SIGTERM."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Promises that need other means on macOS than on Linux. `make test-without-linux` runs them with the former."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import multiprocessing

@@ -1,7 +1,5 @@
 """A program that PyInstaller has built finds the engines, which holdfast imports by name."""
 
-from __future__ import annotations
-
 import pkgutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A process that ends releases its leases only when its code has stopped."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -28,7 +26,7 @@ def is_taken():
         return other.lock("x").try_acquire() is None
 """
 
-Run = Callable[..., subprocess.CompletedProcess[str]]
+type Run = Callable[..., subprocess.CompletedProcess[str]]
 
 
 @pytest.fixture

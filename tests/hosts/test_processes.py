@@ -1,7 +1,5 @@
 """Processes that end while they hold locks, and threads that hinder the others of their process."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """SIGTERM acts like a crash, unless `handle_sigterm` or the program turns it into an exit."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

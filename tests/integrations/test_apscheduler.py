@@ -1,7 +1,5 @@
 """Two processes with APScheduler: only the leader runs jobs, even if leaders are paused or stopped."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

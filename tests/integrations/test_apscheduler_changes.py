@@ -1,7 +1,5 @@
 """The leader does not undo what another process changes in a shared job store, whenever that happens."""
 
-from __future__ import annotations
-
 import logging
 import subprocess
 import sys
@@ -37,7 +35,7 @@ BEFORE_THE_READ = 2
 BEFORE_THE_WRITE = 3
 """Which call of a trigger that is. The first two are APScheduler's, before and after it starts the job."""
 
-NewStore = Callable[[], Any]
+type NewStore = Callable[[], Any]
 
 
 def work(*_: object) -> None: ...

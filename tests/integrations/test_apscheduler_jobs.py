@@ -1,7 +1,5 @@
 """Schedulers of APScheduler that share a job store run each job as one scheduler alone would."""
 
-from __future__ import annotations
-
 import json
 import logging
 import threading

@@ -1,7 +1,5 @@
 """Locks in Celery's workers, which run tasks in processes, threads and greenlets."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

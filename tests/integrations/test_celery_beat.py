@@ -1,7 +1,5 @@
 """Celery's beat on two machines: only the leader schedules, even if leaders are paused or stopped."""
 
-from __future__ import annotations
-
 import gc
 import json
 import signal

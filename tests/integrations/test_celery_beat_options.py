@@ -1,7 +1,5 @@
 """The options of Celery's guide to periodic tasks, in pairs: changing leaders send what one plain scheduler sends."""
 
-from __future__ import annotations
-
 import copy
 import itertools
 import json

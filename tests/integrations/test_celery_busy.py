@@ -1,7 +1,5 @@
 """Celery tasks whose lock is busy are not lost, and keep their own retries."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterator

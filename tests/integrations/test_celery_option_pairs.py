@@ -3,8 +3,6 @@
 The test takes the place of the worker, so it decides when each message is delivered.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 import uuid

@@ -1,7 +1,5 @@
 """A Django project: several processes migrate at once, and settings are checked."""
 
-from __future__ import annotations
-
 import os
 import runpy
 import subprocess

@@ -1,7 +1,5 @@
 """`batched` in a Django program: a batch is like a request, and never part of its caller's transaction."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import unittest

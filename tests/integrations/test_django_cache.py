@@ -1,7 +1,5 @@
 """Django's cache on a store: the promises of its blocking and async methods."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import inspect

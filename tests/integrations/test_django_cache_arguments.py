@@ -1,7 +1,5 @@
 """What Django's `RedisCache` accepts as an argument works on `ShardedCache` too, or its error gives the reason."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import ExitStack

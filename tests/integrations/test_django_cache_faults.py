@@ -1,7 +1,5 @@
 """Django's ``delete`` and ``get_or_set`` on real servers: in races, and while one of a key's servers fails."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

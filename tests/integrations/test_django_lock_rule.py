@@ -1,7 +1,5 @@
 """A transaction of Django keeps the locks of any blocking client under which it was used, and no others."""
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 import sys

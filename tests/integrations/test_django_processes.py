@@ -1,7 +1,5 @@
 """Two processes of a Django project on PostgreSQL, whose transactions take the locks of `hf`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The calls of django-redis give its results on `ShardedCache`, or an error that names what to use."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

@@ -1,7 +1,5 @@
 """The locks of Django's `hf`, and `lock_until_commit`, are held until the transaction around them has ended."""
 
-from __future__ import annotations
-
 import contextvars
 import pickle
 import threading

@@ -3,8 +3,6 @@
 The shop runs in virtual time. A request moves the clock forward without yielding, as work on the processor does.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A scheduler starts no work once its leadership has ended, whatever its requests do."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from apscheduler.schedulers.background import BackgroundScheduler

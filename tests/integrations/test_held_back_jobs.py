@@ -1,7 +1,5 @@
 """A job is not skipped while its free lock is held back, and a caller that gives up is not told of a holder."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import pickle

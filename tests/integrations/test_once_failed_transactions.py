@@ -1,7 +1,5 @@
 """After an error, PostgreSQL answers a commit by rolling back. The transaction's keys are then not recorded."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator

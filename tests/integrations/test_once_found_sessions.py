@@ -1,7 +1,5 @@
 """Without ``transaction=``, `once` follows the sessions in which its function has left uncommitted writes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -1,7 +1,5 @@
 """In a transaction of Django or SQLAlchemy, a key is recorded only if that commits."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

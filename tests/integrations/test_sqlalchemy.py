@@ -1,7 +1,5 @@
 """Each way in which SQLAlchemy's ORM can write a `Fenced` row: checked, or refused with the way that works."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The programs in ``typed`` use each integration as users do. A strict type checker finds no error in them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The figures, charts and worker processes of `holdfast bench`."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools

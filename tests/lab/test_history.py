@@ -1,7 +1,5 @@
 """History files: several processes write them, one merges them by time, and errors name the file and line."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The proxy adds no faults of its own."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

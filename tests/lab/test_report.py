@@ -1,7 +1,5 @@
 """The report of a storm shows its history correctly, explains its terms, and needs no other files."""
 
-from __future__ import annotations
-
 import json
 import re
 from html.parser import HTMLParser

@@ -1,7 +1,5 @@
 """A real browser shows the report of a storm without errors, in light and dark colours."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """The comparison with other libraries: its figures, and libraries that are not installed."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

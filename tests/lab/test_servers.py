@@ -1,7 +1,5 @@
 """The servers of a storm end only when they are told to."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -1,7 +1,5 @@
 """`Both` with the lock of each other library on real servers, while processes move to holdfast one by one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

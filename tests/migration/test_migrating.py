@@ -1,7 +1,5 @@
 """The code of the page on migrating works on real servers, and what it says about other libraries is true."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

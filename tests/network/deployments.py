@@ -1,7 +1,5 @@
 """The columns of the table: each function starts the servers of one engine, and yields their URLs with host names."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator, Sequence

@@ -43,8 +43,6 @@ The exceptions and limits:
   store, calls may fail until the server has room.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import string

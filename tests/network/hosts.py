@@ -1,7 +1,5 @@
 """The rig's network: a namespace for the servers, and one for each client's host, with a cable between them."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

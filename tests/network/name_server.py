@@ -1,7 +1,5 @@
 """A name server that answers each host in its own way."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct

@@ -8,8 +8,6 @@ packet filters and answers from the name server. So 40 cases run side by side on
 default length.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

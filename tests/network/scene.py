@@ -5,8 +5,6 @@ program's main thread, or a sleeping thread of the rig, was measured to wait for
 prints the reports and logs of its programs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

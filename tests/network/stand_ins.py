@@ -1,7 +1,5 @@
 """What one host reaches in place of its servers, while those go on serving the other cases."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The servers' certificate, and a front that speaks TLS for a plain server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

@@ -1,7 +1,5 @@
 """Callers of ``batched`` may time out, be interrupted or stall anywhere while a batch takes their items."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

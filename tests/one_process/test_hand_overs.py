@@ -1,7 +1,5 @@
 """Ctrl-C, a signal handler or a cancellation may come anywhere in the hand-over of a claim."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """No random program of threads, tasks and signals breaks a promise, in the seeds that CI runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import pytest

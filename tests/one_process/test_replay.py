@@ -1,7 +1,5 @@
 """A failure explains itself, and the command that it prints repeats it."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Only `holdfast._insides` reads frames and bytecode, and its docstring lists every device."""
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

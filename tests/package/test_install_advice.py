@@ -1,7 +1,5 @@
 """No advice installs the unrelated project that has the name holdfast on PyPI."""
 
-from __future__ import annotations
-
 import importlib
 import re
 import shlex

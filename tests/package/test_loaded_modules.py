@@ -1,7 +1,5 @@
 """Programs load only the modules that `loaded_modules.toml` records for them, and find the others when they ask."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`unittest.mock` can stand in for every public class, function and method, and can patch every public object."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import pkgutil

@@ -1,7 +1,5 @@
 """The workflows' actions are pinned, and files of other projects have their licences."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each placement algorithm gives the same results as a slow, simple implementation of its paper."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from decimal import Decimal, localcontext

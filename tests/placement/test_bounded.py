@@ -1,7 +1,5 @@
 """`BoundedLoads`: no node gets more keys than its limit, and no key moves without need."""
 
-from __future__ import annotations
-
 import math
 import random
 import threading

@@ -1,7 +1,5 @@
 """A name that a field gives is a node, however much it looks like a heading."""
 
-from __future__ import annotations
-
 import unicodedata
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Keys have the same 64-bit hashes on every machine, with and without the xxhash package."""
 
-from __future__ import annotations
-
 import enum
 import json
 import subprocess

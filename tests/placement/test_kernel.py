@@ -1,7 +1,5 @@
 """The kernels in C and in Python give the same answers."""
 
-from __future__ import annotations
-
 import ctypes
 import enum
 import gc

@@ -1,7 +1,5 @@
 """``locate(keys, exclude=…)`` gives each key the node that ``get_node`` gives it."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The kernel in C leaks no memory, and Python collects a placement that refers to itself."""
 
-from __future__ import annotations
-
 import gc
 import tracemalloc
 import weakref

@@ -1,7 +1,5 @@
 """`get_nodes` finds the same nodes in C as `iterate_nodes` does in Python, and refuses the same arguments."""
 
-from __future__ import annotations
-
 import inspect
 import uuid
 

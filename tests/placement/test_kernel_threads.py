@@ -1,7 +1,5 @@
 """Threads may use a placement at the same time, with both kernels."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import random

@@ -1,7 +1,5 @@
 """On a large ring, a plan costs what the change costs, a lookup reads few nodes, and limits and weak hashes show."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """Files that list nodes, and errors that name the line and column of a mistake."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

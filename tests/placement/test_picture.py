@@ -1,7 +1,5 @@
 """Pictures of placements are well-formed, name every node, and show moved keys in proportion."""
 
-from __future__ import annotations
-
 import re
 from itertools import pairwise
 from xml.etree import ElementTree

@@ -1,7 +1,5 @@
 """What all placement algorithms have in common, and the errors for what some do not support."""
 
-from __future__ import annotations
-
 import copy
 import json
 import math

@@ -1,7 +1,5 @@
 """After all steps of a plan, every key is where the new placement puts it, and no other key was touched."""
 
-from __future__ import annotations
-
 import json
 from bisect import bisect_left
 from collections.abc import Iterator

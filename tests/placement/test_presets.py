@@ -1,7 +1,5 @@
 """The presets of `HashRing` place keys as the libraries do that they are named after."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections import Counter

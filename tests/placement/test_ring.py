@@ -1,7 +1,5 @@
 """`HashRing`: changes move only the necessary keys, readers never wait, and all machines agree."""
 
-from __future__ import annotations
-
 import copy
 import json
 import math

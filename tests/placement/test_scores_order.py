@@ -1,7 +1,5 @@
 """A key's order of nodes is that of the scores' definition, although C finds its beginning."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Small weights leave a ring's nodes with few points. The ring warns, and its advice works."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

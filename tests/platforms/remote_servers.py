@@ -1,7 +1,5 @@
 """Has `server_host` run the processes of `RedisServer` and `PostgresServer`, which Windows cannot run or pause."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -4,8 +4,6 @@ Use it as ``python -m pytest -p tests.platforms.selection``. `selection.toml` li
 runs under Wine for each push (``--share``), and those that are left out.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import re

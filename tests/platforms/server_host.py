@@ -5,8 +5,6 @@ host by the variable `ADDRESS`, and `remote_servers` is its end of the connectio
 of JSON. The servers of a connection end with it, so a test that is killed leaves none behind.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

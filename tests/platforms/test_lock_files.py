@@ -1,7 +1,5 @@
 """SQLite's lock files work by the rules of every system. Windows deletes no file that anybody has open."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Several processes share locks, on both APIs. These tests need no signal, fork or shell of POSIX."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -25,7 +23,7 @@ from tests.support.observer import Observer
 from tests.support.peer import Peer
 
 on_each_engine = pytest.mark.parametrize("url", ["sqlite", "redis", "postgres"], indirect=True)
-StartPeer = Callable[..., Peer]
+type StartPeer = Callable[..., Peer]
 
 
 @pytest.mark.live

@@ -1,7 +1,5 @@
 """The verbs of the command `holdfast` that every system has, run without a shell or a program of POSIX."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import locale

@@ -4,8 +4,6 @@ The server of Wine 8 is a Linux program that now and then dies of a segmentation
 and every program of Windows then hangs for ever. A run that has shown a failure before the crash is not repeated.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """What `RedisLock` adds to redis-py's lock: a queue, signals, fencing tokens, renewal, and a place in `status`."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -1,7 +1,5 @@
 """A program that has used redis-py's lock behaves as before with `RedisLock`, also beside older processes."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import random

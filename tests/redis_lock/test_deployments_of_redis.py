@@ -1,7 +1,5 @@
 """`RedisLock` on the clients of redis-py for Sentinel and for a cluster."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """`RedisLock` shares clients, pools, lock objects and its key with the rest of an application."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 from concurrent.futures import ThreadPoolExecutor

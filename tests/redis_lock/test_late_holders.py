@@ -3,8 +3,6 @@
 Deleting the key stands for its expiry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """`RedisLock` keeps its promises with unusual clients and loops, and when a connection or a thread fails."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

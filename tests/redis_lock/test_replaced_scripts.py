@@ -1,7 +1,5 @@
 """A program may replace a lock's script for extensions by its own, as celery-redbeat does."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.engines.redis.plain_locks import keys_of

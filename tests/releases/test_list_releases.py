@@ -1,7 +1,5 @@
 """A job of `each` whose list was cut short under one release goes on under the other."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

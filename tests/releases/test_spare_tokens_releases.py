@@ -1,7 +1,5 @@
 """Spare tokens lie between the tokens that the previous release gets for the same lock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """A renewal of the helper process that comes late, as its first one may, takes no lease from its new holder."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes that do what a test says, behind a router of either API, on a clock that the test turns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

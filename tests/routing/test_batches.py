@@ -1,7 +1,5 @@
 """`call_many` of the blocking router, and of the async one under asyncio and trio."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -1,7 +1,5 @@
 """The MGET and DEL of examples/sharded_cache.py, on real Redis servers."""
 
-from __future__ import annotations
-
 import runpy
 from contextlib import ExitStack, closing
 from pathlib import Path

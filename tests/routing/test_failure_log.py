@@ -1,7 +1,5 @@
 """The lines in which a router names its failed nodes."""
 
-from __future__ import annotations
-
 import logging
 import threading
 

@@ -1,7 +1,5 @@
 """Which errors a router blames on a node by default, with real clients and sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """The ring of a group: in virtual time with both APIs, and once on each engine."""
 
-from __future__ import annotations
-
 import gc
 from dataclasses import replace
 from typing import Any

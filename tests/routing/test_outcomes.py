@@ -1,7 +1,5 @@
 """Whether a call is sent again, and what its end says about the node, are two questions."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

@@ -1,7 +1,5 @@
 """The evidence on which nodes are avoided, how they get their keys, and zones."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import pairwise
 from random import Random

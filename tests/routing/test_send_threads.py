@@ -1,7 +1,5 @@
 """The threads of a blocking router's hedged calls."""
 
-from __future__ import annotations
-
 import contextvars
 import gc
 import subprocess

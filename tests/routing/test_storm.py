@@ -1,7 +1,5 @@
 """Real HTTP servers are killed and stopped under load, behind a router of each API."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

@@ -1,7 +1,5 @@
 """One asyncio client on several event loops, at the same time in threads, and one after another."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """The asyncio API on trio, and under anyio on both."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import anyio
@@ -15,7 +13,7 @@ from holdfast.model import Turnstile
 pytestmark = pytest.mark.live
 
 LOCK = Turnstile("lock", "x", 1)
-Scenario = Callable[[aio.Client, aio.Client], Awaitable[None]]
+type Scenario = Callable[[aio.Client, aio.Client], Awaitable[None]]
 
 
 @pytest.fixture(params=["trio", "asyncio"])

@@ -1,7 +1,5 @@
 """On ordinary days, a cache serves what a bare ring serves. Planted bugs show that a day can be red."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.store.client import scan

@@ -1,7 +1,5 @@
 """A wait in the simulator ends by the clock of its host, whatever happens to that clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from types import SimpleNamespace

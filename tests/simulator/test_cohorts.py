@@ -1,7 +1,5 @@
 """The simulator really runs cohorts, and its check notices a claim that is passed on in doubt."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Waiters on a document store wake up although many write to their inbox at once, and in time if a signal is lost."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.engines.document import documents as engine

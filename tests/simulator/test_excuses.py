@@ -1,7 +1,5 @@
 """An excuse covers one name for one stretch of time, and names the assumption that was broken."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.lab.checkers import Verdict

@@ -1,7 +1,5 @@
 """Every order of events within a bound keeps the five promises of a claim, and each check notices a planted bug."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable
 
@@ -18,7 +16,7 @@ from simulator.exhaustive.parts import LEFT, ONE_HOLDER, STAYS_ENDED, TOKENS_RIS
 from simulator.exhaustive.search import Bound, Result, Search
 from tests.support.planting import rewrite
 
-Row = tuple[ClaimEvent, Phase]
+type Row = tuple[ClaimEvent, Phase]
 """A row of `RULES`, by its event and its first phase."""
 
 NEVER_TAKEN: dict[Row, str] = {

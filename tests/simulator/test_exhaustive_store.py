@@ -1,7 +1,5 @@
 """No order of messages in a small store loses a write or brings a key back. With a planted bug, some order does."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.store.data.floor import NodeFloor

@@ -1,7 +1,5 @@
 """Clients with ``wait_replicas=strict`` are safe in failovers under Sentinel, and do not wait after a plain one."""
 
-from __future__ import annotations
-
 import pytest
 
 from simulator.failovers.drawing import draw

@@ -1,7 +1,5 @@
 """In a simulated run without faults, no renewed lease is lost, and a checker verifies that."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The shortcut for one key changes nothing: a simulated run is the same with and without it."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

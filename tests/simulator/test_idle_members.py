@@ -1,7 +1,5 @@
 """Members of partitions that stay idle in a document store, in virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

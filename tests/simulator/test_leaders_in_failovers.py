@@ -1,7 +1,5 @@
 """The checks of elections accept what a failover loses, and still find a wrong answer during a failover."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.core import election

@@ -1,7 +1,5 @@
 """A store's scripts see one order on every real Redis server, and still get what Redis promises of a scan."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

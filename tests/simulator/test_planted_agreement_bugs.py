@@ -1,7 +1,5 @@
 """The simulator finds the ways in which a client and its engine can disagree for good, also in Redis' scripts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The workload `batches` finds a bug against each rule of ``batched``. Without the bug, the seed passes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -17,7 +15,7 @@ from simulator.protocols import plan_of
 from simulator.simulation import run
 from tests.support.planting import rewrite
 
-Plant = Callable[[pytest.MonkeyPatch], None]
+type Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 def a_failed_batch_is_retried(patch: pytest.MonkeyPatch) -> None:

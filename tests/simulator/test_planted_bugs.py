@@ -1,7 +1,5 @@
 """The simulator finds bugs: each planted bug fails one of the first seeds, in the right checker."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The simulator finds bugs in the document engine: each planted one fails one of the first seeds."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable
 from typing import Any

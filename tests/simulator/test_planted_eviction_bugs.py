@@ -1,7 +1,5 @@
 """The workload `evictions` finds bugs although a pause or a failover comes with them."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.core import eviction

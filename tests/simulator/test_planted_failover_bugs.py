@@ -1,7 +1,5 @@
 """Without any one condition of the proof for ``wait_replicas=strict``, a seed finds a loss that causes no delay."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
@@ -17,7 +15,7 @@ from simulator.failovers.drawing import draw
 from simulator.failovers.run import run
 from tests.support.planting import rewrite
 
-Plant = Callable[[pytest.MonkeyPatch], None]
+type Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 class Bug(NamedTuple):

@@ -1,7 +1,5 @@
 """The simulator finds a request that a hung server executes after its client has stopped withdrawing it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

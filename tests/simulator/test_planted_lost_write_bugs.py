@@ -1,7 +1,5 @@
 """The simulator finds a holder that stays stuck after the server has lost its write, but not its lease."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest
@@ -14,7 +12,7 @@ from simulator.protocols import KINDS, plan_of
 from simulator.simulation import run
 from simulator.workloads.services import Program, Service, writer_of
 
-Plant = Callable[[pytest.MonkeyPatch], None]
+type Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 def blames_a_second_open(patch: pytest.MonkeyPatch) -> None:

@@ -1,7 +1,5 @@
 """The simulator finds a pause that is needless, too long or too short. Without the bug, the seed passes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest
@@ -13,7 +11,7 @@ from simulator.protocols import plan_of
 from simulator.simulation import run
 from tests.support.saved_plans import saved_plan
 
-Plant = Callable[[pytest.MonkeyPatch], None]
+type Plant = Callable[[pytest.MonkeyPatch], None]
 
 
 def a_harmless_restart_counts_as_a_loss(patch: pytest.MonkeyPatch) -> None:

@@ -1,7 +1,5 @@
 """The simulator finds bugs in the PostgreSQL engine: in its functions, and in its links."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 
@@ -21,7 +19,7 @@ from simulator.simulation import Outcome, run
 
 SEEDS = range(1, 300)
 
-Bug = Callable[[pytest.MonkeyPatch], None]
+type Bug = Callable[[pytest.MonkeyPatch], None]
 
 
 @pytest.fixture(autouse=True)

@@ -1,7 +1,5 @@
 """The simulator finds planted bugs that keep a store's maintenance from ending. Without them, the same seeds pass."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -3,8 +3,6 @@
 Races between writers of a cell are rare here. `test_quorum_cells_model` plants the bugs that need them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

@@ -1,7 +1,5 @@
 """The workloads of the public API find bugs: each planted one fails one of the first seeds, in the right check."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import pytest

@@ -1,7 +1,5 @@
 """The simulator finds a store that overlooks a snapshot, or is ready too early. Without the bug, the seed passes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

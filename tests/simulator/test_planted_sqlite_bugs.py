@@ -1,7 +1,5 @@
 """The simulator finds bugs in the SQLite engine: each planted one fails a seed that passes without it."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import textwrap

@@ -1,7 +1,5 @@
 """The simulator finds planted bugs in the protocol of the store. Without them, the same seeds pass."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Sequence
 
 import pytest

@@ -1,7 +1,5 @@
 """Every planted bug still applies to the source: what it replaces is there. No seed runs, so slow bugs are included."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import inspect
@@ -14,7 +12,7 @@ import pytest
 from tests.simulator import test_exhaustive_store
 from tests.support.planting import rewrite
 
-Plant = Callable[[pytest.MonkeyPatch], None]
+type Plant = Callable[[pytest.MonkeyPatch], None]
 
 FILES = sorted(path.stem for path in Path(__file__).parent.glob("test_planted_*.py"))
 

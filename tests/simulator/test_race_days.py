@@ -1,7 +1,5 @@
 """While all servers are well, racing calls get results that one Redis could give. Planted bugs make days red."""
 
-from __future__ import annotations
-
 import pytest
 
 pytest.importorskip("django")

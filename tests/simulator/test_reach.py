@@ -1,7 +1,5 @@
 """The measure of the simulator's reach counts what seeds run, and nothing else."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """After a trigger the service comes back, and "busy" is true. Planted bugs show that a run can fail."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

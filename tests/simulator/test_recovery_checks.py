@@ -1,7 +1,5 @@
 """The checks "it comes back" and "busy is true", on planted histories."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """A seed always causes the same run, and a failing run is described briefly."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

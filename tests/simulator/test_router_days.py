@@ -1,7 +1,5 @@
 """On ordinary days, a router serves the calls that a loop over a bare ring serves."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

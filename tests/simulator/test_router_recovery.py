@@ -1,7 +1,5 @@
 """Failover does not spread an overload, and still leaves the nodes that are dead or hung."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The seeds that CI runs for each push. They are tests, so that `make mutants` can tell which of them reach a line."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

@@ -1,7 +1,5 @@
 """Members of partitions on a document store that cannot renew all their claims within one timeout."""
 
-from __future__ import annotations
-
 import pytest
 
 from simulator.simulation import run

@@ -1,7 +1,5 @@
 """Crowds on a store that answers each request within the patience, although a whole enter takes longer."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.continuity import Continuity

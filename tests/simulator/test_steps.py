@@ -1,7 +1,5 @@
 """Faults strike at the steps that they name, on every engine, and most runs have three contenders."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

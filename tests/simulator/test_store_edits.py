@@ -1,7 +1,5 @@
 """After an edit of a cache's list, the simulator accepts a lost write only where the manual does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

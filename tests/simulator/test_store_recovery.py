@@ -1,7 +1,5 @@
 """A store whose nodes have queues comes back after a trigger. A planted bug shows that a run can fail."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.store.transport.round_progress import RoundProgress

@@ -1,7 +1,5 @@
 """A failure explains itself: the first wrong belief, the few events after it, and a command that replays it."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable
@@ -23,7 +21,7 @@ from tests.simulator.test_planted_bugs import never_looks_again
 from tests.simulator.test_planted_step_bugs import BUGS
 from tests.support.planted_engines import NoOwnerCheck, OffByOne
 
-Plant = Callable[[pytest.MonkeyPatch], None]
+type Plant = Callable[[pytest.MonkeyPatch], None]
 
 MOST_LINES = 20
 

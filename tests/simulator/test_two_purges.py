@@ -1,7 +1,5 @@
 """A distant client's purge beside that of a near one."""
 
-from __future__ import annotations
-
 from simulator.simulation import run
 from tests.support.saved_plans import saved_plan
 

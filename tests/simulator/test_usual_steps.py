@@ -1,7 +1,5 @@
 """The simulator reaches the usual steps of a free lock, and each lists its claim as `_update_lists` would."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

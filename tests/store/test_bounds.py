@@ -1,7 +1,5 @@
 """Large values make neither hints, replies nor the backlog of a slow node grow beyond their bounds."""
 
-from __future__ import annotations
-
 import select
 from collections.abc import Iterator
 from contextlib import closing

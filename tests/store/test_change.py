@@ -1,7 +1,5 @@
 """Nodes are added and removed while a store is in use. If the mover is killed, another one continues."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading
@@ -58,7 +56,7 @@ def client(cell_url: str) -> Iterator[holdfast.sync.Client]:
         yield client
 
 
-NewStore = Callable[..., holdfast.ShardedStore]
+type NewStore = Callable[..., holdfast.ShardedStore]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """Programs and commands use a cache whose list of servers is edited."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import subprocess

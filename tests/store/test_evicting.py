@@ -1,7 +1,5 @@
 """The maintenance of a cache on Redis servers that evict keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """All nodes of a strict store lose their data: the store raises an error and does not count as empty."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from functools import partial

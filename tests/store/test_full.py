@@ -1,7 +1,5 @@
 """A store whose nodes are full of what has expired or was cleared takes writes again."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

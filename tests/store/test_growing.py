@@ -1,7 +1,5 @@
 """A store that began as a list of nodes in code grows, while programs use it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,8 +1,6 @@
 """What clients saw of a store on real servers, while these died, hung, forgot, came and went, could have come from
 doing one operation after the other: each key's history is put in an order, as the simulator's are."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

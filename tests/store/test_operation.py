@@ -1,7 +1,5 @@
 """What happens to a store over the years: settings and passwords change, servers move, and all are restarted."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from itertools import count

@@ -1,7 +1,5 @@
 """Nodes die with or without their data, hang and come back: acknowledged writes are read, and no old values."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess
@@ -50,7 +48,7 @@ def admin(nodes: QuorumServers, tmp_path: Path) -> Iterator[StoreAdmin]:
         yield StoreAdmin.create(client, f"cared-{next(_names)}", urls(nodes), partitions=64)
 
 
-NewStore = Callable[..., holdfast.ShardedStore]
+type NewStore = Callable[..., holdfast.ShardedStore]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """A node answers reads but refuses writes, for each possible reason: no client reads an old value from it."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket
@@ -32,8 +30,8 @@ DELETED, OVERWRITTEN = KEYS[:30], KEYS[30:]
 NOW = dict.fromkeys(OVERWRITTEN, b"new")
 PATIENCE_S = 60.0
 
-Undo = Callable[[], object]
-Refuse = Callable[[RedisServer, RedisServer], Undo]
+type Undo = Callable[[], object]
+type Refuse = Callable[[RedisServer, RedisServer], Undo]
 
 
 @pytest.fixture(scope="module")

@@ -1,7 +1,5 @@
 """`holdfast store repair` says what it has done."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The store on real nodes, with both APIs: acknowledged writes are kept, even if a node is down."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

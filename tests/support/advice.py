@@ -1,7 +1,5 @@
 """Provokes a message, and takes the cure out of its text."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

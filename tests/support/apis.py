@@ -1,7 +1,5 @@
 """One interface for the blocking and the asyncio API, so that each test is written once, as a coroutine."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

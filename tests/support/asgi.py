@@ -1,7 +1,5 @@
 """Serve an ASGI application with uvicorn, in a thread of the test."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A client whose calls of ``batched`` run in the background, so that one blocking test covers both APIs."""
 
-from __future__ import annotations
-
 import inspect
 import threading
 import time

@@ -1,7 +1,5 @@
 """Use the asyncio API from blocking code, by an event loop in a thread, so that each test is written once."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

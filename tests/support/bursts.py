@@ -4,8 +4,6 @@ A starved holder goes on only after waiters have timed out. So these tests give 
 and expect a 200 for every request: a slow machine only takes longer, and a starved holder hangs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

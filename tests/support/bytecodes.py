@@ -4,8 +4,6 @@ It prints JSON: for each API and each kind of settings, the bytecodes of each fu
 because a lock does more in one that has loaded trio, for example.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -3,8 +3,6 @@
 It prints JSON. It uses only public names, so with ``PYTHONPATH`` it also measures an earlier release.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import sys

@@ -1,7 +1,5 @@
 """Programs that use a cache on the nodes of `store_access`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from holdfast.store.client.scan import KeyScan

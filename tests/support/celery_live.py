@@ -1,7 +1,5 @@
 """Start Celery's workers and beat on a real broker, in a folder of their own."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

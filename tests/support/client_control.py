@@ -1,7 +1,5 @@
 """Control a client's renewals and patience, so that tests can use long leases that a busy machine does not lose."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

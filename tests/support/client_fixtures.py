@@ -1,6 +1,6 @@
 """Fixtures with clients of both APIs, other processes, a Redis, and a proxy that breaks connections."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Run the command `holdfast` in processes of its own, as users do."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Open `holdfast console` in a browser, and read its page."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """Django in the process of the tests: its settings, and the clients of holdfast that they describe."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """A document store that fails on order, and clients of it whose clocks a test sets."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from typing import Any

@@ -1,11 +1,9 @@
 """Runs the document engine's operations in virtual time, records their steps, and lets a test replace any reply."""
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -21,8 +19,6 @@ from holdfast.engines.document.steps import Alarm, Call, Sleep, Step, Steps
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.document.timing import EXACT, ROUGH
 from holdfast.model import Claim, ClaimStatus, Request, Signal, Turnstile
-
-T = TypeVar("T")
 
 LOCK = Turnstile("lock", "x", 1)
 KEY = key_of("queue", "", LOCK.address)
@@ -149,7 +145,7 @@ class Rig:
             return self.now + self.server_shift_s if step.method == self._kind else None
         return getattr(self.store, step.method)(*step.args, step.timeout_s)
 
-    def run(self, operation: Steps[T], reply: Any = None) -> T:
+    def run[T](self, operation: Steps[T], reply: Any = None) -> T:
         """Run an operation to its end. One that has begun gets ``reply`` first."""
         steps: list[Step] = []
         try:
@@ -180,7 +176,7 @@ class RigClient:
     def listen(self) -> list[Steps[None]]:
         return self.link.listen(self.signals.append, lambda: self.signals.append(Signal("resync")))
 
-    def call(self, request: Request[T]) -> T:
+    def call[T](self, request: Request[T]) -> T:
         self.rig.now += 2.0**-24
         return self.rig.run(self.link.call(request, 8.0))
 

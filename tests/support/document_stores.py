@@ -1,7 +1,5 @@
 """Fixtures with the servers of document stores. Their client libraries are imported only when they are used."""
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A relay that drops one whole reply and keeps the connection open, as a faulty pooler does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re
@@ -9,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from holdfast.lab.proxy import ProxiedConnection, TcpProxy
 
-Read = Callable[[asyncio.StreamReader], Awaitable[tuple[bytes, bool]]]
+type Read = Callable[[asyncio.StreamReader], Awaitable[tuple[bytes, bool]]]
 """Returns a server's next message, and whether that is a reply to a request."""
 
 OVERLAP_S = 0.1

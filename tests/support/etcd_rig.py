@@ -3,12 +3,10 @@
 The contract suite runs the same operations on a real etcd.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from holdfast.continuity import Continuity
 from holdfast.core.recovery import LOSS
@@ -19,8 +17,6 @@ from holdfast.engines.etcd.requests import EtcdRequest
 from holdfast.engines.etcd.state import LinkState, Operation
 from holdfast.engines.etcd.turnstile import TurnstileOperations
 from holdfast.model import Claim, ClaimStatus, Signal, Turnstile
-
-T = TypeVar("T")
 
 LOCK = Turnstile("lock", "x", 1)
 PAIR = Turnstile("semaphore", "x", 2)
@@ -91,7 +87,7 @@ class Etcd:
         reply = orders.pop(0) if orders else self.do
         return reply(request) if callable(reply) else reply
 
-    def run(self, operation: Operation[T]) -> T:
+    def run[T](self, operation: Operation[T]) -> T:
         labels: list[str] = []
         replies: Any = None
         self.keys_read = 0

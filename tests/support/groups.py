@@ -1,7 +1,5 @@
 """The groups of tests that `make test` runs, and a pytest plugin that tells them from the rest."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ The clients' clock moves only while all tasks wait for it, and requests go out o
 signals, since these would race with the clock. So a waiter learns of a change at its next poll.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

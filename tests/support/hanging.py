@@ -1,7 +1,5 @@
 """An engine whose requests can hang beyond any timeout, as those of a driver do while it looks up a name."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """The package hiredis, which `tools/venv.sh` puts beside the environment: in it, redis-py would always use it."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import os

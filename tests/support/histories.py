@@ -1,7 +1,5 @@
 """Histories for the tests of checkers, written by hand or generated at random from correct behaviour."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """Run the application in the folder ``hosted`` under a real host, send it jobs, and read its notes."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools
@@ -25,7 +23,7 @@ from tests.support import ROOT
 
 HOSTED = ROOT / "tests" / "hosts" / "hosted"
 
-Note = dict[str, Any]
+type Note = dict[str, Any]
 
 
 class Host:

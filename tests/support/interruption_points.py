@@ -1,7 +1,5 @@
 """Interruptions by a real signal, at each of the places where CPython can run a handler."""
 
-from __future__ import annotations
-
 import gc
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Interrupt a protocol before or after the n-th call to its runtime."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """Members of a job, each with a client of its own, in threads on the memory engine."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path

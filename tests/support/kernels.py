@@ -1,7 +1,5 @@
 """The two kernels of placement, in C and in Python, and small rings for their tests."""
 
-from __future__ import annotations
-
 import importlib.util
 import random
 from array import array

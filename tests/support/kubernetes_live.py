@@ -1,7 +1,5 @@
 """An API server of Kubernetes behind a proxy that refuses requests, or loses their replies."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

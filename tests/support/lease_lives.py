@@ -1,7 +1,5 @@
 """Record the events that hooks get, lease by lease, and check that no hook keeps data of a lease that has ended."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any

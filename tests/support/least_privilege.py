@@ -1,7 +1,5 @@
 """Read the commands in docs/managed-services.md, and use every feature of a client that has only these rights."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

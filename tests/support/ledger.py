@@ -1,7 +1,5 @@
 """Record which member owns each partition, and fail if two own the same one."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading

@@ -1,7 +1,5 @@
 """All turnstiles of an engine, from its pages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A stand-in for the system's resolver, and an address that drops packets. No name is looked up for real."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import socket

@@ -1,7 +1,5 @@
 """Read the claims and cells on an engine through a connection of its own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from holdfast._runtime.threads import ThreadRuntime, drive

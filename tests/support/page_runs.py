@@ -1,7 +1,5 @@
 """Run the code blocks of a page as a reader would. tests/docs/test_docs.py says which blocks run."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Extract the code blocks of a documentation page, and the commands in its ``sh`` blocks."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Stop another process with SIGSTOP."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -4,8 +4,6 @@
 line. OPTIONS are those of `connect`, as JSON.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import json

@@ -3,8 +3,6 @@
 As a program, it reads the pickled arguments of `pickles`, `samples` and `differences`, and answers with their results.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import importlib

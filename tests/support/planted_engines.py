@@ -1,7 +1,5 @@
 """Memory engines with a planted bug each, which the contract suite and the simulator must find."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """PostgreSQL's functions in a schema whose clock stands still, and sessions that call them without a client."""
 
-from __future__ import annotations
-
 import re
 import select
 from collections.abc import Callable
@@ -21,7 +19,7 @@ TICK_S = 0.125
 
 _CLOCK = f"to_timestamp(pg_sequence_last_value('{SCHEMA}.clock') / 1e6::float8)"
 
-Notification = tuple[str, str]
+type Notification = tuple[str, str]
 """A channel and a payload."""
 
 

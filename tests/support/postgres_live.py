@@ -1,7 +1,5 @@
 """A PostgreSQL server for one test, with methods that read its claims."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Clients that queue for one lock on PostgreSQL, and wait for turn locks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager

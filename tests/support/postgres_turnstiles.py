@@ -1,7 +1,5 @@
 """Steps on one turnstile in PostgreSQL, each checked against the reference's `QueueChange`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any

@@ -4,8 +4,6 @@ A test is charged with its own process and with the processes that ended and wer
 not counted. ``--junitxml`` has each test's figure as the property ``processor_s``.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter

@@ -6,8 +6,6 @@ holder never learns that it lost the lock, so only the fence protects the cell. 
 in the simulator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from random import Random
 from typing import Any
@@ -28,7 +26,7 @@ KEY = "cell"
 KEYS = NODE_KEYS + bulk(KEY) + bulk("entries")
 TRIES = 3
 
-Client = Generator[QuorumRound, Replies]
+type Client = Generator[QuorumRound, Replies]
 
 
 class Node:

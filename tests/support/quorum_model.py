@@ -10,8 +10,6 @@ client counts from before its request, less the drift of clocks. A node that has
 client relies on a lease that the node may have forgotten.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -24,8 +22,8 @@ from holdfast.errors import HoldfastError, Unavailable
 from holdfast.model import ClaimStatus, State
 
 NOT_ASKED = Unavailable("not asked")
-Message = tuple[Any, ...]
-History = tuple[tuple[Any, ...], ...]
+type Message = tuple[Any, ...]
+type History = tuple[tuple[Any, ...], ...]
 
 
 @dataclass(frozen=True)

@@ -10,8 +10,6 @@ for each node. The replies arrive from left to right, and the round must wait fo
 - Any other word is a reply, with commas for its spaces.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

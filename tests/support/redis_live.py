@@ -1,7 +1,5 @@
 """A Redis server for one test, with methods that read its claims."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from pathlib import Path

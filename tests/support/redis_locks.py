@@ -1,7 +1,5 @@
 """Runs a test of `RedisLock` on both APIs: the calls of asyncio are made on a loop in another thread."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

@@ -1,7 +1,5 @@
 """A Sentinel service with two replicas, whose failovers and lagging replicas a test brings about by itself."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

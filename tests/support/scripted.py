@@ -4,14 +4,12 @@ Nothing runs in parallel. What other clients do meanwhile is planned by `Runtime
 waits. The same is true for the renewer (`Runtime.renewer_at`).
 """
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import Context
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from holdfast._insides.strands import Strand
 from holdfast._runtime.threads import drive
@@ -22,12 +20,10 @@ from holdfast.errors import OutcomeUnknown, Unavailable
 from holdfast.hooks import Event
 from holdfast.model import NEVER_S, Signal, Snapshot, Turnstile
 
-T = TypeVar("T")
-
 START_S = 1000.0
 LOCK = Turnstile("lock", "x", 1)
 
-Answer = Callable[[Callable[[], Any]], Any]
+type Answer = Callable[[Callable[[], Any]], Any]
 """The outcome of a call: a function that may execute the request, and returns the reply or raises an error."""
 
 
@@ -130,7 +126,7 @@ class Runtime:
     def pass_time(self, seconds: float) -> None:
         self._turn(self.time + seconds)
 
-    def ask(self, request: Request[T]) -> T:
+    def ask[T](self, request: Request[T]) -> T:
         """Send a request as another client, for which nothing is scripted."""
         return self._link.call(request, 1.0)
 
@@ -178,13 +174,13 @@ class Runtime:
         self.slept.append(delay_s)
         self._turn(self.time + delay_s)
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         self.calls.append(Sent(request.op, self.time, timeout_s))
         answers = self.answers.get(request.op)
         answer = unavailable if self.down else answers.pop(0) if answers else done
         return answer(lambda: self.ask(request))  # type: ignore[no-any-return]
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         replies: list[T | Exception] = []
         for request in requests:
             try:

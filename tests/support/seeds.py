@@ -1,7 +1,5 @@
 """How many random cases a test tries."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

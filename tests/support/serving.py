@@ -1,7 +1,5 @@
 """Start real application servers with several workers, and send them requests."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """Shared claims, for tests that talk to an engine without a client."""
 
-from __future__ import annotations
-
 from holdfast.model import Claim, ClaimStatus, SharedClaim, Turnstile
 from holdfast.testing.contract.seats import Seat
 

@@ -5,8 +5,6 @@ Some servers use a percent or two of a core while they are idle. Each worker has
 PYTEST_DONT_REWRITE, since conftest.py imports this plugin before it registers it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -18,7 +16,7 @@ import pytest
 IDLE_S = 120.0
 """How long an unused server is kept. To start one costs about as much as to let it idle for this long."""
 
-Start = Callable[[Path], contextlib.AbstractContextManager[Any]]
+type Start = Callable[[Path], contextlib.AbstractContextManager[Any]]
 
 
 class _Running(NamedTuple):

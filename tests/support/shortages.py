@@ -4,8 +4,6 @@ Usage: ``shortages.py RESOURCE API URL``. Each step runs in a child of its own, 
 a line of JSON. The lock `TAKEN` must be held by another process, so that a call waits for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

@@ -1,7 +1,5 @@
 """Signal handlers at chosen lines of holdfast: a trace function calls them where Python could run them, too."""
 
-from __future__ import annotations
-
 import linecache
 import sys
 from collections.abc import Callable

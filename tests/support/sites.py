@@ -1,7 +1,5 @@
 """What a test of faults has to know about each engine, so that the test is written once for all of them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """An engine that serves one request at a time, for asyncio clients in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import selectors
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Kinds of work for the tests of the soak test. Some leak on purpose. Worker processes import this module."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 

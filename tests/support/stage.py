@@ -5,8 +5,6 @@ test gives and reads are seconds since the start. The clock itself begins at `ST
 mistaken for a duration shows. The client's patience is 5 s, and a lease of `TTL_S` is renewed every 4 s.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 import types

@@ -1,7 +1,5 @@
 """Helpers for the tests of sticky locks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from holdfast.engines.memory import MemoryLink

@@ -1,7 +1,5 @@
 """A real Redis server whose clock moves only when a test moves it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,10 +1,8 @@
 """Nodes of a store in memory, and a `StoreAccess` whose clock moves only when the test or a sleep moves it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Coroutine, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from holdfast.errors import Unavailable
 from holdfast.store.data.map import Server, Servers, StoreMap
@@ -29,7 +27,6 @@ from holdfast.store.node.node import StoreNode
 from holdfast.store.transport.node_health import NodeHealth
 from simulator.backends.store_memory import MemoryKeyValues
 
-T = TypeVar("T")
 BEGIN_S = 1_800_000_000.0
 NOBODY = RequestOrigin("", 0)
 LATEST = 2**40
@@ -101,7 +98,7 @@ class Nodes:
             return answer._replace(refuses=refuses, up_ms=up_ms, evicts=policy, is_evicting=name in self.full)
         return answer
 
-    def run(self, talk: Operation[T]) -> T:
+    def run[T](self, talk: Operation[T]) -> T:
         try:
             step = next(talk)
             while True:
@@ -152,7 +149,7 @@ class MemoryAccess:
     def now(self) -> float:
         return self.nodes.now_s
 
-    async def execute(self, operation: Operation[T]) -> T:
+    async def execute[T](self, operation: Operation[T]) -> T:
         return self.nodes.run(operation)
 
     async def sleep(self, delay_s: float) -> None:
@@ -202,7 +199,7 @@ def serving(nodes: Nodes, map: StoreMap) -> None:
         nodes.do(name, JoinStore(map.origin, SERVING, new_incarnation(name, NEW, "0")))
 
 
-def drive(protocol: Coroutine[Any, Any, T]) -> T:
+def drive[T](protocol: Coroutine[Any, Any, T]) -> T:
     """Nothing here suspends."""
     try:
         protocol.send(None)

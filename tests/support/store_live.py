@@ -1,7 +1,5 @@
 """Open a store of either API, and use it from blocking code."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import holdfast

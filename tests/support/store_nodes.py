@@ -1,10 +1,8 @@
 """Nodes of a store in memory, and a client whose tests decide which answers arrive, and when."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from holdfast.errors import Unavailable
 from holdfast.store.data import marker as markers
@@ -23,8 +21,6 @@ from holdfast.store.node.node import StoreNode
 from holdfast.store.protocol.register import RegisterProtocol
 from holdfast.store.transport.node_health import NodeHealth
 from simulator.backends.store_memory import MemoryKeyValues
-
-T = TypeVar("T")
 
 ROUND_S = 0.001
 WALL_S = 1_700_000_000
@@ -103,7 +99,7 @@ class Client:
     def until(self, within_s: float = 2.0) -> float:
         return self.nodes.now_s + within_s
 
-    def run(self, talk: Operation[T]) -> T:
+    def run[T](self, talk: Operation[T]) -> T:
         try:
             step = next(talk)
             while True:

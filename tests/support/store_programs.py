@@ -1,7 +1,5 @@
 """A small store in memory, and programs that use it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from holdfast.store.client.operations import StoreOperations

@@ -1,7 +1,5 @@
 """A test on the blocking API fails if a method returns a coroutine."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The ledger of partitions tells a late revocation from one without an assignment."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from tests.support.ledger import Ledger

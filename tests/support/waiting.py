@@ -1,7 +1,5 @@
 """Two clients that want the same lock."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The ways in which applications wrap the client of a driver."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Helpers for tests on real ZooKeeper servers."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -3,14 +3,12 @@
 The contract suite runs the same operations on a real ZooKeeper.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from holdfast.engines.zookeeper.cells import CellOperations
 from holdfast.engines.zookeeper.errors import exceptions
@@ -21,8 +19,6 @@ from holdfast.engines.zookeeper.target import STOCK_PUT_BYTES
 from holdfast.engines.zookeeper.turnstile import TurnstileOperations
 from holdfast.engines.zookeeper.watcher import ClaimWatcher
 from holdfast.model import Claim, ClaimStatus, Signal, Turnstile
-
-T = TypeVar("T")
 
 LOCK = Turnstile("lock", "x", 1)
 PAIR = Turnstile("semaphore", "x", 2)
@@ -173,7 +169,7 @@ class Keeper:
         assert requests, "an empty batch is never answered"
         self.server.pending.append(lambda: done(self._answer(requests)))
 
-    def run(self, operation: Operation[T]) -> T:
+    def run[T](self, operation: Operation[T]) -> T:
         self.sent = []
         replies: Any = None
         try:

@@ -1,7 +1,5 @@
 """`batched` on the fake clients: its timeouts follow the simulated clock, and a test can make it fail."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """The page of clusters shows every scenario as it was measured."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The page of evidence shows what its data files contain, and computes correct bounds."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

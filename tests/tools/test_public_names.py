@@ -1,7 +1,5 @@
 """A public name is listed once, and the packages' exports follow from that list."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,15 +1,13 @@
 """The generated reference is whole and true. `make check`, and no test, says whether docs/reference is fresh."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect
-from annotationlib import Format
-from functools import partial
 import math
 import pkgutil
 import re
+from annotationlib import Format
+from functools import partial
 from pathlib import Path
 
 import pytest

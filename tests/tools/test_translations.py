@@ -1,7 +1,5 @@
 """Translated pages know from which text of their original they were made."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The blocking API is generated from the asyncio API."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

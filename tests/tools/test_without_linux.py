@@ -1,7 +1,5 @@
 """A share of `make test-without-linux`, and the proof that it hides what it claims to hide."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """A mock on loopback of the servers that monitoring tools report to."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import socket

@@ -1,7 +1,5 @@
 """Tests that start programs under monitoring tools. Only `make test-traced` has these tools, and runs this folder."""
 
-from __future__ import annotations
-
 import sys
 
 if not sys.prefix.endswith("-traced"):

@@ -3,8 +3,6 @@
 Each tool loads itself through PYTHONPATH, so it also monitors every Python that the program starts.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A pytest plugin that gives the programs of gevent and Django what the monitoring tools' manuals demand for them."""
 
-from __future__ import annotations
-
 import pytest
 
 PATCH_FIRST = "OTEL_PYTHON_AUTO_INSTRUMENTATION_EXPERIMENTAL_GEVENT_PATCH"

@@ -3,8 +3,6 @@
 `make test-traced` starts this in the environment that has the tools.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

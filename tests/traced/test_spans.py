@@ -1,7 +1,5 @@
 """What holdfast does in the background shows neither in a request's trace nor as traces of its own."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 

@@ -1,7 +1,5 @@
 """Under each monitoring tool, SIGTERM ends a holder as it would without holdfast, and frees no lock."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The clients, connections and cursors that a monitoring tool has wrapped serve holdfast as the plain ones do."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What a handshake that has outlived its caller means to the next caller on an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Calls get connections in the order of their coming, and only such whose last exchange was whole."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

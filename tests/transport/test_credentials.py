@@ -1,7 +1,5 @@
 """A URL from a file is read again after a refused login, and only its credentials may change."""
 
-from __future__ import annotations
-
 import copy
 import os
 import pickle

@@ -1,7 +1,5 @@
 """From a name to a connection, for threads and for asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket
@@ -14,7 +12,7 @@ from holdfast import Unavailable
 from holdfast._transport import async_dialing, dialing, names
 from tests.support.name_server import NameServer, silent_address
 
-Dial = Callable[..., str]
+type Dial = Callable[..., str]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """Who gets a turn at a shut gate."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

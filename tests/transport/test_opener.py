@@ -1,7 +1,5 @@
 """An opening may outlive its caller, and then serves the next one or is closed."""
 
-from __future__ import annotations
-
 import ssl
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Idle connections are given back, and callers share the open ones if the server refuses more."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -1,7 +1,5 @@
 """Ending a connection by its descriptor."""
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -1,7 +1,5 @@
 """TLS certificates that must be refused on every engine, such as that of another host."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

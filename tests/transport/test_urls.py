@@ -1,7 +1,5 @@
 """The URLs of SQLAlchemy, Django and Celery, and the aliases of schemes, lead to the same locks as holdfast's own."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

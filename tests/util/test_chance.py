@@ -1,7 +1,5 @@
 """holdfast neither draws from the program's random generator nor disturbs it."""
 
-from __future__ import annotations
-
 import ast
 import subprocess
 import sys

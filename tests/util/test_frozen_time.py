@@ -1,7 +1,5 @@
 """Libraries that freeze the time of tests change no timeout, renewal or lease."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A time limit that a signal handler raises as an ordinary `Exception` reaches the task, wherever it strikes."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterator

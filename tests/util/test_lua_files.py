@@ -1,7 +1,5 @@
 """The Lua scripts are read from their files wherever the package can be imported."""
 
-from __future__ import annotations
-
 import os
 import pkgutil
 import subprocess

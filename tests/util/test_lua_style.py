@@ -1,7 +1,5 @@
 """Each Lua file can be read alone: it names its keys and arguments, and shares only functions with other files."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

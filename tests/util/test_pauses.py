@@ -1,7 +1,5 @@
 """The one formula for a pause that grows."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast._util.pauses import AROUND, FULL, SHORTER, GrowingPause, Jitter

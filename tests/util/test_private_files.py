@@ -1,7 +1,5 @@
 """Files of holdfast can be read only by their user, or by the group of their folder, under any umask."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

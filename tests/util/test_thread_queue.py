@@ -1,7 +1,5 @@
 """A wait on a `ThreadQueue` ends by its timeout, even if it is interrupted."""
 
-from __future__ import annotations
-
 import os
 import queue
 import re

@@ -3,8 +3,6 @@
 Exits with 1 if a mutant survives that is not listed as equivalent. The same command continues an interrupted run.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import itertools

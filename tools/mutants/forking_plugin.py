@@ -3,8 +3,6 @@
 To start pytest and to import the tests costs more than most trials.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import multiprocessing.util

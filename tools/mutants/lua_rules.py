@@ -1,7 +1,5 @@
 """The mutants of the Lua scripts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import tree_sitter

@@ -1,7 +1,5 @@
 """What a mutant is, in any language."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import Counter

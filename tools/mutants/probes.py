@@ -4,8 +4,6 @@ A probe sets one byte of a file that is mapped into memory, so the processes tha
 if they are killed. Probes add no lines.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import defaultdict

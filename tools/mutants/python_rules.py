@@ -1,7 +1,5 @@
 """The mutants of Python: in the bodies of functions, but not in what only words a message or writes a log line."""
 
-from __future__ import annotations
-
 import ast
 import itertools
 import re

@@ -1,7 +1,5 @@
 """Which of CI's tests reach which mutant. A file of tests is recorded once, and again when it has changed."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

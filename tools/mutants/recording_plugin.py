@@ -1,7 +1,5 @@
 """A pytest plugin that writes down, for each test that runs, its cost and the probes that it marked."""
 
-from __future__ import annotations
-
 import base64
 import json
 import mmap

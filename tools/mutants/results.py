@@ -1,7 +1,5 @@
 """What became of the mutants that were tried. It is saved after each, so that a run can be continued."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading

@@ -1,7 +1,5 @@
 """The mutants of PostgreSQL's functions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

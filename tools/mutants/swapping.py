@@ -1,7 +1,5 @@
 """Gives the functions of an imported module the code of a changed source, so that a trial needs no new imports."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from types import CodeType, FunctionType

@@ -1,7 +1,5 @@
 """The code that safety rests on, and all its mutants."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 

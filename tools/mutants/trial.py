@@ -1,7 +1,5 @@
 """Runs the tests that reach one mutant, the most promising first, until one fails."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -1,7 +1,5 @@
 """A pytest plugin that runs the listed tests in their order, and notes when each begins and passes."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """A copy of the checkout, in which files can be changed and tests run. The checkout itself is never written to."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -3,8 +3,6 @@
 With ``--check``, write nothing. List the pages that are out of date, and exit with 1 if there are any.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What the reference describes, and where: each public name with its members, its page and its anchor."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections import Counter

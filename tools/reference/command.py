@@ -1,7 +1,5 @@
 """Describe the command ``holdfast`` in Markdown. click's own layout is not used, since it changes between versions."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import textwrap

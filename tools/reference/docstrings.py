@@ -1,7 +1,5 @@
 """Turn a docstring into Markdown."""
 
-from __future__ import annotations
-
 import ast
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """The text of the page on environment variables. A test compares its names with those in the source."""
 
-from __future__ import annotations
-
 READ = {
     "`HOLDFAST_URL`": "the engine's [URL](urls.md), for `connect()` and the command",
     "`HOLDFAST_ALLOW_EVICTION`": "`1` accepts [a Redis that may evict keys](urls.md#redis-memory-and-eviction)",

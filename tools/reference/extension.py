@@ -3,8 +3,6 @@
 Each gets an anchor such as ``#holdfast.Lock.acquire``, and a place in the search, the index and ``objects.inv``.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator
 

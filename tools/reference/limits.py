@@ -4,8 +4,6 @@ A name in braces is a constant below `holdfast`, whose value is read from the so
 by the engines, which need their drivers, so a test compares those with the page.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 

@@ -1,7 +1,5 @@
 """Choose the members of a class that the reference shows."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Collection
 

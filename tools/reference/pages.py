@@ -3,8 +3,6 @@
 `extension` finds the names again by their form: a heading that is code, or a member's name as bold code.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import re

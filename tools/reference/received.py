@@ -1,7 +1,5 @@
 """Find the classes of holdfast that a definition hands to its user."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Collection, Iterator
 

@@ -1,7 +1,5 @@
 """Find definitions in the source of holdfast without importing it, so that no optional package is needed."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import importlib.util

@@ -4,8 +4,6 @@ The first paragraph of such a docstring is for readers of the source, and is lef
 backticks of any docstring: double for code, and single for a name that gets a link. It may have tables and headings.
 """
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from dataclasses import dataclass

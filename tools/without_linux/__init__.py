@@ -1,7 +1,5 @@
 """Runs tests as on macOS, as far as Linux can imitate it: `site/sitecustomize.py` says what is hidden or changed."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 The arguments go to pytest. If they name tests, only those are run, and nothing is measured.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

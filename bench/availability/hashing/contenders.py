@@ -1,7 +1,5 @@
 """The clients that read a key from one of several nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
@@ -24,8 +22,8 @@ TRY_S = 2.0
 KEYS = [f"{KEY_PREFIX}{number}" for number in range(1000)]
 VALUE = b"value"
 
-Nodes = Mapping[str, Node]
-Read = Callable[[str], Awaitable[object]]
+type Nodes = Mapping[str, Node]
+type Read = Callable[[str], Awaitable[object]]
 """Reads a key. A true result means that the request succeeded."""
 
 

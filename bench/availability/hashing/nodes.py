@@ -1,7 +1,5 @@
 """Nodes whose capacity comes from sleeping, so that an overload leaves the processor free."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Send steady reads through one contender while one fault comes and goes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -5,8 +5,6 @@ if a host has one of that table's errors, if its pages lose over 5 s, or if a pl
 worker or a killed primary costs its orders over 2 s more than the server is away.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import shutil

@@ -1,7 +1,5 @@
 """The two deployments of the guide. Its settings replace those with which the lab speeds up tests."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable
@@ -99,5 +97,5 @@ class ZooKeepers(ZooKeeperEnsemble):
         return _seconds_until(lambda: any(server.leads() for server in others), "the ZooKeepers elect no leader")
 
 
-Deployment = Sentinels | ZooKeepers
+type Deployment = Sentinels | ZooKeepers
 DEPLOYMENTS: dict[str, type[Deployment]] = {"sentinel": Sentinels, "zookeeper": ZooKeepers}

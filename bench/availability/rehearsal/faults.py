@@ -1,7 +1,5 @@
 """The faults. Each returns for how many seconds the deployment itself had no working primary."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

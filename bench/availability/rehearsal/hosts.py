@@ -1,7 +1,5 @@
 """Run the programs of the folder ``hosted`` in real hosts, send them requests, and read their notes."""
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import itertools
@@ -30,7 +28,7 @@ HOSTED = Path(__file__).parent / "hosted"
 OPEN_ORDERS = 30
 """Requests go round this many orders, so a lock that a fault leaves busy is asked for again."""
 
-Note = dict[str, Any]
+type Note = dict[str, Any]
 
 
 class Host:

@@ -1,7 +1,5 @@
 """Read the production settings from the guide, so that what is rehearsed is what users copy."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Send steady requests to several hosts on one deployment, while one fault happens."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

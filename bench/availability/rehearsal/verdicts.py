@@ -1,7 +1,5 @@
 """Judge the outcomes, and put them into tables: one with verdicts to print, and one of figures for the manual."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from ...common.tables import table
@@ -13,7 +11,7 @@ from .trial import Outcome
 ORDERS_BEYOND_ABSENCE_S = 2.0
 PAGES_S = 5.0
 
-Results = Mapping[tuple[str, str], Mapping[str, Outcome]]
+type Results = Mapping[tuple[str, str], Mapping[str, Outcome]]
 """The outcomes by the names of engine and fault, and then by the host's title."""
 
 

@@ -1,7 +1,5 @@
 """Wait for a condition, asking so seldom that the service keeps the processor."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 ``--quick`` runs one round, and writes nothing. ``--part pairs`` compares ``max_waiters`` with a bound by hand.
 """
 
-from __future__ import annotations
-
 import sys
 
 from ...common import parts

@@ -3,8 +3,6 @@
 These are bare sockets, because an HTTP library would take more processor time than the shop.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

@@ -1,7 +1,5 @@
 """The sale's table in bench/results/rush.md, the table of its pairs, and its aims."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Offer each load to each shop, and count what becomes of the orders."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import resource
@@ -55,7 +53,7 @@ POOL_S = 3.0
 OPEN_FILES = MOST_CONNECTIONS + 4000
 """Besides the orders' connections, redis-py has one for each of a worker's waiters."""
 
-Urls = Mapping[str, str]
+type Urls = Mapping[str, str]
 """The URL of each engine's server."""
 
 

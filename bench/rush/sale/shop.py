@@ -1,7 +1,5 @@
 """A shop on FastAPI and two uvicorn workers, which sells one item under one lock."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -26,7 +24,7 @@ TIMEOUT_S = 1.0
 BACKLOG = 4096
 MOST_CONNECTIONS = 15_000
 
-Buy = Callable[[], Awaitable[None]]
+type Buy = Callable[[], Awaitable[None]]
 """Buys one item, or raises `Refused` or `holdfast.AcquireTimeout`."""
 
 

@@ -4,8 +4,6 @@ Each acquisition has a new adapter. It is chosen by the name of the lock's modul
 vain.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import math
@@ -13,7 +11,7 @@ import os
 import threading
 from collections.abc import Callable
 from importlib import import_module
-from typing import Any, NoReturn
+from typing import Any, NoReturn, override
 
 from .._insides import kazoo_locks, python_redis_lock
 from .._util.wrappers import unwrapped
@@ -69,16 +67,19 @@ class PlainLock:
 class AwaitedLock(PlainLock):
     """An adapter for a plain lock whose ``acquire`` is a coroutine function. Its ``release`` may be one too."""
 
+    @override
     async def acquire(self, timeout_s: float | None) -> bool:
         # trio's and anyio's locks return None once they are held.
         acquired = await self.acquire_lock(timeout_s)
         self.taken = bool(acquired) or (acquired is None and timeout_s is None)
         return self.taken
 
+    @override
     async def release(self) -> None:
         if await resolve(self.release_lock()) is False:
             self.raise_lost()
 
+    @override
     async def undo(self) -> None:
         if self.taken:
             await resolve(self.release_lock())
@@ -90,6 +91,7 @@ class HoldfastLock(PlainLock):
     knows_its_holder = True
     lease: Any = None
 
+    @override
     async def acquire(self, timeout_s: float | None) -> bool:
         self.lease = None
         with contextlib.suppress(AcquireTimeout):
@@ -97,12 +99,15 @@ class HoldfastLock(PlainLock):
             self.lease._follower = None  # no transaction keeps a lock of a pair
         return self.lease is not None
 
+    @override
     async def renew(self) -> bool:
         return bool(self.lease.is_held)
 
+    @override
     async def release(self) -> None:
         await resolve(self.lease.release())
 
+    @override
     async def undo(self) -> None:
         if self.lease is not None:
             await release_unused(self.lease)
@@ -121,10 +126,12 @@ class RedisPyLock(PlainLock):
         self.token = os.urandom(16).hex().encode()
         self.not_owned: type[Exception] = import_module("redis.exceptions").LockNotOwnedError
 
+    @override
     async def acquire(self, timeout_s: float | None) -> bool:
         waits = timeout_s is None or timeout_s > 0
         return bool(await resolve(self.lock.acquire(blocking=waits, blocking_timeout=timeout_s, token=self.token)))
 
+    @override
     async def renew(self) -> bool:
         if self.lock.timeout is None:
             return True
@@ -133,12 +140,14 @@ class RedisPyLock(PlainLock):
         except self.not_owned:
             return False
 
+    @override
     async def release(self) -> None:
         try:
             await resolve(self.lock.release())
         except self.not_owned as error:
             self.raise_lost(error)
 
+    @override
     async def undo(self) -> None:
         with contextlib.suppress(self.not_owned):
             await resolve(self.lock.do_release(self.token))
@@ -157,6 +166,7 @@ class PythonRedisLock(PlainLock):
         socket_timeout_s = python_redis_lock.socket_timeout_s(lock) or math.inf
         self.longest_wait_s = min(python_redis_lock.expire_s(lock) or math.inf, max(1, socket_timeout_s - 1))
 
+    @override
     def acquire_lock(self, timeout_s: float | None) -> bool:
         self.taken = True  # set first, so that `undo` tries a release if the wait is interrupted
         try:
@@ -177,6 +187,7 @@ class PythonRedisLock(PlainLock):
                 "in Both(lambda: redis_lock.Lock(…), …)"
             ) from error
 
+    @override
     async def renew(self) -> bool:
         if python_redis_lock.expire_s(self.lock):
             try:
@@ -185,12 +196,14 @@ class PythonRedisLock(PlainLock):
                 return False
         return True
 
+    @override
     async def release(self) -> None:
         try:
             self.lock.release()
         except self.errors.NotAcquired as error:
             self.raise_lost(error)
 
+    @override
     async def undo(self) -> None:
         if self.taken:
             with contextlib.suppress(self.errors.NotAcquired):
@@ -215,6 +228,7 @@ class KazooLock(PlainLock):
         super().__init__(lock)
         self.errors: Any = import_module("kazoo.exceptions")
 
+    @override
     async def acquire(self, timeout_s: float | None) -> bool:
         self.lock = kazoo_locks.unused_copy(self.lock)
         # kazoo restarts its timeout whenever another waiter gives up, so a timer cancels the wait in time.
@@ -232,10 +246,12 @@ class KazooLock(PlainLock):
         await self.undo()
         return False
 
+    @override
     async def renew(self) -> bool:
         """Return whether the lock is still held. The kazoo client keeps it alive."""
         return kazoo_locks.has_znode(self.lock)
 
+    @override
     async def release(self) -> None:
         # kazoo's release() does not report a lost lock.
         held = await self.renew()
@@ -243,6 +259,7 @@ class KazooLock(PlainLock):
         if not held:
             self.raise_lost()
 
+    @override
     async def undo(self) -> None:
         """Delete the znode, which kazoo sometimes leaves behind."""
         with contextlib.suppress(self.errors.NoNodeError):
@@ -255,6 +272,7 @@ class ToozLock(PlainLock):
     After an interrupted ``acquire``, the lock may stay held for its ``lock_timeout``.
     """
 
+    @override
     async def renew(self) -> bool:
         try:
             return bool(self.lock.is_still_owner())

@@ -1,7 +1,5 @@
 """The open sessions of this process, of both APIs, and what becomes of them in a forked child."""
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

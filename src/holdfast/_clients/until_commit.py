@@ -11,8 +11,6 @@ does. `HeldLeases.lend` records the keeper, so that the transaction can acquire 
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress

@@ -5,7 +5,7 @@ function for each thing that takes the insides of a session. Elsewhere, a verb o
 and uses its clocks and signals.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import contextlib
 import importlib

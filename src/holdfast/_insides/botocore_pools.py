@@ -1,7 +1,5 @@
 """Replaces the way in which one boto3 client opens and writes its sockets. botocore and urllib3 have no hook for it."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Callable

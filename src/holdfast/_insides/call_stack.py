@@ -10,8 +10,6 @@ client closes. Only an interrupted exit in code whose bytecode cannot be read wa
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import gc
 import os
 import sys
@@ -20,13 +18,10 @@ from collections.abc import Callable, Hashable, Iterable, Mapping
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from itertools import pairwise
 from types import CodeType, FrameType
-from typing import TypeVar
 
 from . import strands
 from .jobs import running_job
 from .statements import entering, is_lookup, is_readable, warn_of_unreadable_code
-
-T = TypeVar("T")
 
 _GENERATOR = CO_GENERATOR | CO_ASYNC_GENERATOR
 _ASYNC = CO_COROUTINE | CO_ASYNC_GENERATOR
@@ -39,11 +34,11 @@ _EXITS = ("__exit__", "__aexit__")
 _REACH = 8
 """How many callers of an `ExitStack` are searched for a wrapper around it. Mostly there is none, however far out."""
 
-_Place = tuple[int, CodeType]
+type _Place = tuple[int, CodeType]
 """A frame's id and code. The frame itself would keep its variables alive, and so a generator that holds a lock."""
 
 
-Site = tuple[int, CodeType, int, _Place | None]
+type Site = tuple[int, CodeType, int, _Place | None]
 """Where an exit was looked up: a frame's id, code and offset, and the generator with which the block can move.
 
 Only this module looks inside. Each ``with`` statement makes one, and an instance of a class would cost more.
@@ -223,7 +218,7 @@ def _caller_of_method(names: tuple[str, ...]) -> FrameType | None:
     return frame and frame.f_back
 
 
-def on_route(key: str, by_route: Mapping[Hashable, T]) -> T | None:
+def on_route[T](key: str, by_route: Mapping[Hashable, T]) -> T | None:
     """Return the value for the `Entrant.route` by which the running call of ``__exit__`` has come, or None."""
     route: tuple[object, ...] = (key,)
     frame = _caller_of_method(_EXITS)

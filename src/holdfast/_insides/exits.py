@@ -1,7 +1,5 @@
 """Runs holdfast's clean-up at the last moment of a process, when the program's own code has ended."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import functools

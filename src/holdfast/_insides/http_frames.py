@@ -1,7 +1,5 @@
 """Reads from a traceback what an HTTP client's error does not say. No client library is imported."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Iterable, Iterator
 from types import FrameType

@@ -4,8 +4,6 @@ Celery's soft time limit and RQ's timeout are ordinary subclasses of `Exception`
 connection or a callback catches them as well, and the task would then run on past its limit.
 """
 
-from __future__ import annotations
-
 import inspect
 import signal
 import threading

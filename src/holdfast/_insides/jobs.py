@@ -1,7 +1,5 @@
 """Tells apart the jobs and requests that a host runs in one thread, one after the other."""
 
-from __future__ import annotations
-
 import weakref
 from types import FrameType
 from typing import Any, cast

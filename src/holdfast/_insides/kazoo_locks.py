@@ -1,7 +1,5 @@
 """Copies a lock of kazoo, and finds its znode. kazoo is not imported."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -1,7 +1,5 @@
 """Keeps an object alive beyond the end of the interpreter."""
 
-from __future__ import annotations
-
 from .._util import forks
 
 

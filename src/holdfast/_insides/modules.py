@@ -1,7 +1,5 @@
 """Finds a library that the program has imported, without importing it."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Looks at the call stacks of other threads, which go on running meanwhile."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import operator

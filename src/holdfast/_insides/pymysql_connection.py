@@ -1,7 +1,5 @@
 """A connection of PyMySQL that insists on TLS if it was asked for, and gives access to its timeouts and socket."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from typing import Any

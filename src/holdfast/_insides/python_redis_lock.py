@@ -1,7 +1,5 @@
 """Reads the settings of a lock of python-redis-lock. That library is not imported."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

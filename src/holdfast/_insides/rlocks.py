@@ -1,7 +1,5 @@
 """Tells whether the calling thread holds a `threading.RLock`."""
 
-from __future__ import annotations
-
 import operator
 import threading
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 SQLAlchemy is not imported even for its types, or PyInstaller would bundle it with every program.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

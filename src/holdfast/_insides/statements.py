@@ -6,8 +6,6 @@ nothing counts as a statement. Callers ask `is_readable` where that answer would
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Awaitable, Callable, Iterable

@@ -8,8 +8,6 @@ trio has no public way to cancel a task without a scope that the task has entere
 cancel statuses. Each entered scope has a status, and each task belongs to that of its innermost scope.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import threading

@@ -6,8 +6,6 @@ the types in `interface`. `sqlalchemy_writes` finds the sessions that it was not
 `django_batches` looks after the connections of a batch's thread.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 

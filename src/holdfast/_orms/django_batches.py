@@ -1,7 +1,5 @@
 """Treats Django's database connections in a batch as a request does. Django is not imported."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import asynccontextmanager, contextmanager
 

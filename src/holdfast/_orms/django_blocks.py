@@ -1,7 +1,5 @@
 """Refuses calls inside an ``atomic()`` of Django: of `batched`, and of a `once` without ``transaction=``."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from typing import Any

@@ -6,8 +6,6 @@ comes from the connection's attribute ``connection``. So `_watch` makes Django's
 calls of ``on_commit``. Only a driver's object that the program has kept from before that point works unseen.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import weakref

@@ -4,8 +4,6 @@ After an error that the program has caught, PostgreSQL answers COMMIT by rolling
 Django and SQLAlchemy report a commit. Afterwards no trace is left, so the question must be asked before.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any

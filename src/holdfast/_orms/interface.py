@@ -1,7 +1,5 @@
 """What `once` and the adapter of an ORM know of each other."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Literal, Protocol, Self
 

@@ -1,7 +1,5 @@
 """Reads and makes rows of SQLModel. Reading changes neither the row nor its session."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

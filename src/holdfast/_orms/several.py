@@ -1,7 +1,5 @@
 """Follows several open transactions as one."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from .interface import Records, Transaction, Waiter

@@ -4,8 +4,6 @@ The commit of such a session saves nothing yet. Its keys are recorded all the sa
 test suite never commits.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sys

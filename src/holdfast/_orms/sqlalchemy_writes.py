@@ -6,8 +6,6 @@ the pending rows of the caller's sessions are compared before and after the func
 is not the function's write, even if a query of the function flushes it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re

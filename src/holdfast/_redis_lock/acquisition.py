@@ -1,7 +1,5 @@
 """One call of `acquire` on a `RedisLock`: it asks, waits in the queue, and asks again."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

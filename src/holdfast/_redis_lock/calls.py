@@ -1,13 +1,11 @@
 """Calls the scripts of plain locks through the user's redis-py client, with its retries, errors and tracing."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import re
 import weakref
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import redis
 import redis.asyncio
@@ -17,8 +15,6 @@ from .._transport.redis.script import Script
 from .._util.clock import monotonic
 from .._util.messages import get_logger
 from ..engines.redis.plain_locks import keys_of, name_of
-
-T = TypeVar("T")
 
 RedisClient = Any
 """A client of redis-py, for threads or for asyncio. Its classes have no common type that says what a call returns."""
@@ -84,7 +80,7 @@ def claim_warning(topic: str) -> bool:
     return _warned_of.setdefault(topic, attempt) is attempt  # one step, since threads often fail together
 
 
-async def result_of(outcome: Awaitable[T] | T) -> T:
+async def result_of[T](outcome: Awaitable[T] | T) -> T:
     """Return what a method of either kind of client has returned. For a blocking client, this never suspends."""
     return cast("T", await outcome if inspect.isawaitable(outcome) else outcome)
 
@@ -136,7 +132,7 @@ async def run_registered(client: RedisClient, script: Any, keys: Sequence[object
     return await result_of(script(keys=keys, args=list(arguments), client=client))
 
 
-async def with_all_keys_or_one(
+async def with_all_keys_or_one[T](
     client: RedisClient, keys: ClientKeys, call: Callable[[Sequence[object]], Awaitable[T]]
 ) -> T:
     """Call a script of a holder with all keys of the lock, or with the lock's key alone if the server refuses that."""

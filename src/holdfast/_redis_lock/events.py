@@ -1,7 +1,5 @@
 """Reports the life of one acquisition of a `RedisLock` to hooks."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from .._util import forks

@@ -5,8 +5,6 @@ holder whose lock has expired would find its successor's tokens there. It would 
 the successor's lock.
 """
 
-from __future__ import annotations
-
 import weakref
 from contextvars import ContextVar
 

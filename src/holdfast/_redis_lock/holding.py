@@ -1,7 +1,5 @@
 """What a `RedisLock` does while it is held, beyond redis-py: it keeps its fencing token, and may renew itself."""
 
-from __future__ import annotations
-
 import os
 import weakref
 from collections.abc import Sequence

@@ -4,13 +4,12 @@ They do not come from the user's pool, which may be too small to spare one. A si
 fails is simply closed, and the next waiter opens another.
 """
 
-from __future__ import annotations
-
 import math
 import secrets
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from typing import override
 
 from .._insides.interruptions import raise_interruption
 from .._runtime.interface import Mailbox
@@ -83,12 +82,14 @@ class InboxChannel(Channels):
         super().__init__({inbox.inboxes.channel: ""}, inbox.inboxes.deliver)
         self._inbox = inbox
 
+    @override
     def notice(self, reply: object) -> None:
         super().notice(reply)
         # A quiet connection gets the reply to a PING every few seconds.
         if self._inbox.is_idle:
             self._inbox.close()
 
+    @override
     def stopped(self, node: str, error: Exception) -> None:
         self._inbox.close(RECONNECT_S)
 

@@ -1,7 +1,5 @@
 """What the protocols of `RedisLock` need from threads or from an event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any, Protocol
 

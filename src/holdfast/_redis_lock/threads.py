@@ -1,10 +1,8 @@
 """The `LockRuntime` of `RedisLock`, which all threads of a process share."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 from .._runtime.threads import ThreadMailbox, drive
 from .._transport.redis.connections import RedisConnection
@@ -22,6 +20,7 @@ class ThreadInbox(Inbox):
 
     _subscriber: Subscriber[str] | None = None
 
+    @override
     async def connect(self, server: RedisTarget) -> None:
         subscriber = Subscriber(InboxChannel(self), server.where, partial(RedisConnection, server))
         subscriber.connect(CONNECT_S)
@@ -32,10 +31,12 @@ class ThreadInbox(Inbox):
             subscriber.abandon()
             raise Unavailable(str(error)) from error
 
+    @override
     def disconnect(self) -> None:
         if self._subscriber is not None:
             self._subscriber.stop()
 
+    @override
     def abandon(self) -> None:
         if self._subscriber is not None:
             self._subscriber.abandon()

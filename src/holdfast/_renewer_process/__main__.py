@@ -5,8 +5,6 @@ parent's leases. Standard input is a socket. The parent first sends one line of 
 the table changes. The socket closes when the parent ends.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The program's side: starts and stops the helper process, and writes the leases into the shared table."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -5,8 +5,6 @@ half-finished write. So a hung helper cannot block the program, a restarted help
 was paused sees at once which leases were renewed meanwhile.
 """
 
-from __future__ import annotations
-
 import fcntl
 import marshal
 import mmap

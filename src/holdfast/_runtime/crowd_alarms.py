@@ -4,8 +4,6 @@ A timer for each would put thousands of timeouts into one round of the event loo
 renewals. And callers that come again at once would keep the processors busy with nothing but refusals.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

@@ -1,20 +1,16 @@
 """`Runtime`, through which the protocols reach the clock, the engine, signals and background work."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager
 from contextvars import Context
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from .._insides.strands import Strand, running
 from .._util import clock
 from .._util.chance import chance
 from ..contract import AsyncLink, BlockingLink, Deliver, Request
 from ..model import Signal, Turnstile
-
-T = TypeVar("T")
 
 LEASE_LOST = "the lease was lost"
 """The message with which an asyncio task is cancelled when the lease of its block is lost."""
@@ -67,14 +63,14 @@ class Runtime(Protocol):
     async def sleep(self, delay_s: float) -> None:
         """Wait for ``delay_s`` seconds."""
 
-    def call(self, request: Request[T], timeout_s: float) -> Coroutine[Any, Any, T]:
+    def call[T](self, request: Request[T], timeout_s: float) -> Coroutine[Any, Any, T]:
         """Send a request to the engine once, and return the reply.
 
         Raises `Unavailable` if the request was not executed, and `OutcomeUnknown` if it may have been.
         """
         ...
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         """Send several requests at once, and return a reply or an exception for each."""
         ...
 

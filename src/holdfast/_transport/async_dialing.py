@@ -1,7 +1,5 @@
 """What `names.addresses` and `dialing.connect` do, for asyncio. Nothing here uses the event loop's executor."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -4,12 +4,10 @@ If a handshake's caller runs out of time, the handshake goes on, and the next ca
 rather than slow, so that caller also begins a short one, and uses whichever succeeds first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from .._util.clock import monotonic
 from .._util.secret_url import hide_variables
@@ -30,14 +28,11 @@ class SharedConnection(Protocol):
     def abandon(self) -> None: ...
 
 
-S = TypeVar("S")
-C = TypeVar("C", bound=SharedConnection)
-
-Connect = Callable[[S, float, float], Awaitable[C]]
+type Connect[S, C: SharedConnection] = Callable[[S, float, float], Awaitable[C]]
 """Takes a server, the seconds in which it has to accept the connection, and the seconds for the whole handshake."""
 
 
-class _Handshake(Generic[S, C]):
+class _Handshake[S, C: SharedConnection]:
     """One attempt to open a connection."""
 
     def __init__(self, connect: Connect[S, C], server: S, timeout_s: float, handshake_s: float) -> None:
@@ -69,7 +64,7 @@ class _Handshake(Generic[S, C]):
             self.connection.close()
 
 
-class AsyncOpener(Generic[S, C]):
+class AsyncOpener[S, C: SharedConnection]:
     """The handshakes of one link that have outlived their callers. ``timed_out`` makes the error of a timeout."""
 
     def __init__(self, connect: Connect[S, C], timed_out: Callable[[S], Exception]) -> None:

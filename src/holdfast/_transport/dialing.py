@@ -1,7 +1,5 @@
 """From a host's name to a TCP connection, for threads. The addresses race, as in RFC 8305."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import selectors

@@ -6,8 +6,6 @@ of many threads would fill the server's backlog within seconds, and it would hav
 A signal handler may connect at any point, so there is no mutex. A race only lets one more attempt through.
 """
 
-from __future__ import annotations
-
 import math
 import time
 

@@ -1,7 +1,5 @@
 """Allows for the sockets of gevent and eventlet, which replace `socket.socket` with classes of their own."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Connects a socket whose handshake, such as that of TLS, may outlive the attempt and serve the next one."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 

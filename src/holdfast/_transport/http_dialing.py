@@ -1,7 +1,5 @@
 """Opens connections of `http.client` through `dialing`."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import ssl

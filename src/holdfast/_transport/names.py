@@ -7,8 +7,6 @@ Without an answer, the last good one serves. That is a guess, since the address 
 engines tell `check_server` whom they have reached, and `follow` ends such a connection once the name leads elsewhere.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import socket

@@ -1,20 +1,15 @@
 """Makes an event loop's blocking calls. The loop's own executor will not do, since the application may fill it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
-from typing import TypeVar
 
 from .._util.contexts import NewThread, daemon_thread, try_start_thread
 
-T = TypeVar("T")
 
-
-def off_loop(
+def off_loop[T](
     function: Callable[[], T], new_thread: NewThread = daemon_thread, loop: asyncio.AbstractEventLoop | None = None
 ) -> asyncio.Future[T]:
     """Call ``function`` in a new thread, which goes on if the future is cancelled."""

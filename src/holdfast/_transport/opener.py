@@ -1,12 +1,10 @@
 """Opens blocking connections in threads, so that a caller keeps its timeout and a slow handshake still succeeds."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from .._util.clock import monotonic
 from .._util.contexts import NewThread, daemon_thread, try_start_thread
@@ -31,9 +29,6 @@ class Closable(Protocol):
     def close(self) -> None: ...
 
 
-C = TypeVar("C", bound=Closable)
-
-
 def is_refusal(error: Exception | None) -> bool:
     """Return whether an earlier opening's error holds for a later one too, as a refused password or certificate does.
 
@@ -44,7 +39,7 @@ def is_refusal(error: Exception | None) -> bool:
     return error is not None
 
 
-class _Opening(Generic[C]):
+class _Opening[C: Closable]:
     """One attempt to connect. Its thread closes the connection unless a caller takes it."""
 
     def __init__(self, wake: ThreadQueue[None], dismissed: ThreadQueue[None]) -> None:
@@ -77,7 +72,7 @@ class _Opening(Generic[C]):
             connection.close()
 
 
-class Opener(Generic[C]):
+class Opener[C: Closable]:
     """The openings of interchangeable connections to ``server``, which is its name in messages.
 
     One opening at a time may go on after its caller has given up. The next caller cannot tell whether that one is slow

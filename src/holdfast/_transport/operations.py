@@ -1,25 +1,19 @@
 """Runs operations on blocking connections (`run`) and on those of asyncio (`run_async`)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from .._insides.interruptions import raise_interruption
 from ..errors import HoldfastError
 from ..model import Request
 
-T = TypeVar("T")
-Q = TypeVar("Q")
-R = TypeVar("R")
-
-Operation = Generator[Sequence[Any], list[Any], Any]
+type Operation = Generator[Sequence[Any], list[Any], Any]
 
 AT_ONCE = 100
 """The most operations whose requests are sent together."""
 
 
-def run(operation: Generator[Q, R, T], exchange: Callable[[Q], R]) -> T:
+def run[Q, R, T](operation: Generator[Q, R, T], exchange: Callable[[Q], R]) -> T:
     """Send each request of an operation with ``exchange``, and return its result."""
     try:
         requests = next(operation)
@@ -31,7 +25,7 @@ def run(operation: Generator[Q, R, T], exchange: Callable[[Q], R]) -> T:
         operation.close()
 
 
-async def run_async(operation: Generator[Q, R, T], exchange: Callable[[Q], Awaitable[R]]) -> T:
+async def run_async[Q, R, T](operation: Generator[Q, R, T], exchange: Callable[[Q], Awaitable[R]]) -> T:
     """Do what `run` does, but await ``exchange``."""
     try:
         requests = next(operation)
@@ -50,7 +44,7 @@ def unwrap(reply: Any) -> Any:
     return reply
 
 
-def each_outcome(call: Callable[..., T], *columns: Iterable[Any]) -> list[T | Exception]:
+def each_outcome[T](call: Callable[..., T], *columns: Iterable[Any]) -> list[T | Exception]:
     """Do as `map` does, but return a `HoldfastError` in place of the result of a call that raises it."""
     outcomes: list[T | Exception] = []
     for arguments in zip(*columns, strict=True):
@@ -62,13 +56,13 @@ def each_outcome(call: Callable[..., T], *columns: Iterable[Any]) -> list[T | Ex
     return outcomes
 
 
-def operation_on(link: object, request: Request[T]) -> Generator[Sequence[Any], list[Any], T]:
+def operation_on[T](link: object, request: Request[T]) -> Generator[Sequence[Any], list[Any], T]:
     """Return the operation of a request whose body takes a link. Its result is parsed."""
     start: Callable[[object], Operation] = request.body  # type: ignore[assignment]
     return request.parse((yield from start(link)))
 
 
-def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any], T]:
+def as_operation[T](request: Request[T]) -> Generator[Sequence[Any], Sequence[Any], T]:
     """Return the operation that sends one request."""
     if callable(request.body):
         start: Callable[[], Generator[Sequence[Any], Sequence[Any], object]] = request.body  # pyright: ignore[reportAssignmentType]
@@ -77,7 +71,7 @@ def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any],
     return unwrap(result)  # type: ignore[no-any-return]
 
 
-def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:
+def in_batches[T](operations: Sequence[T]) -> Iterator[Sequence[T]]:
     """Split operations into batches. The first is alone, since the others may need it, as for a lease of etcd."""
     yield operations[:1]
     for start in range(1, len(operations), AT_ONCE):

@@ -1,7 +1,5 @@
 """Ends a connection from outside, whoever has its socket by now: TLS, an event loop or a driver."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """Makes the TLS contexts of clients, and adds advice to TLS errors."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 

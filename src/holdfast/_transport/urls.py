@@ -1,7 +1,5 @@
 """What the URLs of all engines have in common: aliases, hosts, ports, options, and the document stores' decoder."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re

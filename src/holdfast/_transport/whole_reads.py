@@ -1,8 +1,7 @@
 """Reading from a connection that all tasks of an event loop share, without overlooking a loss of data."""
 
-from __future__ import annotations
-
 import asyncio
+from typing import override
 
 _HANDLED = b"\xfe\xc1\xf7\xc0"
 """The start of the buffer while it has no unhandled data. The next read overwrites it."""
@@ -19,6 +18,7 @@ class WholeReads(asyncio.BufferedProtocol):
         self._buffer = bytearray(_HANDLED.ljust(65536))
         self._view = memoryview(self._buffer)
 
+    @override
     def get_buffer(self, sizehint: int) -> memoryview:
         # The read itself overwrites `_HANDLED`, so no interruption can come between the two. No flag could be set
         # that early.
@@ -26,6 +26,7 @@ class WholeReads(asyncio.BufferedProtocol):
             raise ConnectionAbortedError("an interruption has dropped a reply")
         return self._view
 
+    @override
     def buffer_updated(self, nbytes: int) -> None:
         self.data_received(self._view[:nbytes].tobytes())
         self._buffer[:4] = _HANDLED

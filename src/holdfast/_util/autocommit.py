@@ -1,7 +1,5 @@
 """Asks the connection of an SQL driver whether its last statement is already committed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -4,8 +4,6 @@ It is the system's, which has no state. The generator of the `random` module bel
 or a fork would make two processes draw the same ids, and each of our draws would change the program's sequence.
 """
 
-from __future__ import annotations
-
 import random
 
 chance = random.SystemRandom()

@@ -5,15 +5,11 @@ them. They do not recognise the wrappers defined here. So leases follow the real
 clock.
 """
 
-from __future__ import annotations
-
 import functools
 import time
 from collections.abc import Callable
 from datetime import timedelta
-from typing import TypeVar, overload
-
-T = TypeVar("T")
+from typing import overload
 
 monotonic: Callable[[], float] = functools.partial(time.monotonic)
 """The seconds on a clock that never goes back. It may stop while the machine sleeps."""
@@ -53,7 +49,7 @@ def in_seconds(duration: float | timedelta | None) -> float | None: ...
 
 
 @overload
-def in_seconds(duration: timedelta | T) -> float | T: ...
+def in_seconds[T](duration: timedelta | T) -> float | T: ...
 
 
 def in_seconds(duration: object) -> object:

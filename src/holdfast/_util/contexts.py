@@ -5,27 +5,22 @@ are started by whichever request needs them first, and then serve all requests. 
 the work for one lease runs in the context of the code that has acquired it.
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Sequence
 from contextvars import Context, ContextVar, copy_context
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, override
 
 from .._insides.interruptions import raise_interruption
 from .shortages import raise_if_shortage
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def in_empty_context(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+def in_empty_context[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function without any context variables. The tasks, timers and readers that it starts inherit none."""
     return Context().run(function, *args, **kwargs)
 
 
-def in_context(context: Context | None, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+def in_context[**P, T](context: Context | None, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function with the variables of ``context``, or with none if that is None."""
     # Python lets only one thread be inside a context at a time, so each call gets a copy.
     return (Context() if context is None else context.copy()).run(function, *args, **kwargs)
@@ -54,6 +49,7 @@ def _application_values(context: Context | None) -> dict[ContextVar[Any], int]:
 class BackgroundThread(threading.Thread):
     """A thread that inherits nothing from the code that starts it. `start` raises `NoThread` if none is free."""
 
+    @override
     def start(self) -> None:
         try:
             # Tracers patch `start` to pass on the current trace. A free-threaded Python passes on the whole context.
@@ -63,7 +59,7 @@ class BackgroundThread(threading.Thread):
             raise
 
 
-NewThread = Callable[[Callable[[], None], str], threading.Thread]
+type NewThread = Callable[[Callable[[], None], str], threading.Thread]
 
 
 def daemon_thread(function: Callable[[], None], name: str) -> threading.Thread:

@@ -1,7 +1,5 @@
 """What a decorator has to know about the helpers by which frameworks apply it."""
 
-from __future__ import annotations
-
 
 def is_dummy(function: object) -> bool:
     """Return whether ``function`` is the dummy that Django's `method_decorator` decorates first, and never calls."""

@@ -1,7 +1,5 @@
 """Tells the metrics of each token that `fence` refuses. A fence has no client, and so knows no hooks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal, get_args
 from weakref import WeakSet

@@ -4,8 +4,6 @@ Python runs its fork hooks only after `os.fork`, and not when C code forks, as u
 it uses or creates anything that belongs to one process, such as a connection, an id or a lease.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

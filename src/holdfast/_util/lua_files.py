@@ -10,8 +10,6 @@ Redis knows a script by the hash of its text. Comments on lines of their own are
 Any other change, even of an empty line, makes a new script.
 """
 
-from __future__ import annotations
-
 import functools
 import pkgutil
 import re

@@ -1,7 +1,5 @@
 """Loggers whose lines are safe to show."""
 
-from __future__ import annotations
-
 import logging
 
 from .._printable import printable

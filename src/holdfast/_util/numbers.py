@@ -1,7 +1,5 @@
 """Percentiles of measured values, and short texts for numbers and durations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

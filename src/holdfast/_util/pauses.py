@@ -1,8 +1,6 @@
 """The pause before a retry, which grows with each failure: exponential backoff with jitter."""
 
-from __future__ import annotations
-
-Jitter = tuple[float, float]
+type Jitter = tuple[float, float]
 """The least and the greatest factor by which chance changes a pause, so that clients do not retry together."""
 
 SHORTER: Jitter = (0.5, 1.0)

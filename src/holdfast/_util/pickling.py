@@ -3,18 +3,13 @@
 Only the arguments that created the object are pickled. The other process makes a new object, with its own connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import field, fields
 from functools import partial
 from operator import call
-from typing import Any, NoReturn, Self, TypeVar
+from typing import Any, NoReturn, Self, override
 
 from ..errors import HoldfastError, Misuse
-
-T = TypeVar("T", bound=type)
-V = TypeVar("V")
 
 LOCAL = "local"
 
@@ -38,6 +33,7 @@ class StaysInProcess(OneInProcess):
 
     __slots__ = ()
 
+    @override
     def __reduce__(self) -> NoReturn:
         raise Misuse(
             f"this {type(self).__name__} belongs to the process that made it, and cannot be pickled: pass the "
@@ -45,12 +41,12 @@ class StaysInProcess(OneInProcess):
         )
 
 
-def local_field(default: V) -> V:
+def local_field[V](default: V) -> V:
     """Declare a field that means nothing to another process. It is not compared, and `by_name` leaves it out."""
     return field(default=default, compare=False, metadata={LOCAL: True})
 
 
-def by_name(kind: T) -> T:
+def by_name[T: type](kind: T) -> T:
     """Have a dataclass pickled as a call with keywords, so that it can gain fields: at its end, and with defaults.
 
     Defaults are left out. So the previous release loads the pickle unless a field is set that it could not heed.

@@ -4,8 +4,6 @@ Normally only the owner can use them. The exception is inside a shared folder, o
 setgid bit. There the folder's whole group can use them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """Turns a lack of file descriptors or threads into `Unavailable`, since it passes like any other outage."""
 
-from __future__ import annotations
-
 import errno
 
 from ..errors import Unavailable

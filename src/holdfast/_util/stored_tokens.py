@@ -1,7 +1,5 @@
 """Tells an ORM session which fencing tokens were stored directly on the connections of its transaction."""
 
-from __future__ import annotations
-
 from weakref import WeakValueDictionary
 
 # By the id of the driver's connection, since some drivers allow no weak reference.

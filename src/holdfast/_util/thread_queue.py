@@ -1,18 +1,14 @@
 """`ThreadQueue`, a queue between threads that always honours its timeout."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import queue
 import sys
 import threading
-from typing import Generic, TypeVar
+from typing import override
 
 from .clock import monotonic
 from .uwsgi_master import PipeFlag, needs_pipes
-
-T = TypeVar("T")
 
 SIGNALS_S = 1.0
 """The longest single sleep of an application's thread.
@@ -32,7 +28,7 @@ def longest_sleep_s() -> float:
     return threading.TIMEOUT_MAX if is_background(threading.current_thread()) else SIGNALS_S
 
 
-class ThreadQueue(Generic[T]):
+class ThreadQueue[T]:
     """An unbounded first-in, first-out queue between threads.
 
     Unlike `queue.SimpleQueue`, it limits each sleep to `longest_sleep_s`, and is safe in uWSGI's master.
@@ -95,10 +91,12 @@ class _QueuedEvent(threading.Event):
         super().__init__()
         self._wakes: ThreadQueue[None] = ThreadQueue()
 
+    @override
     def set(self) -> None:
         super().set()
         self._wakes.put(None)
 
+    @override
     def wait(self, timeout: float | None = None) -> bool:
         until = monotonic() + (math.inf if timeout is None else timeout)
         while not self.is_set() and (left_s := until - monotonic()) > 0:

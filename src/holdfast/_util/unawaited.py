@@ -1,19 +1,15 @@
 """Reports a check of a fencing token that nobody awaits."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Awaitable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from .messages import get_logger
-
-T = TypeVar("T")
 
 log = get_logger("holdfast.fence")
 
 
-def must_await(what: str, check: Awaitable[T]) -> Coroutine[Any, Any, T]:
+def must_await[T](what: str, check: Awaitable[T]) -> Coroutine[Any, Any, T]:
     """Return a coroutine that awaits ``check``. If it is dropped before it starts, an error is logged."""
 
     async def run() -> T:

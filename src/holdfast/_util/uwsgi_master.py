@@ -4,8 +4,6 @@ Python keeps a list of the threads that wait for a lock, with each entry on that
 empty the list. Without them, a worker's new thread reuses such a stack, and a later release of some lock crashes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

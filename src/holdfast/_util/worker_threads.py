@@ -1,7 +1,5 @@
 """`WorkerThreads`, which runs functions in the background, and reuses the threads that have become idle."""
 
-from __future__ import annotations
-
 import os
 import queue
 import threading

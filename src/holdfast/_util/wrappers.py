@@ -1,7 +1,5 @@
 """Looks through the proxies and delegates that applications put around the objects of other libraries."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any, Literal

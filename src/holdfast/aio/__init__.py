@@ -56,8 +56,6 @@ clean-up, and their leases are left to expire. Instead, receive the signal with 
 cancel your nursery.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 # Generated from tools/public_names.py: change that file, then run `make blocking`.

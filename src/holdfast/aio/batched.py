@@ -2,12 +2,10 @@
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Concatenate
+from typing import Any, Concatenate, override
 
 from .._orms.django_batches import async_like_request
 from .._orms.django_blocks import async_refuse_batch_in_atomic
@@ -36,6 +34,7 @@ class _BatchLock(Lock):
         self._spec = spec
         self._batch = batch
 
+    @override
     async def _enter(self, block: Block) -> Lease:
         return self._record(self._batch.session, self._batch.lease, block)
 
@@ -162,5 +161,6 @@ class Batched:
     def _start(self, spec: LockSpec, batch: ItemBatch[Lease]) -> None:
         start_batch(batch.session, _BatchLock(self._client, spec, batch)._run_batch)
 
+    @override
     def __repr__(self) -> str:
         return f"<Batched {self._spec.turnstile.address}>"

@@ -2,11 +2,9 @@
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from datetime import timedelta
-from typing import Any, cast
+from typing import Any, cast, override
 
 from .._clients import foreign_locks
 from .._runtime.blocks import Block
@@ -96,16 +94,19 @@ class Both(Acquired[Lease, Acquisition]):
         pair: both.PairedLease[Lease] = both.settle(self._new)
         await both.release(pair, pair.lease.release)
 
+    @override
     async def _enter(self, block: Block) -> Lease:
         lease: Lease = await both.wait(self._new, self._old_lease(), None, block=block, manager=self)
         if self._new._spec.cancel_on_lost:  # asyncio only
             lease._cancel_task_on_lost()
         return lease
 
+    @override
     def _entered_by_hand(self) -> Acquisition:
         key, _ = both.key_and_name(self._new._spec)
         return releasing.entered_by_hand(self._new._client._held_leases, key, self)
 
+    @override
     async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
         if entry.is_release_counted:  # asyncio only
             lease = cast("both.PairedLease[Lease]", entry.lease).lease
@@ -115,5 +116,6 @@ class Both(Acquired[Lease, Acquisition]):
         pair = cast("both.PairedLease[Lease]", releasing.end_block(entry, name))
         await both.release(pair, lambda: pair.lease._exit(None, error), error)
 
+    @override
     def __repr__(self) -> str:
         return f"<Both {self._old!r} and {self._new!r}>"

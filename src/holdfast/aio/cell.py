@@ -1,7 +1,5 @@
 """Cells of the asyncio API."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping, Sequence
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Closes the links that outlive their event loop, because their own threads keep them from being collected."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import cast
 

@@ -1,10 +1,10 @@
 """Groups, for the asyncio API."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 from collections.abc import AsyncIterator, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Self, override
 
 from .._util import forks
 from .._util.clock import in_seconds
@@ -147,6 +147,7 @@ class MemberLease(MemberLeaseBase, Lease):
 
     _outlasts_own_timeouts = False  # asyncio only
 
+    @override
     async def release(self) -> None:
         """Leave the group for good. A second call does nothing.
 
@@ -163,6 +164,7 @@ class MemberLease(MemberLeaseBase, Lease):
         """
         await rejoining.drain(self, in_seconds(wait_s))
 
+    @override
     async def wait_lost(self, timeout_s: float | timedelta | None = None) -> bool:
         """Wait until the lease is lost, and return True. Return True at once for a loss since the last call.
 

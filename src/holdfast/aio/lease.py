@@ -1,8 +1,7 @@
 """The leases of the asyncio API."""
 
-from __future__ import annotations
-
 from datetime import timedelta
+from typing import override
 
 from .._runtime.blocks import Block
 from .._util.clock import in_seconds
@@ -47,6 +46,7 @@ class Lease(AsyncLeaseBase, Released):
 
     _cancels = False  # asyncio only
 
+    @override
     async def release(self) -> None:
         """Release the lease, so that the next waiter gets it. Any task may call this.
 
@@ -100,12 +100,14 @@ class Lease(AsyncLeaseBase, Released):
             self._session, self._claim_state, in_seconds(timeout_s), is_released=lambda: bool(self._claim_state.ended)
         )
 
+    @override
     def _begin(self, block: Block) -> None:
         self._session.held_leases.begin_lease_block(self, block)
         self._watch_threads()  # asyncio only
         if self._cancels:  # asyncio only
             self._cancel_task_on_lost()
 
+    @override
     async def _exit(self, _: object, error: BaseException | None) -> None:  # asyncio only
         self._end_block()
         if self._stop_cancelling(error):
@@ -133,6 +135,7 @@ class StickyLease(StickyBase, Lease):  # pyright: ignore[reportIncompatibleVaria
 
     __slots__ = ()
 
+    @override
     async def release(self) -> None:
         """End this use of a ``sticky=True`` lock, so that another task of this process can acquire it.
 

@@ -6,13 +6,11 @@ goes on at once, and its own lease object reads as released, as that of a reentr
 that loops while ``lease.is_held`` stops, and the task waits like any other caller if it asks for the lock again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, cast
+from typing import Any, cast, override
 
 from .._insides import executor_calls
 from .._insides.strands import Strand
@@ -43,6 +41,7 @@ class OutlastsThreads(LeaseBase):
     async def release(self) -> None:
         raise NotImplementedError
 
+    @override
     def _watch_threads(self, strand: Strand | None = None) -> None:
         self._watch = executor_calls.watch(strand)
 
@@ -55,6 +54,7 @@ class OutlastsThreads(LeaseBase):
         if watch is not None and watch.strand.executor_calls:
             self._keep_for(watch.abandoned() if self._outlasts_own_timeouts else watch.cut_off())
 
+    @override
     def _let_go(self) -> bool:
         # An explicit release keeps the claim only in a cancelled task. Anywhere else, the program has decided.
         watch: executor_calls.CallWatch | None = getattr(self, "_watch", None)
@@ -98,6 +98,7 @@ class OutlastsThreads(LeaseBase):
 
         self._after_threads(release)
 
+    @override
     def _after_threads(self, callback: Callable[[], object]) -> bool:
         calls: list[Future[Any]] = getattr(self, "_threads", [])
         runtime = self._session.runtime

@@ -1,7 +1,5 @@
 """Opens and closes the sessions of an asyncio client, one for each event loop."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import contextlib
@@ -10,7 +8,7 @@ import threading
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import Any, cast
+from typing import Any, cast, override
 
 from .._clients import last_release
 from .._clients.common_client import CommonClient
@@ -43,6 +41,7 @@ class AsyncClientBase(CommonClient):
     _spares_work = False
     """Whether a loop that used the client has closed it. The other loops may then finish, and close it too."""
 
+    @override
     def _forget_sessions(self) -> None:
         self._live: dict[object, Session] = {}
         """The open sessions, by what `_running_loop` returns."""
@@ -174,6 +173,7 @@ class AsyncClientBase(CommonClient):
                     await runtime.sleep(last_release.POLL_S)
 
     @staticmethod
+    @override
     def _close_dropped(renewer: Renewer) -> None:
         runtime = cast(TaskRuntime, renewer.runtime)
 

@@ -2,12 +2,10 @@
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from datetime import timedelta
-from typing import Any, Never, cast
+from typing import Any, Never, cast, override
 
 from .._clients.common_client import transaction_rule
 from .._runtime.blocks import Block
@@ -30,6 +28,7 @@ class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
 
     _canceller: tasks.BlockCanceller | None = None  # asyncio only
 
+    @override
     def __getitem__(self, name: Name) -> Lease:
         return self._leases[name_of(name)]
 
@@ -37,12 +36,14 @@ class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
         """Do what `Lease.extend` does, for all leases."""
         await extending.extend(self._session, self.values(), in_seconds(seconds))
 
+    @override
     async def release(self) -> None:
         """Release all leases. Raises `LeaseLost` afterwards if one was lost."""
         if self._follower is not None:
             self._follower.before_release(self)
         await self._gathering.release()
 
+    @override
     def _begin(self, block: Block) -> None:  # asyncio only
         super()._begin(block)
         for lease in self.values():
@@ -59,6 +60,7 @@ class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
         for lease in self.values():
             lease.on_lost(cancel_once)
 
+    @override
     async def _exit(self, _: object, error: BaseException | None) -> None:  # asyncio only
         for lease in self.values():
             lease._end_block()
@@ -133,15 +135,19 @@ class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
             gathering.give_up()
             raise
 
+    @override
     async def _enter(self, block: Block) -> Leases:
         return await self._acquire(self._options.timeout_s, block)
 
+    @override
     def _entered_by_hand(self) -> Acquisition:
         return releasing.entered_by_hand(self._client._held_leases, several.KEY, self, names_lock=False)
 
+    @override
     async def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
         lease = cast(Leases, releasing.end_block(entry, several.KEY))  # tools/unasync.py knows a lease by this name
         await lease._exit(lease, error)
 
+    @override
     def __repr__(self) -> str:
         return f"<LockSet {[spec.turnstile.name for spec in self._specs]}>"

@@ -1,21 +1,16 @@
 """How locks and leases serve as context managers, in the asyncio API."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Coroutine
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from .._runtime import blocks
 from ..core.locks.lease import Follower
 from ..errors import LeaseLost
 from .tasks import block_exit
 
-L = TypeVar("L")
-E = TypeVar("E")
 
-
-class Acquired(ABC, Generic[L, E]):
+class Acquired[L, E](ABC):
     """A context manager that acquires something at the beginning of its block, as a lock does.
 
     ``L`` is what the statement gives to the block. ``E`` is the block's *entry*: the record of what its end undoes.

@@ -1,7 +1,5 @@
 """Barriers, latches and worker ids of the asyncio API."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from .._util.clock import in_seconds

@@ -1,11 +1,9 @@
 """Partitions of the asyncio API: work that is divided into numbered parts, which live members share."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
-from typing import Any, Self
+from typing import Any, Self, override
 
 from .._util.clock import in_seconds
 from .._util.pickling import StaysInProcess
@@ -200,6 +198,7 @@ class PartitionLease(Lease):
         self._lock = new_lock(share.session)
 
     @property
+    @override
     def is_held(self) -> bool:
         """Whether to go on working on the partition. It is False once the partition is revoked or lost.
 
@@ -209,6 +208,7 @@ class PartitionLease(Lease):
         """
         return super().is_held and not self._is_dismissed()
 
+    @override
     async def wait_lost(self, timeout_s: float | timedelta | None = None) -> bool:
         """Wait until the partition is revoked or lost, and return True.
 
@@ -216,6 +216,7 @@ class PartitionLease(Lease):
         """
         return await leases.wait_lost(self._session, self._claim_state, in_seconds(timeout_s), self._is_dismissed)
 
+    @override
     def _let_go(self) -> bool:
         self._share.note_release(self.partition, self._claim_state)
         return super()._let_go()

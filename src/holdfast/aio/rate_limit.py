@@ -1,8 +1,7 @@
 """The rate limits of the asyncio API."""
 
-from __future__ import annotations
-
 from datetime import timedelta
+from typing import override
 
 from .._util.clock import in_seconds
 from ..core import rate_limit
@@ -91,5 +90,6 @@ class RateLimit:
         """
         await rate_limit.reset(self._client.session, self._rules)
 
+    @override
     def __repr__(self) -> str:
         return f"<RateLimit {self._rules.turnstile.name}: {self._rules.turnstile.capacity} in {self._rules.per_s:g} s>"

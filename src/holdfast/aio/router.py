@@ -1,7 +1,5 @@
 """The router of the asyncio API."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect
@@ -10,7 +8,7 @@ import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Coroutine, Iterable
 from datetime import timedelta
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from .._insides.modules import imported
 from ..errors import Misuse, Unsupported
@@ -19,9 +17,7 @@ from ..routing.batch import Batch
 from ..routing.health import Try
 from ..routing.key_groups import KeyGroup
 from ..routing.outcomes import UNKNOWN
-from ..routing.router import KeyT, RouterBase, result_to_close, sending, with_keys
-
-T = TypeVar("T")
+from ..routing.router import RouterBase, result_to_close, sending, with_keys
 
 _closing: set[asyncio.Task[None]] = set()  # the event loop keeps only weak references
 
@@ -29,7 +25,7 @@ _closing: set[asyncio.Task[None]] = set()  # the event loop keeps only weak refe
 class Router(RouterBase):
     """`holdfast.Router` for async functions, with the same options. Tasks and event loops may share one."""
 
-    async def call(
+    async def call[T](
         self,
         key: Key,
         send: Callable[[str], Awaitable[T]],
@@ -68,7 +64,7 @@ class Router(RouterBase):
                         await self._close_before(result, None if following is current else following)
             current = following
 
-    async def call_many(
+    async def call_many[KeyT: Key, T](
         self,
         keys: Iterable[KeyT],
         send: Callable[[str, list[KeyT]], Awaitable[T]],
@@ -123,7 +119,7 @@ class Router(RouterBase):
                 self._routes.end(following, UNKNOWN)
             raise
 
-    async def _send(self, send: Callable[[str], Awaitable[T]], current: Try) -> T:
+    async def _send[T](self, send: Callable[[str], Awaitable[T]], current: Try) -> T:
         before = sending.set((self, current))
         try:
             result = send(current.node)
@@ -134,7 +130,7 @@ class Router(RouterBase):
             with contextlib.suppress(ValueError):  # the garbage collector closes a coroutine in any context
                 sending.reset(before)
 
-    def _start(self, send: Callable[[str], Awaitable[T]], current: Try) -> Any:
+    def _start[T](self, send: Callable[[str], Awaitable[T]], current: Try) -> Any:
         return _hedging_loop().create_task(self._send(send, current))
 
     async def _wait(self, running: Collection[Any], timeout_s: float | None) -> None:

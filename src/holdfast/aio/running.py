@@ -1,7 +1,5 @@
 """The block of `Election.running` and `Partitions.running` in the asyncio API."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ..core.supervision import WorkSupervisor

@@ -4,8 +4,6 @@ Nothing renews such a lease, unless the loop goes on and the client makes anothe
 Until it expires it is still held, and a later loop may release it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 import weakref

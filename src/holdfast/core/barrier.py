@@ -9,8 +9,6 @@ A claim's payload is its arrival's id, a space, and the party's name if it has o
 Where the engine counts claims, a party sleeps until enough may have arrived, and only the newest lists the queue.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import NamedTuple
 

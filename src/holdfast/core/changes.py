@@ -5,8 +5,6 @@ same write as the new leader or the new owners. It is only for people to read. N
 its timestamps come from the clocks of different machines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -7,8 +7,6 @@ holder that was asked to leave does so with a tombstone, which records that its 
 engine repeats that answer to the evicting client.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Mapping, Sequence

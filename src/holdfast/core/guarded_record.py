@@ -1,7 +1,5 @@
 """A JSON record in a cell that is named after a lock. Any client changes it, by holding that lock for a moment."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json
@@ -26,7 +24,7 @@ LARGE_BYTES = 256
 VERSIONS_PER_UPDATE = 2
 """An update opens the cell and then writes to it."""
 
-Record = dict[str, Any]
+type Record = dict[str, Any]
 
 
 def check_count(option: str, count: int, most: int) -> int:

@@ -9,8 +9,6 @@ queue when its turn comes. The requesting process must not remove those candidat
 become the leader in the meantime.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Hand-over requests. Each is a claim in a queue beside the election's, so it ends with its sender's lease."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from typing import Any, NamedTuple

@@ -8,8 +8,6 @@ The fields of the record:
 - "awaited": a random id that the first count or waiter sets. When it is gone, the latch was dropped.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple

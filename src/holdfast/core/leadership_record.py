@@ -1,7 +1,5 @@
 """The record that a leader stores about itself, and its encoding. No I/O."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -8,9 +8,8 @@ claim over: a second `ClaimState` with the same id, which no application sees. I
 the lost lease.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
+from typing import override
 
 from ..model import NEVER_S
 from . import claim_layers
@@ -28,9 +27,11 @@ class _Keeping(ClaimObserver):
     registry: ClaimRegistry
     lost: ClaimState
 
+    @override
     def may_release(self, claim_state: ClaimState) -> bool:
         return True
 
+    @override
     def on_ended(self, claim_state: ClaimState) -> None:
         self.registry.keepers.pop(self.lost, None)
         self.registry.withheld.discard(self.lost)

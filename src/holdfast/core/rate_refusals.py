@@ -1,7 +1,5 @@
 """What a rate limit tells a refused caller: when to try again. The refusals of one client share their requests."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass

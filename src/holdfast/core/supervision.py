@@ -1,6 +1,6 @@
 """What leaders' jobs and partitions' consumers share: application code that runs in the background until a stop."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable

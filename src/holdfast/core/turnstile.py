@@ -17,8 +17,6 @@ Letting each new claim set the capacity of the whole queue would not work. On et
 computed from the queue alone. A smaller capacity would turn holders back into waiters there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ..errors import Misuse

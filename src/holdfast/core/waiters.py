@@ -14,20 +14,15 @@ requests could use up the processor, and the holder would hardly run. So a refus
 of the lock's `_Backlog`. The measured rate of acquisitions is no guide to that: it is lowest during the burst itself.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from .. import model
 from .._insides.strands import Strand
 from .._runtime.interface import Mailbox
 from ..errors import TooManyWaiters
 from ..model import UNBOUNDED, Signal, Turnstile
-
-T = TypeVar("T")
 
 RETRIES_PER_S = 50
 """For so many callers in the backlog, the retries are spread over one more second.
@@ -150,7 +145,7 @@ class Waiters:
                 self.backlogs.pop(old_key, None)
         return self.backlogs.setdefault(key, _Backlog())
 
-    async def count_during(
+    async def count_during[T](
         self,
         sleep: Callable[[ListedCall], Awaitable[T]],
         turnstile: Turnstile,

@@ -20,8 +20,6 @@ why, fix, where}``, in which a check that passed has the severity ``fine``. The 
 ``lock_calls``, ``ttl`` and ``machine``, and the settings in ``settings`` and ``servers``.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from types import ModuleType
 

@@ -8,8 +8,6 @@ These findings are only notes if all servers are on this machine.
 | tls | risky | TLS is off, or the server's certificate or host name is not verified. |
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from .._transport.urls import is_loopback

@@ -10,8 +10,6 @@
 | backups | note | The database has other tables, whose dump can block holdfast's writes. |
 """
 
-from __future__ import annotations
-
 from .._util.numbers import duration
 from ..engines.common.facts import EngineFacts, NodeFacts
 from ..engines.document.timing import SKEW_S

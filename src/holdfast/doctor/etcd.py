@@ -20,8 +20,6 @@
 | version | risky | etcd 3.5.0 to 3.5.2 can corrupt data. |
 """
 
-from __future__ import annotations
-
 from .._util.numbers import duration
 from ..engines.common.facts import EngineFacts, NodeFacts
 from .findings import Finding, Findings, fine, note, number, of_nodes, risky, run, unknown, unsafe

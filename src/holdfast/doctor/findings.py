@@ -4,17 +4,13 @@ A check is a function, and its findings carry its name, which users pass to ``--
 a finding or None, and one for `run` yields any number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
-from typing import Any, Literal, ParamSpec, TypeVar
+from typing import Any, Literal
 
 from ..engines.common.facts import NodeFacts
 
-P = ParamSpec("P")
-C = TypeVar("C", bound=Callable[..., Any])
-Severity = Literal["unsafe", "risky", "unknown", "note", "fine"]
+type Severity = Literal["unsafe", "risky", "unknown", "note", "fine"]
 
 SEVERITIES: tuple[Severity, ...] = ("unsafe", "risky", "unknown", "note", "fine")
 """The severities that a finding of `holdfast doctor` can have, the worst first.
@@ -62,10 +58,10 @@ def fine(what: str) -> Finding:
     return Finding("fine", "", what)
 
 
-Findings = Iterator[Finding]
+type Findings = Iterator[Finding]
 
 
-def called(name: str) -> Callable[[C], C]:
+def called[C: Callable[..., Any]](name: str) -> Callable[[C], C]:
     """Return a decorator for a check whose name is not that of its function."""
 
     def rename(check: C) -> C:
@@ -75,7 +71,7 @@ def called(name: str) -> Callable[[C], C]:
     return rename
 
 
-def run(check: Callable[P, Iterable[Finding]], *args: P.args, **options: P.kwargs) -> list[Finding]:
+def run[**P](check: Callable[P, Iterable[Finding]], *args: P.args, **options: P.kwargs) -> list[Finding]:
     """Run a check that is about more than one server, or about this machine."""
     return [replace(finding, check=check.__name__) for finding in check(*args, **options)]
 

@@ -7,8 +7,6 @@ This check runs only if ``HOLDFAST_LIVENESS_DIR`` is set. Run the doctor as the 
 | liveness dir | note | The folder cannot be used, is a relative path, or is writable by every user. |
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -14,8 +14,6 @@ To include your program's garbage collections and calls that hold the GIL, run `
 in a thread of that program.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import gc

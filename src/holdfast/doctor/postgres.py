@@ -22,8 +22,6 @@
 | version | unsafe | PostgreSQL is older than 12. |
 """
 
-from __future__ import annotations
-
 import re
 
 from .._util.numbers import duration

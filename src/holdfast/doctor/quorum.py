@@ -13,8 +13,6 @@ Each server also gets the Redis checks ``version``, ``role``, ``writes``, ``evic
 | counts | note | The server was restarted, and does not vote yet. |
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

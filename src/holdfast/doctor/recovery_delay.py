@@ -8,8 +8,6 @@ After a Redis failover, the delay shows only once a client has noticed the failo
 | held back | note | Free locks are held back because the engine may have lost data, or that could not be read. |
 """
 
-from __future__ import annotations
-
 import time
 
 from .._util import clock

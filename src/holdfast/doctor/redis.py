@@ -29,8 +29,6 @@ Locks need scripts, and TIME within scripts. Waiting needs PUBLISH and SUBSCRIBE
 without CONFIG, ACL, PING, SCAN and UNSUBSCRIBE, and also if PUBLISH is forbidden only within scripts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

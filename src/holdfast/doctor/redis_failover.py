@@ -16,8 +16,6 @@
 | shards | note | The cluster has only one shard. |
 """
 
-from __future__ import annotations
-
 from ..continuity import LONGEST_RECOVERY_DELAY_S
 from ..engines.common.facts import EngineFacts, NodeFacts
 from .findings import Finding, Findings, called, fine, note, number, risky, unknown, unsafe

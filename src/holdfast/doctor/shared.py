@@ -8,8 +8,6 @@
 | scope | note | The engine is ``memory://``, whose locks other processes cannot see. |
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

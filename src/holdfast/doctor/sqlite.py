@@ -13,8 +13,6 @@
 | layout | unsafe | The file has the storage format of another release. |
 """
 
-from __future__ import annotations
-
 from ..engines.common.facts import EngineFacts, NodeFacts
 from .findings import Finding, called, fine, note, number, of_nodes, risky, unsafe
 

@@ -12,8 +12,6 @@ one observed, and at least 1 s.
 | failover | note | A failover takes longer than a lease lasts. |
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from .._util.numbers import duration

@@ -20,8 +20,6 @@ The doctor reads ZooKeeper's settings from the admin server on port 8080, and wi
 | version | unknown | The version could not be read. |
 """
 
-from __future__ import annotations
-
 from ..engines.common.facts import EngineFacts, NodeFacts
 from .findings import Finding, Findings, called, fine, note, number, of_nodes, risky, run, unknown, unsafe
 from .shared import majority, reachable

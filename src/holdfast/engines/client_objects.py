@@ -37,8 +37,6 @@ need a URL for ``renewer="process"`` and for the nodes of a key-value store. A h
 redis-py object cannot be pickled.
 """
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from typing import Any, NoReturn
 

@@ -1,15 +1,12 @@
 """A queue of the engine in memory. A change costs about the same however long the queue is."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TypeAlias
 
 from ..model import Turnstile
 from .common.claim_index import ClaimIndex
 from .common.queue_entry import QueueEntry
 
-_Log: TypeAlias = "tuple[_Log, Sequence[tuple[str, QueueEntry | None]]] | None"
+type _Log = tuple[_Log, Sequence[tuple[str, QueueEntry | None]]] | None
 """The earlier changes, and the edits of the latest one."""
 
 

@@ -1,14 +1,12 @@
 """The data and operations of the engine in memory: the reference that all others are tested against."""
 
-from __future__ import annotations
-
 import heapq
 import os
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 from .._util.clock import monotonic, wall
 from ..contract import TOMBSTONE_S, Deliver
@@ -33,8 +31,6 @@ from .common.cell_change import CellHead, PutArguments
 from .common.paging import BEFORE_MARKS
 from .common.queue_change import NO_TOMBSTONES, ClaimQueue, QueueChange, QueueTime, Tombstone
 from .memory_queue import MemoryQueue
-
-T = TypeVar("T")
 
 PAGE = 1000
 """How many queues one page of a listing has."""
@@ -81,7 +77,7 @@ class MemoryState:
         self.inboxes: dict[str, Deliver] = {}
         self.watchers: dict[str, set[str]] = {}
 
-    def _change(self, turnstile: Turnstile, operate: Callable[[QueueChange], T], claim_id: str = "") -> T:
+    def _change[T](self, turnstile: Turnstile, operate: Callable[[QueueChange], T], claim_id: str = "") -> T:
         address = turnstile.address
         key = address, claim_id
         while True:

@@ -1,10 +1,8 @@
 """The URL option ``tokens_above``, which carries fencing tokens over to another engine, or past a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any, override
 
 from ..contract import Engine, Request, glance_at
 from ..model import (
@@ -20,9 +18,6 @@ from ..model import (
     with_token,
 )
 
-T = TypeVar("T")
-Reply = TypeVar("Reply", ClaimStatus, ClaimView, CellReply)
-
 
 class RaisedTokens:
     """An engine whose tokens are all higher by ``above``. What it stores stays the same.
@@ -36,6 +31,7 @@ class RaisedTokens:
     def __init__(self, engine: Engine, above: int) -> None:
         vars(self).update(engine=engine, _above=above)  # an assignment would go to the wrapped engine
 
+    @override
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self.engine, name, value)
 
@@ -45,7 +41,7 @@ class RaisedTokens:
     def _token(self, token: int) -> int:
         return token and token + self._above  # 0 stands for no token
 
-    def _raised(self, reply: Reply) -> Reply:
+    def _raised[Reply: (ClaimStatus, ClaimView, CellReply)](self, reply: Reply) -> Reply:
         return reply._replace(token=self._token(reply.token))
 
     def _all_raised(self, snapshot: Snapshot) -> Snapshot:
@@ -83,7 +79,7 @@ class RaisedTokens:
         return _then(self.engine.read(cell, keys, with_value), raised)
 
 
-def _then(request: Request[T], change: Callable[[T], T]) -> Request[T]:
+def _then[T](request: Request[T], change: Callable[[T], T]) -> Request[T]:
     """Return a copy of ``request`` that applies ``change`` to the parsed reply."""
 
     def parse(reply: Any) -> T:

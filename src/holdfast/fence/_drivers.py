@@ -1,9 +1,7 @@
 """What `row` needs of each SQL driver: to run a statement, and to learn whether a transaction is open."""
 
-from __future__ import annotations
-
 import inspect
-from typing import Any
+from typing import Any, override
 
 from .._util.autocommit import has_committed
 from .._util.wrappers import unwrapped
@@ -87,9 +85,11 @@ class Pep249Cursor:
 class SavepointCursor(Pep249Cursor):
     """A cursor that may autocommit, and whose driver does not show a BEGIN. A savepoint asks the server instead."""
 
+    @override
     def probe(self, empty_update: str) -> str | None:
         return empty_update
 
+    @override
     async def is_outside_transaction(self) -> bool:
         try:
             await settled(self.execute(_SAVEPOINT, []))
@@ -104,9 +104,11 @@ class SavepointCursor(Pep249Cursor):
 class ConnectorCursor(SavepointCursor):
     """A cursor of mysql-connector, which does not show its connection. Only the server knows the setting."""
 
+    @override
     def probe(self, empty_update: str) -> str | None:
         return "SELECT @@autocommit"
 
+    @override
     async def is_outside_transaction(self) -> bool:
         [setting] = await settled(self._cursor.fetchall())
         if not int(only_value(setting)):
@@ -157,7 +159,7 @@ class AsyncpgConnection:
         return await self.connection.fetch(statement, *parameters)
 
 
-Driver = Pep249Cursor | AsyncpgConnection
+type Driver = Pep249Cursor | AsyncpgConnection
 
 
 async def settled(reply: Any) -> Any:

@@ -6,7 +6,7 @@ A hook is any function that takes an `Event`. Create each hook once and pass it 
 cost next to nothing. The three hooks here also take the `RouteEvent` of a router or a ring.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -40,7 +40,7 @@ __all__ = [
     "prometheus",
 ]
 
-AnyHook = Callable[[Event | RouteEvent], None]
+type AnyHook = Callable[[Event | RouteEvent], None]
 
 
 def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None = None) -> AnyHook:

@@ -1,11 +1,10 @@
 """What hooks learn of ``batched``: one lease for each batch, and the callers that give up."""
 
-from __future__ import annotations
-
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextvars import Context
+from typing import override
 
 from ..model import Claim, Turnstile
 from .event import ENDS, BatchEvent, Event, EventKind, Hook, HookReporter, log_failure
@@ -53,6 +52,7 @@ class ItemReporter(HookReporter):
         self._is_inside = True
         self._is_counted = False
 
+    @override
     def step(
         self, kind: EventKind, turnstile: Turnstile, claim: Claim, token: int, why: str = "", left_s: float = 0.0
     ) -> None:
@@ -132,6 +132,7 @@ class ItemReporter(HookReporter):
 
         return end_traces
 
+    @override
     def _with_details(self, event: Event, left_s: float) -> Event:
         if event.kind != "batch":
             return super()._with_details(event, left_s)

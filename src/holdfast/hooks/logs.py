@@ -1,7 +1,5 @@
 """A hook that writes the events of leases to Python's logging."""
 
-from __future__ import annotations
-
 import logging
 
 from .._printable import printable

@@ -1,13 +1,11 @@
 """The hook for Prometheus. Requires prometheus_client."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import threading
 import weakref
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, override
 
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Gauge, Histogram
 
@@ -18,8 +16,6 @@ from .batches import CountsItems
 from .event import ENDS, BatchEvent, CountsInside, CountsReplays, CountsSaves, Event, as_monitored
 from .route_event import AVOIDS, ROUTE_KINDS, RouteEvent
 from .series import BATCH_BUCKETS, BUCKETS_S, COMMON_KINDS, HeldBackUntil, HeldSince, Key, Label, SeriesKeys
-
-M = TypeVar("M", Counter, Gauge, Histogram)
 
 
 class OldestLease(HeldSince):
@@ -34,6 +30,7 @@ class OldestLease(HeldSince):
         self._lock = threading.RLock()
         forks.in_child(self._forget)
 
+    @override
     def note(self, event: Event) -> None:
         with self._lock:
             super().note(event)
@@ -55,6 +52,7 @@ class DelayEnd(HeldBackUntil):
         self._lock = threading.RLock()
         forks.in_child(self._forget)
 
+    @override
     def note(self, event: Event) -> None:
         with self._lock:
             super().note(event)
@@ -89,7 +87,9 @@ class Prometheus(CountsInside, CountsItems, CountsReplays, CountsSaves):
         self._metrics: list[Counter | Gauge | Histogram] = []
         labels = ("engine", "kind") if label is None else ("engine", "kind", "name")
 
-        def add(kind: type[M], name: str, text: str, labels: tuple[str, ...] = labels, **options: Any) -> M:
+        def add[M: (Counter, Gauge, Histogram)](
+            kind: type[M], name: str, text: str, labels: tuple[str, ...] = labels, **options: Any
+        ) -> M:
             self._metrics.append(metric := kind(name, text, labels, registry=registry, **options))
             return metric
 
@@ -188,14 +188,17 @@ class Prometheus(CountsInside, CountsItems, CountsReplays, CountsSaves):
             series.held.dec()
             series.oldest.note(event)
 
+    @override
     def count_inside(self, event: Event, change: int) -> None:
         key = self._keys(event)
         (self._series.get(key) or self._make(key)).inside.inc(change)
 
+    @override
     def count_items(self, event: Event, change: int) -> None:
         key = self._keys(event)
         (self._series.get(key) or self._make(key)).waiting.inc(change)
 
+    @override
     def count_save(self, event: Event, *, is_refused: bool) -> None:
         key = self._keys(event)
         if is_refused:
@@ -203,6 +206,7 @@ class Prometheus(CountsInside, CountsItems, CountsReplays, CountsSaves):
         else:
             self._saved_at.labels(*key).set(clock.wall())
 
+    @override
     def count_replays(self, event: Event, replays: int) -> None:
         self._replays.labels(*self._keys(event)).inc(replays)
 

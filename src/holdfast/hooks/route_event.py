@@ -1,7 +1,5 @@
 """The events of routers and of the rings of groups."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -44,7 +42,7 @@ class RouteEvent(NamedTuple):
     why: str = ""
 
 
-RouteHook = Callable[[RouteEvent], None]
+type RouteHook = Callable[[RouteEvent], None]
 
 
 class RouteEvents:

@@ -1,7 +1,5 @@
 """What the Prometheus and OpenTelemetry metrics share: buckets, labels, the oldest lease, and the recovery delay."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 
@@ -26,13 +24,13 @@ BATCH_BUCKETS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1000)
 MAX_LABELS = 200
 OTHER = "other"
 
-Label = Callable[[str], str]
+type Label = Callable[[str], str]
 """A function that maps a lock's name to a label for its metrics, such as ``lambda name: name.partition(":")[0]``.
 
 It should return only a few distinct labels, because each label creates its own time series.
 """
 
-Key = tuple[str, ...]
+type Key = tuple[str, ...]
 
 
 class SeriesKeys:

@@ -5,14 +5,13 @@ this hook counts events itself, and the SDK reads the counts when it collects me
 are updated with each event.
 """
 
-from __future__ import annotations
-
 import atexit
 import threading
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextvars import Context
+from typing import override
 
 from opentelemetry.context import attach, detach
 from opentelemetry.metrics import CallbackOptions, MeterProvider, Observation, get_meter
@@ -133,15 +132,18 @@ class OpenTelemetry(CountsInside, CountsItems, CountsReplays, CountsSaves, Trace
         self._measure(event)
         self._trace(event)
 
+    @override
     def count_inside(self, event: Event, change: int) -> None:
         self._inside.add(change, dict(zip(ATTRIBUTES, self._keys(event), strict=False)))
 
+    @override
     def count_items(self, event: Event, change: int) -> None:
         key = self._keys(event)
         with self._lock:
             series = self._series.get(key) or self._series.setdefault(key, OpenTelemetrySeries(key))
             series.waiting += change
 
+    @override
     def trace_batch(self, event: BatchEvent, callers: Sequence[Context]) -> EndTrace:
         span = self._tracer.start_span(
             f"batch {event.turnstile.kind}",
@@ -161,6 +163,7 @@ class OpenTelemetry(CountsInside, CountsItems, CountsReplays, CountsSaves, Trace
 
         return end
 
+    @override
     def count_save(self, event: Event, *, is_refused: bool) -> None:
         key = self._keys(event)
         with self._lock:
@@ -170,6 +173,7 @@ class OpenTelemetry(CountsInside, CountsItems, CountsReplays, CountsSaves, Trace
             else:
                 series.saved_at = clock.wall()
 
+    @override
     def count_replays(self, event: Event, replays: int) -> None:
         self._replays.add(replays, dict(zip(ATTRIBUTES, self._keys(event), strict=False)))
 

@@ -53,8 +53,6 @@ The remaining events describe the test itself:
 * ``note``: a remark for human readers.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

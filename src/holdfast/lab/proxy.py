@@ -2,19 +2,15 @@
 server, or drop single messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
 import struct
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
-T = TypeVar("T")
-
-Way = Literal["both", "up", "down"]
+type Way = Literal["both", "up", "down"]
 """The direction of a fault: ``up`` is from the client to the server, ``down`` from the server to the client."""
 
 
@@ -129,7 +125,7 @@ class TcpProxy:
         self.port: int = self._server.sockets[0].getsockname()[1]
         self.url = f"redis://127.0.0.1:{self.port}"
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(10)
 
     async def _serve(self, reader: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:

@@ -5,8 +5,6 @@ Python imports the compiled module of this name if there is one, and this file o
 Code that need not be fast has no C version. It is in `base`, `view` and the module of each algorithm.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence

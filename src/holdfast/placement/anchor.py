@@ -19,11 +19,9 @@ right after bucket b was removed:
     if b is removed       remaining[mix(hash + (b + 1) * 0x9E3779B97F4A7C15) % len(remaining)]
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterable, Mapping
-from typing import Any, ClassVar, cast
+from typing import Any, ClassVar, cast, override
 
 from ..errors import Misuse, shown
 from ._kernel import Finder, Table, mix, native
@@ -120,6 +118,7 @@ class Anchor(Placement):
         """The maximum number of nodes to which keys can be assigned."""
         return self._capacity
 
+    @override
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> AnchorBuckets:
         if len(names) > self._capacity:
             raise Misuse(
@@ -131,6 +130,7 @@ class Anchor(Placement):
             buckets.remove(bucket)
         return buckets
 
+    @override
     def _next(self, names: tuple[str | None, ...], nodes: Mapping[str, Node], old: Table, change: SlotChange) -> Finder:
         buckets = cast(AnchorBuckets, old.finder).copy()
         if change.old is None:
@@ -139,6 +139,7 @@ class Anchor(Placement):
             buckets.remove(change.slot)
         return buckets
 
+    @override
     def _slot_for(self, table: Table) -> int:
         if table.finder is None:
             return 0
@@ -150,13 +151,16 @@ class Anchor(Placement):
             )
         return removed[-1]
 
+    @override
     def _without(self, table: Table, slot: int) -> tuple[str | None, ...]:
         names = (*table.names[:slot], None, *table.names[slot + 1 :])
         return names[: self._used([*self._gone(table), slot], len(names))] if any(names) else ()
 
+    @override
     def _history_data(self, table: Table) -> dict[str, Any]:
         return {**super()._history_data(table), "removed": self._gone(table)}
 
+    @override
     def _restore(self, names: tuple[str | None, ...], nodes: dict[str, Node], removed: object = ()) -> None:
         slots: object = removed
         gone = list(cast(list[int], slots)) if isinstance(slots, list | tuple) else [-1]

@@ -2,8 +2,6 @@
 expected from its weight.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping
 from itertools import chain

@@ -5,12 +5,12 @@ Each algorithm supplies a `Finder`, and perhaps a way to update it when a single
 The state is one immutable table. A writer replaces it by a single assignment, so readers need no lock.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import math
 from collections.abc import Iterable, Mapping
 from threading import Lock
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, cast
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, cast, override
 
 from .._lazy_imports import import_gate
 from ..errors import Misuse, Unsupported, shown
@@ -65,6 +65,7 @@ class Placement(PlacementView):
         checked = self._checked_nodes(nodes)
         self._restore(tuple(checked), checked)
 
+    @override
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         own_methods(cls)
@@ -215,6 +216,7 @@ class Placement(PlacementView):
             raise Misuse(f"{self.algorithm} can remove only its last node, so it has no empty slots: remove the null")
         self._table = self._state_of(names, nodes, self._finder(names, nodes) if nodes else None)
 
+    @override
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self).from_dict, (self.to_dict(),)
 

@@ -7,20 +7,19 @@ full. A node's limit is (1 + epsilon) times its fair share of the keys, rounded 
 to avoid floating-point errors. The limits add up to at least the number of keys, so some node always has room.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Iterable
 from fractions import Fraction
 from threading import Lock
+from typing import override
 
 from ..errors import Misuse, shown
 from ._kernel import Table, hash_key, mix
 from .base import Placement
 from .hashing import Key, key_bytes
 
-Moves = dict[Key, tuple[str, str]]
+type Moves = dict[Key, tuple[str, str]]
 """The keys that moved, each with its old and its new node."""
 
 
@@ -212,6 +211,7 @@ class BoundedLoads:
         """Return how many keys are currently assigned to nodes. Only keys added with the method `place` count."""
         return len(self._node_of)
 
+    @override
     def __repr__(self) -> str:
         return f"<BoundedLoads of {self._placement!r}, epsilon {self._epsilon:g}, {len(self)} keys placed>"
 

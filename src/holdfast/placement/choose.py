@@ -23,11 +23,9 @@ DxHash draws random slots until one has a node. Its table size is a power of two
 even between unchanged nodes.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterator, Mapping
-from typing import ClassVar
+from typing import ClassVar, override
 
 from ._kernel import Finder, native
 from .base import Placement
@@ -68,5 +66,6 @@ class Choose(Placement):
     ordered: ClassVar[bool] = True
     history: ClassVar[tuple[str, ...]] = ("slots",)
 
+    @override
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         return OccupiedSlots(names)

@@ -1,7 +1,5 @@
 """Checks the saved form of a placement, as `to_dict` returns it, and the names of nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, cast
 

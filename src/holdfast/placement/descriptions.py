@@ -1,7 +1,5 @@
 """Describes a change of nodes for users."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from .base import Placement

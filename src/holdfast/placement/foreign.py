@@ -1,14 +1,12 @@
 """Presets that place keys exactly as nginx, uhashring, pymemcache, Kafka and Redis Cluster do."""
 
-from __future__ import annotations
-
 import re
 from array import array
 from binascii import crc32
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from itertools import pairwise
-from typing import ClassVar, NamedTuple, cast
+from typing import ClassVar, NamedTuple, cast, override
 
 from ..errors import Misuse, shown
 from ._kernel import Finder, Table
@@ -40,6 +38,7 @@ class NginxRing(WholeWeights, HashRing):
     def __init__(self, nodes: Nodes = (), *, hash: str = "crc32a") -> None:
         super().__init__(nodes, hash=hash)
 
+    @override
     def _node_points(self, name: str, start: int, stop: int) -> array[int]:
         host = name
         port = ""
@@ -72,6 +71,7 @@ class UhashRing(WholeWeights, HashRing):
     def __init__(self, nodes: Nodes = (), *, points: int = 160, hash: str = "md5_be") -> None:
         super().__init__(nodes, points=points, hash=hash)
 
+    @override
     def _node_points(self, name: str, start: int, stop: int) -> array[int]:
         # One less, because uhashring sends a key that hits a point exactly to the next point.
         hasher = FOREIGN_HASHES["md5_be"]
@@ -91,13 +91,16 @@ class PymemcacheRendezvous(Placement):
     def __init__(self, nodes: Nodes = (), *, hash: str = "murmur3") -> None:
         super().__init__(nodes, hash=hash)
 
+    @override
     def _hasher_for(self, names: tuple[str | None, ...]) -> Hasher:
         # A score is the hash of a node's name and the whole key, so the key's "hash" is the slot of the winner.
         return lambda key: _ranked(names, key)[0]
 
+    @override
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         return _finder_of(int)
 
+    @override
     def _order_of(self, table: Table, key: Key) -> Iterator[str]:
         return (cast(str, table.names[slot]) for slot in _ranked(table.names, key_bytes(key)))
 
@@ -144,6 +147,7 @@ class KafkaPartitioner(_Numbered):
             nodes = map(str, range(nodes))
         super().__init__(nodes, hash=hash)
 
+    @override
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         return _finder_of(lambda key_hash: key_hash % len(names))
 
@@ -176,6 +180,7 @@ class RedisSlots(_Numbered):
         """Return the hash slot of ``key``, as ``CLUSTER KEYSLOT`` does."""
         return FOREIGN_HASHES["crc16"](key_bytes(key))
 
+    @override
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         ends, owners = _even(len(names)) if self._ranges == "" else _parsed(self._ranges, len(names))
         return _finder_of(lambda hash_slot: owners[bisect_left(ends, hash_slot)])

@@ -4,8 +4,6 @@ The default is XXH64. The package `xxhash` computes it if it is installed. Other
 gives the same results. Holdfast's C extension has its own implementation.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from binascii import crc32, crc_hqx
@@ -18,8 +16,8 @@ from ..errors import Misuse, Unsupported, shown
 
 DEFAULT_HASH = "xxh64"
 
-Key = str | bytes | int | UUID
-Hasher = Callable[[bytes], int]
+type Key = str | bytes | int | UUID
+type Hasher = Callable[[bytes], int]
 """A hash function: returns a number below 2**64 for some bytes."""
 
 REDIS_SLOTS = 1 << 14

@@ -13,10 +13,8 @@ Adding a slot therefore never reorders the others. A caller can also skip slots 
 the rest keep their order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
-from typing import ClassVar
+from typing import ClassVar, override
 
 from ._kernel import Finder, mix, native
 from .base import Placement
@@ -91,5 +89,6 @@ class Jump(Placement):
     ordered: ClassVar[bool] = True
     history: ClassVar[tuple[str, ...]] = ("slots",)
 
+    @override
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         return JumpFinder(len(names))

@@ -6,14 +6,12 @@ At its turn a node gets the next free entry in its own permutation of the table.
 as in Envoy.
 """
 
-from __future__ import annotations
-
 import math
 from array import array
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import heapreplace
 from itertools import cycle, islice
-from typing import ClassVar
+from typing import ClassVar, override
 
 from ..errors import Misuse, shown
 from ._kernel import Finder, fill, native, xxh64
@@ -76,6 +74,7 @@ class Maglev(Placement):
         """The number of entries in the table that Maglev hashing uses to map key hashes to nodes."""
         return self._table_size
 
+    @override
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         size = self._table_size
         if len(nodes) > size:
@@ -88,6 +87,7 @@ class Maglev(Placement):
         shares = dict(zip(nodes, self._shares(nodes), strict=True))
         return MaglevEntries(_filled(size, order, [slots[name] for name in order], [shares[name] for name in order]))
 
+    @override
     def _shares(self, nodes: Mapping[str, Node]) -> list[float]:
         _, exponent = math.frexp(max((node.weight for node in nodes.values()), default=1.0))
         # The sum of very large weights could overflow, so scale them down.

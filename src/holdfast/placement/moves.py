@@ -1,17 +1,14 @@
 """Finds which data has to be copied between nodes when one placement becomes another."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ..errors import Misuse, shown
 from .hashing import Key, check_whole
 from .node import Node
 from .view import PlacementView
 
-AnyKey = TypeVar("AnyKey", bound=Key)
 CIRCLE = 1 << 64
 """The number of possible 64-bit hash values, which is the size of the hash ring."""
 CHUNK = 16_384
@@ -29,7 +26,7 @@ class Move(NamedTuple):
     drop: str | None
 
 
-RangeMoves = tuple[int, int, tuple[Move, ...]]
+type RangeMoves = tuple[int, int, tuple[Move, ...]]
 """The first and the last hash of a range, and how its data must be copied."""
 
 
@@ -62,7 +59,7 @@ def _rules(placement: PlacementView) -> dict[str, object]:
     return {"algorithm": placement.algorithm, "hash": placement.hash, **options}
 
 
-def key_moves(
+def key_moves[AnyKey: Key](
     before: PlacementView, after: PlacementView, keys: Iterable[AnyKey], replicas: int = 1
 ) -> Iterator[tuple[int, list[tuple[AnyKey, Move]]]]:
     """Yield for each batch of ``keys`` its size, and the ``(key, move)`` pairs that ``after`` calls for."""

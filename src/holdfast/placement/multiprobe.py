@@ -9,12 +9,10 @@ the finalizer of SplitMix64. A node's point is at ``mix(XXH64(name))``.
 If two distances are equal, the earlier probe wins. If two nodes have the same point, the name that sorts first wins.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import heapify, heapreplace
-from typing import ClassVar, cast
+from typing import ClassVar, cast, override
 
 from ._kernel import Finder, Ring, Table, mix, native, xxh64
 from .base import Placement, SlotChange
@@ -23,7 +21,7 @@ from .node import Node
 
 MAX_PROBES = 1000
 
-Point = tuple[int, str, int]
+type Point = tuple[int, str, int]
 """A position on the ring, and the name and the slot of the node that it belongs to."""
 
 
@@ -106,13 +104,16 @@ class MultiProbe(Placement):
         """
         return self._probes
 
+    @override
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         points = sorted(_point(name, slot) for slot, name in enumerate(names) if name is not None)
         return ProbePoints(points, self._probes)
 
+    @override
     def _part_of(self, table: Table, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Table:
         return self._state_of(names, nodes, self._finder(names, nodes))
 
+    @override
     def _next(self, names: tuple[str | None, ...], nodes: Mapping[str, Node], old: Table, change: SlotChange) -> Finder:
         points = cast(ProbePoints, old.finder).points.copy()
         point = _point(change.name, change.slot)

@@ -1,7 +1,5 @@
 """`Node`: a weight and a zone."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -4,11 +4,9 @@ The pictures suit light and dark backgrounds. Every node also has a bar with its
 colour alone.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from .balance import Balance, balance
 from .base import Placement
@@ -41,10 +39,9 @@ FLOW_RIGHT = CENTRE_X + 100
 FLOW_HEIGHT = 400.0
 FLOW_GAP = 5.0
 
-Owner = TypeVar("Owner", bound=Hashable)
-Span = tuple[float, float]
+type Span = tuple[float, float]
 """The start and the end of an arc, as fractions of the circle from 0 to 1."""
-Flows = Mapping[tuple[str, str], float]
+type Flows = Mapping[tuple[str, str], float]
 """The share of the data that goes from one node to another, or stays if the two are the same."""
 
 
@@ -224,7 +221,7 @@ def _moving(steps: Iterable[Step]) -> Iterator[tuple[int, tuple[str, str] | None
         yield CIRCLE - 1, None
 
 
-def _spans(arcs: Iterable[tuple[int, Owner]]) -> dict[Owner, list[Span]]:
+def _spans[Owner: Hashable](arcs: Iterable[tuple[int, Owner]]) -> dict[Owner, list[Span]]:
     """Merge adjacent arcs of a hash ring that have the same owner. Return each owner's arcs, with their start and end
     as fractions of the circle.
     """
@@ -241,7 +238,7 @@ def _spans(arcs: Iterable[tuple[int, Owner]]) -> dict[Owner, list[Span]]:
     return spans
 
 
-def _sliced(arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
+def _sliced[Owner: Hashable](arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
     # Each of `SLICES` equal slices gets one owner. Rounding errors carry over, so each keeps about its true share.
     owed: Counter[Owner] = Counter()
     index = start = 0

@@ -7,15 +7,13 @@ gives the same steps.
 It is safe to repeat a step. After a crash, continue with the first step that was not recorded as done.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import islice
-from typing import Any, cast
+from typing import Any, cast, override
 
 from ..errors import Misuse, shown
 from ..model import check_name
@@ -57,6 +55,7 @@ class RangeStep(Step):
     last: int
 
     @property
+    @override
     def size(self) -> int:
         return self.last - self.first + 1
 
@@ -72,6 +71,7 @@ class KeyStep(Step):
     keys: tuple[Key, ...]
 
     @property
+    @override
     def size(self) -> int:
         return len(self.keys)
 
@@ -252,6 +252,7 @@ class Plan:
             _check_order(cast(tuple[RangeStep, ...], steps))
         return cls(**texts, replicas=replicas, copies=copies, keys=keys, ideal=float(ideal), steps=steps)
 
+    @override
     def __repr__(self) -> str:
         return f"<Plan of {len(self.steps)} steps, {self.moved:.1%} moves>"
 

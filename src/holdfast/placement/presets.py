@@ -4,14 +4,12 @@ They reproduce the oddities of the originals. In all of them, adding or removing
 nodes. For new systems, `HashRing` is the better choice.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from array import array
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import compress
-from typing import Any, ClassVar, Self, cast
+from typing import Any, ClassVar, Self, cast, override
 
 from ..errors import Misuse, Unsupported, shown
 from ._kernel import Finder, Ring, Table, xxh64
@@ -22,13 +20,14 @@ from .maglev import Maglev
 from .node import Node
 from .ring import MAX_RING_POINTS, warn_of_uneven_hash
 
-Nodes = Iterable[str] | Mapping[str, float | Node]
+type Nodes = Iterable[str] | Mapping[str, float | Node]
 MAX_WEIGHT = (1 << 32) - 1
 
 
 class WholeWeights(Placement):
     """Base class of the presets whose original takes only whole numbers as weights."""
 
+    @override
     def _checked_weight(self, given: object, name: str) -> float:
         weight = super()._checked_weight(given, name)
         if not weight.is_integer() or weight > MAX_WEIGHT:
@@ -45,6 +44,7 @@ class _Circle(WholeWeights):
         """Yield each point with the slot of its node."""
         raise NotImplementedError
 
+    @override
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         # A hash ring may have 8 million points, so store them in arrays, which need much less memory than lists.
         points = array("Q")
@@ -54,6 +54,7 @@ class _Circle(WholeWeights):
             owners.append(slot)
         return Ring(points, owners, names)
 
+    @override
     def _part_of(self, table: Table, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Table | None:
         # Without the other nodes, these would get other points. So their points are taken from the whole ring.
         ring = cast(Ring, table.finder)
@@ -63,6 +64,7 @@ class _Circle(WholeWeights):
         part = Ring(compress(ring.points, is_kept), compress(ring.owners, is_kept), names)
         return self._state_of(names, nodes, part)
 
+    @override
     def _walk(self, table: Table, key_hash: int) -> Iterator[int]:
         # Some nodes may have no points on the ring, so walking the ring misses them. They come last.
         return self._then_by_scores(table, key_hash, super()._walk(table, key_hash))
@@ -125,17 +127,21 @@ class Ketama(_Circle):
         return self._named
 
     @property
+    @override
     def _deciding_options(self) -> tuple[str, ...]:
         return tuple(option for option in self.options if getattr(self, option))
 
+    @override
     def to_dict(self) -> dict[str, Any]:
         # Unused options are left out, so that a placement saves the same data as before it had them.
         return {field: value for field, value in super().to_dict().items() if value or field not in self.options}
 
     @classmethod
+    @override
     def from_dict(cls, data: Mapping[str, Any]) -> Self:
         return super().from_dict({"hash_tag": "", "named": False, **checked_mapping(data, "a placement's data")})
 
+    @override
     def _hasher_of(self, hash: str) -> Hasher:
         if hash not in KETAMA_HASHES:
             raise Misuse(f"the hash function (hash=) of ketama must be {' or '.join(KETAMA_HASHES)}, not {shown(hash)}")
@@ -143,6 +149,7 @@ class Ketama(_Circle):
         tag = self._hash_tag.encode()
         return (lambda key: hasher(tagged(key, tag))) if tag else hasher
 
+    @override
     def _points(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Iterator[tuple[int, int]]:
         # Rounding takes a few points off, and not always as many. Counting them could refuse the removal of a node.
         if self._count * len(nodes) > MAX_RING_POINTS:
@@ -164,6 +171,7 @@ class Ketama(_Circle):
             return [KETAMA_HASHES[self._hash](data)]
         return [point << 32 for point in struct.unpack("<4I", md5(data))]
 
+    @override
     def _shares(self, nodes: Mapping[str, Node]) -> list[int]:
         """Return how many hashes each node gets, for `_points_from`."""
         if self._count == 100:
@@ -218,6 +226,7 @@ class EnvoyRing(_Circle):
         """The configured maximum number of points. Rounding each node's share may add a few."""
         return self._sizes[1]
 
+    @override
     def _points(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Iterator[tuple[int, int]]:
         shares = dict(zip(nodes, self._shares(nodes), strict=True))
         lightest = min(shares.values())
@@ -233,13 +242,16 @@ class EnvoyRing(_Circle):
                     made += 1
                     index += 1
 
+    @override
     def _shares(self, nodes: Mapping[str, Node]) -> list[float]:
         total = sum(node.weight for node in nodes.values())
         return [node.weight / total for node in nodes.values()]
 
+    @override
     def _slot_for(self, table: Table) -> int:
         return len(table.names)
 
+    @override
     def _without(self, table: Table, slot: int) -> tuple[str | None, ...]:
         return table.names[:slot] + table.names[slot + 1 :]
 

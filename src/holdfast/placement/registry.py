@@ -1,7 +1,5 @@
 """All placement algorithms, by the names that stored data and the command line use."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,10 +1,8 @@
 """Rendezvous hashing: every node has a score for each key, and the best score wins. `scores` computes the scores."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
-from typing import ClassVar
+from typing import ClassVar, override
 
 from ._kernel import Finder
 from .base import Placement
@@ -22,9 +20,11 @@ class Rendezvous(Placement):
 
     algorithm: ClassVar[str] = "rendezvous"
 
+    @override
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         return Scores(names, nodes)
 
+    @override
     def _shares(self, nodes: Mapping[str, Node]) -> Iterable[object]:
         # Equal weights place alike whatever they are, so they get one fingerprint.
         weights = [node.weight for node in nodes.values()]

@@ -6,14 +6,12 @@ The docstring of `HashRing` has the exact rules.
 A node's points do not depend on other nodes. So when a node changes, keys move only to it or away from it.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from itertools import islice, pairwise
-from typing import ClassVar, cast
+from typing import ClassVar, cast, override
 
 from .._lazy_imports import import_gate
 from ..errors import Misuse
@@ -90,6 +88,7 @@ class HashRing(Placement):
         """The number of points that a node of weight 1 has on the hash ring."""
         return self._points
 
+    @override
     def arcs(self, n: int = 1) -> list[tuple[int, tuple[str, ...]]]:
         table = self._table
         nodes: Mapping[str, Node] = table.state.nodes
@@ -115,6 +114,7 @@ class HashRing(Placement):
             return (cast(str, table.names[cast(Ring, table.finder).find(key_hash)]),)
         return tuple(islice(self._spread(table, lambda part: self._order(part, key_hash)), n))
 
+    @override
     def _changed_arcs(self, after: PlacementView, replicas: int) -> Iterator[ChangedArc]:
         # A hash has the same nodes in both rings unless one of its nodes has changed. Going backwards from a point of
         # a node, other nodes come before that node, and it cannot return among the replicas before its previous point.
@@ -143,10 +143,12 @@ class HashRing(Placement):
             yield from reversed(arcs)
 
     @property
+    @override
     def _deciding_options(self) -> tuple[str, ...]:
         # The fingerprint has each node's number of points, so the option `points` adds nothing.
         return ()
 
+    @override
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         self._check_size(nodes)
         points = array("Q")
@@ -158,9 +160,11 @@ class HashRing(Placement):
                 owners += array("I", (slot,)) * len(of_node)
         return Ring(points, owners, names)
 
+    @override
     def _part_of(self, table: Table, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Table:
         return self._state_of(names, nodes, self._finder(names, nodes))
 
+    @override
     def _next(self, names: tuple[str | None, ...], nodes: Mapping[str, Node], old: Table, change: SlotChange) -> Finder:
         before = 0 if change.old is None else self._share(change.old)
         after = 0 if change.new is None else self._share(change.new)
@@ -171,10 +175,12 @@ class HashRing(Placement):
         removed = self._node_points(change.name, after, before)
         return cast(Ring, old.finder).changed(change.slot, added, removed, names)
 
+    @override
     def _restore(self, names: tuple[str | None, ...], nodes: dict[str, Node]) -> None:
         super()._restore(names, nodes)
         self._warn_if_lopsided(nodes)
 
+    @override
     def _publish(self, old: Table, names: tuple[str | None, ...], nodes: dict[str, Node], change: SlotChange) -> None:
         super()._publish(old, names, nodes, change)
         if change.new is not None and change.new.weight < SMALL_WEIGHT:
@@ -212,9 +218,11 @@ class HashRing(Placement):
             return points_of(raw, start, stop)
         return array("Q", (hasher(raw + index.to_bytes(4, "little")) for index in range(start, stop)))
 
+    @override
     def _share(self, node: Node) -> int:
         return max(1, round(self._points * node.weight))
 
+    @override
     def _checked_weight(self, given: object, name: str) -> float:
         weight = super()._checked_weight(given, name)
         if weight > MAX_POINTS / self._points:
@@ -225,6 +233,7 @@ class HashRing(Placement):
             )
         return weight
 
+    @override
     def _described_size(self) -> str:
         total = sum(self._share(node) for node in self._table.state.nodes.values())
         return f"{len(self)} nodes, {total} points"

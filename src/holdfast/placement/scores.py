@@ -13,8 +13,6 @@ table, in 64-bit integers. Only the final division uses IEEE doubles. Rounding n
 a node's score does not depend on the other nodes.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Iterator, Mapping
 from functools import cache

@@ -1,7 +1,5 @@
 """Draws SVG pictures for light and dark backgrounds, with texts, arcs of a ring, bars and ribbons."""
 
-from __future__ import annotations
-
 import math
 import re
 import unicodedata

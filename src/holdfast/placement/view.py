@@ -4,14 +4,12 @@ Each algorithm finds a key's first node. This file finds the replicas, with `zon
 orders a key's remaining nodes, unless the algorithm has its own order.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice
 from types import MappingProxyType
-from typing import Any, ClassVar, NamedTuple, cast
+from typing import Any, ClassVar, NamedTuple, cast, override
 
 from ..errors import Misuse, Unsupported, shown
 from ._kernel import Finder, Lookup, Table, native, xxh64
@@ -95,6 +93,7 @@ class PlacementView(Lookup):
 
     _hash: str
 
+    @override
     def _first_nodes(self, key: Key, n: int, exclude: Iterable[str], allow_fewer: bool) -> list[str]:
         if not is_whole(n):
             raise Misuse(f"n must be a whole number (how many nodes to return for the key), not {shown(n)}")
@@ -209,9 +208,11 @@ class PlacementView(Lookup):
         """
         return None
 
+    @override
     def _first_but(self, key: Key, exclude: Iterable[str]) -> str:
         return self.get_nodes(key, 1, exclude=exclude)[0]
 
+    @override
     def _table_but(self, exclude: Iterable[str]) -> Table:
         table = self._table
         state: PlacementState = table.state
@@ -241,6 +242,7 @@ class PlacementView(Lookup):
 
         return Table(_SlotIsHash(), table.names, slot_of, None)
 
+    @override
     def _refuse_empty(self) -> Misuse:
         return Misuse("there are no nodes: call add_node first")
 
@@ -265,6 +267,7 @@ class PlacementView(Lookup):
     def __len__(self) -> int:
         return len(self._table.state.nodes)
 
+    @override
     def __repr__(self) -> str:
         if not hasattr(self, "_table"):
             # A debugger may call repr() although ``__init__`` has failed.

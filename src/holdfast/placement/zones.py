@@ -1,7 +1,5 @@
 """Spreads a key's order of nodes over zones, in rounds: the first node of each zone, then the second, and so on."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import count, islice, zip_longest
@@ -11,7 +9,7 @@ from .node import Node
 SMALL_SHARE = 1 / 16
 """The lightest zones count as small while they have at most this share of all weight together."""
 
-Zone = tuple[str, ...]
+type Zone = tuple[str, ...]
 
 
 class Zones:

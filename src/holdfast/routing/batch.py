@@ -4,8 +4,6 @@ Failed groups are retried in *rounds*. A round joins their keys into one request
 node that has failed in this call. If each group failed over by itself, the requests would multiply with every try.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -26,7 +24,7 @@ Later rounds wait for all requests. Otherwise nodes that fail one after another 
 
 _NOT_SENT = RouteOutcome("unknown", "unsent")
 
-EndTry = Callable[[Try, object, BaseException | None, bool], RouteOutcome]
+type EndTry = Callable[[Try, object, BaseException | None, bool], RouteOutcome]
 """Judges and ends a try, given its result or error, the error that the caller is handling, and if it is a result."""
 
 

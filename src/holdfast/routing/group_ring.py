@@ -2,11 +2,9 @@
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Self
+from typing import Any, Self, override
 
 from .._util import forks
 from .._util.pickling import StaysInProcess
@@ -105,23 +103,29 @@ class GroupRing(PlacementView, StaysInProcess):
         self._is_forked = True
         self._table = self._empty._table
 
+    @override
     def _refuse_empty(self) -> Any:
         if self._is_forked:
             return Misuse("this ring belongs to the parent process: call ring() again after the fork")
         return Unavailable(f"the group {self._name} has no member that takes calls")
 
+    @override
     def _order_of(self, table: Table, key: Key) -> Iterator[str]:
         return self._empty._order_of(table, key)
 
+    @override
     def _part_of(self, table: Table, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Table | None:
         return self._empty._part_of(table, names, nodes)
 
+    @override
     def arcs(self, n: int = 1) -> list[tuple[int, tuple[str, ...]]]:
         return self._placement.arcs(n)
 
+    @override
     def fingerprint(self) -> str:
         return self._placement.fingerprint()
 
+    @override
     def to_dict(self) -> dict[str, Any]:
         return self._placement.to_dict()
 

@@ -1,14 +1,12 @@
 """How the keys of a `call_many` are grouped into requests, and which tries each key has had. No I/O."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import NamedTuple
 
 from ..placement.hashing import Key
 from .health import Try
 
-Choice = tuple[str, bool, str | None]
+type Choice = tuple[str, bool, str | None]
 """A node for a try, whether the try is a trial, and the node that was skipped for its load, if any."""
 
 

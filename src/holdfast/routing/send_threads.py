@@ -1,18 +1,13 @@
 """The threads in which a blocking router runs the tries of a hedged call."""
 
-from __future__ import annotations
-
 import contextvars
 import functools
 import weakref
 from collections.abc import Callable
 from concurrent import futures
-from typing import TypeVar
 
 from .._util import forks
 from .._util.worker_threads import WorkerThreads
-
-T = TypeVar("T")
 
 
 class SendThreads:
@@ -22,7 +17,7 @@ class SendThreads:
         self._open()
         _all_threads.add(self)
 
-    def start(self, send: Callable[[], T]) -> futures.Future[T]:
+    def start[T](self, send: Callable[[], T]) -> futures.Future[T]:
         """Call ``send`` in another thread, with a copy of the caller's context variables."""
         future = futures.Future[T]()
         future.set_running_or_notify_cancel()

@@ -3,8 +3,6 @@
 The blocking API. Most of its modules are generated from `holdfast.aio` by tools/unasync.py.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 # Generated from tools/public_names.py: change that file, then run `make blocking`.

@@ -3,12 +3,10 @@
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any, Concatenate
+from typing import Any, Concatenate, override
 
 from .._orms.django_batches import like_request
 from .._orms.django_blocks import refuse_batch_in_atomic
@@ -38,6 +36,7 @@ class _BatchLock(Lock):
         self._spec = spec
         self._batch = batch
 
+    @override
     def _enter(self, block: Block) -> Lease:
         return self._record(self._batch.session, self._batch.lease, block)
 
@@ -163,5 +162,6 @@ class Batched:
     def _start(self, spec: LockSpec, batch: ItemBatch[Lease]) -> None:
         start_batch(batch.session, _BatchLock(self._client, spec, batch)._run_batch)
 
+    @override
     def __repr__(self) -> str:
         return f"<Batched {self._spec.turnstile.address}>"

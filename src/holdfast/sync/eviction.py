@@ -1,7 +1,5 @@
 """The steps of `Client.evict`, for tools that choose the claims themselves or report each eviction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from .._runtime.threads import drive

@@ -3,12 +3,10 @@
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 from datetime import timedelta
-from typing import Any, Never, cast
+from typing import Any, Never, cast, override
 
 from .._clients.common_client import transaction_rule
 from .._runtime.blocks import Block
@@ -29,6 +27,7 @@ from .managers import Acquired, Released
 class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
     """The leases of a `LockSet`, by name. Each has its own token. Leaving their ``with`` block releases them."""
 
+    @override
     def __getitem__(self, name: Name) -> Lease:
         return self._leases[name_of(name)]
 
@@ -36,6 +35,7 @@ class Leases(several.LeasesBase[Lease], Released, ForeignLeaseCalls):
         """Do what `Lease.extend` does, for all leases."""
         drive(extending.extend(self._session, self.values(), in_seconds(seconds)))
 
+    @override
     def release(self) -> None:
         """Release all leases. Raises `LeaseLost` afterwards if one was lost."""
         if self._follower is not None:
@@ -107,15 +107,19 @@ class LockSet(Acquired[Leases, Acquisition], ForeignLockCalls):
             gathering.give_up()
             raise
 
+    @override
     def _enter(self, block: Block) -> Leases:
         return self._acquire(self._options.timeout_s, block)
 
+    @override
     def _entered_by_hand(self) -> Acquisition:
         return releasing.entered_by_hand(self._client._held_leases, several.KEY, self, names_lock=False)
 
+    @override
     def _exit(self, entry: Acquisition, error: BaseException | None) -> None:
         lease = cast(Leases, releasing.end_block(entry, several.KEY))  # tools/unasync.py knows a lease by this name
         lease._exit(lease, error)
 
+    @override
     def __repr__(self) -> str:
         return f"<LockSet {[spec.turnstile.name for spec in self._specs]}>"

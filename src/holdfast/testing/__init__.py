@@ -6,7 +6,7 @@ With pytest, a test function takes them as the fixtures `hf` (blocking) and `ahf
 
 # pytest loads this module in every run, so modules that load slowly are imported inside functions.
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 from datetime import timedelta
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Which threads of a test wait for something other than the simulated clock, such as an event or another thread."""
 
-from __future__ import annotations
-
 import threading
 import weakref
 from dataclasses import dataclass

@@ -1,10 +1,8 @@
 """An engine in memory whose calls a test can make fail, and whose leases it can take away."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Literal, TypeVar, cast, get_args
+from typing import Any, Literal, cast, get_args, override
 
 from ..contract import Request
 from ..core.claim_rules import HOLDING
@@ -16,8 +14,6 @@ from ..core.session import Session
 from ..engines.memory import AsyncMemoryLink, MemoryEngine, MemoryLink
 from ..errors import Misuse, OutcomeUnknown, Unavailable
 from ..model import RATE_LIMITS, Turnstile
-
-T = TypeVar("T")
 
 Op = Literal["ping", "enter", "leave", "renew", "look", "list", "open", "put", "read", "drop"]
 OPS = frozenset(get_args(Op))
@@ -35,6 +31,7 @@ class Fault(AbstractContextManager["Fault"]):
         self.op = op
         self.done = done
 
+    @override
     def __exit__(self, *exc: object) -> None:
         self._engine.faults.remove(self)
 
@@ -49,9 +46,11 @@ class ScriptedEngine(MemoryEngine):
         super().__init__(clock, lambda: clock() * 1e6)
         self.faults: list[Fault] = []
 
+    @override
     def blocking_link(self) -> MemoryLink:
         return ScriptedLink(self)
 
+    @override
     def async_link(self) -> AsyncMemoryLink:
         return AsyncScriptedLink(self)
 
@@ -152,7 +151,8 @@ class ScriptedLink(MemoryLink):
 
     engine: ScriptedEngine
 
-    def call(self, request: Request[T], timeout_s: float) -> T:
+    @override
+    def call[T](self, request: Request[T], timeout_s: float) -> T:
         with self.engine.lock:
             fault = self.engine.next_fault(request.op)
             if fault is None:

@@ -1,12 +1,10 @@
 """A fake holdfast client for testing asyncio code, and the simulated clock that it runs on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Coroutine, Mapping, Sequence
 from contextvars import Context
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any, override
 
 from .. import aio
 from .._runtime.asyncio_tasks import AsyncioRuntime, TaskMailbox
@@ -22,8 +20,6 @@ from ..hooks import Hook
 from ..model import NEVER_S, Signal
 from ..sync import whoami
 from .engine import ScriptedEngine, awaits_rate_limit, make_losable, take_away, take_away_named
-
-T = TypeVar("T")
 
 START_S = 1_000_000.0
 LEAST_SLEEP_S = 0.001
@@ -178,19 +174,24 @@ class FakeTasks(AsyncioRuntime):
 
     random = staticmethod(lambda: 0.5)
 
+    @override
     def wall(self) -> float:
         return wall() + self.now() - START_S
 
+    @override
     def mailbox(self) -> FakeTaskMailbox:
         return FakeTaskMailbox(self._loop, self._thread_id)
 
+    @override
     async def sleep(self, delay_s: float) -> None:
         await self._clock.wait(self.mailbox(), self.now() + max(delay_s, LEAST_SLEEP_S), 0.0)
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    @override
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         self._clock.use()
         return await super().call(request, timeout_s)
 
+    @override
     async def wait_signal(self, mailbox: Any, deadline: float) -> Signal | None:
         task = asyncio.current_task()
         # A batch's task runs the test's own function, whose timeouts have to expire like those of the test.
@@ -201,9 +202,11 @@ class FakeTasks(AsyncioRuntime):
     async def wait_idle(self, mailbox: Any, deadline: float) -> None:
         await self._clock.wait(mailbox, deadline, IDLE_REAL_S)
 
+    @override
     def wait_in_crowd(self, mailbox: Any, deadline: float) -> Awaitable[object]:
         return self.wait_signal(mailbox, deadline)
 
+    @override
     def spawn(
         self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None
     ) -> asyncio.Task[None] | None:
@@ -216,12 +219,15 @@ class AsyncFakeSession(Session):
 
     runtime: FakeTasks
 
+    @override
     async def wait_idle(self, mailbox: Mailbox, deadline: float) -> None:
         await self.runtime.wait_idle(mailbox, deadline)
 
+    @override
     async def give_way(self) -> None:
         await asyncio.sleep(0)
 
+    @override
     def release_if_collected(self, claim_state: ClaimState, handle: object) -> None:
         super().release_if_collected(claim_state, handle)
         make_losable(handle)
@@ -243,6 +249,7 @@ class AsyncFakeClient(aio.Client):
         self.clock = clock
         self._others: list[AsyncFakeClient] = []
 
+    @override
     def _new_session(self) -> Session:
         runtime = FakeTasks(self.engine, self.clock)
         session = AsyncFakeSession(self.engine, runtime, patience_s=self._patience_s, owner=whoami(), hooks=self._hooks)
@@ -268,6 +275,7 @@ class AsyncFakeClient(aio.Client):
         else:
             take_away(lease)
 
+    @override
     async def aclose(self) -> None:
         for other in self._others:
             await other.aclose()

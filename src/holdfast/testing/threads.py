@@ -1,7 +1,5 @@
 """A fake client for testing blocking code, and the simulated clock that it runs on."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time
@@ -10,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
 from contextvars import Context, copy_context
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any, override
 
 from .. import model, sync
 from .._insides import other_stacks
@@ -28,8 +26,6 @@ from ..hooks import Hook
 from ..model import NEVER_S, Signal
 from .blocked import BlockedThreads
 from .engine import ScriptedEngine, awaits_rate_limit, make_losable, take_away, take_away_named
-
-T = TypeVar("T")
 
 START_S = 1_000_000.0
 LEAST_SLEEP_S = 0.001
@@ -269,26 +265,33 @@ class FakeThreads(ThreadRuntime):
 
     random = staticmethod(lambda: 0.5)
 
+    @override
     def wall(self) -> float:
         return wall() + self.now() - START_S
 
+    @override
     def mailbox(self) -> FakeThreadMailbox:  # type: ignore[override]
         return FakeThreadMailbox(self._clock.changed)
 
+    @override
     async def sleep(self, delay_s: float) -> None:
         self._clock.wait(self.mailbox(), self.now() + max(delay_s, LEAST_SLEEP_S), moves_after_s=0.0)
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    @override
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         self._clock.use()
         return await super().call(request, timeout_s)
 
+    @override
     async def wait_signal(self, mailbox: Any, deadline: float) -> Signal | None:
         ends_by_time = deadline == NEVER_S and awaits_rate_limit(self.claim_states, mailbox)
         return self._clock.wait(mailbox, deadline, ends_by_time=ends_by_time)
 
+    @override
     async def wait_in_crowd(self, mailbox: Any, deadline: float) -> object:
         return await self.wait_signal(mailbox, deadline)
 
+    @override
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
         with self._clock.joining() as mailbox:
 
@@ -301,11 +304,13 @@ class FakeThreads(ThreadRuntime):
 
             await super().shield(whole(), timeout_s)
 
+    @override
     def spawn(self, protocol: Coroutine[Any, Any, None], name: str, context: Context | None = None) -> threading.Thread:
         thread = BackgroundThread(target=in_context, args=(context, drive, protocol), name=name, daemon=True)
         self._clock.start(thread)
         return thread
 
+    @override
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
         """Run a user's ``callback`` in a new thread, and wait until that thread ends."""
         with self._clock.joining() as mailbox:
@@ -326,9 +331,11 @@ class FakeThreads(ThreadRuntime):
 class FakeSession(Session):
     """A session whose leases have the method ``lose()``."""
 
+    @override
     async def give_way(self) -> None:
         time.sleep(0)  # noqa: ASYNC251 (this runtime blocks)
 
+    @override
     def release_if_collected(self, claim_state: ClaimState, handle: object) -> None:
         super().release_if_collected(claim_state, handle)
         make_losable(handle)
@@ -348,6 +355,7 @@ class FakeClient(sync.Client):
         self.clock = clock
         self._others: list[FakeClient] = []
 
+    @override
     def _new_session(self) -> Session:
         runtime = FakeThreads(self.engine, self.clock)
         session = FakeSession(self.engine, runtime, patience_s=self._patience_s, owner=sync.whoami(), hooks=self._hooks)
@@ -373,6 +381,7 @@ class FakeClient(sync.Client):
         else:
             take_away(lease)
 
+    @override
     def close(self) -> None:
         for other in self._others:
             other.close()

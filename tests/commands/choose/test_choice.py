@@ -1,7 +1,5 @@
 """The rules and criteria of `holdfast choose`: each rejected choice has a reason, and there are no weights."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """`holdfast choose lock` recommends only what meets the answers, for every combination of answers."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping
 from dataclasses import replace

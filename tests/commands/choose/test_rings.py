@@ -1,7 +1,5 @@
 """`holdfast choose ring` recommends only what meets the answers, for every combination of answers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

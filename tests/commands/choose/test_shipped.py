@@ -1,7 +1,5 @@
 """The figures in the package are those of the measured pages, and name their source."""
 
-from __future__ import annotations
-
 import fnmatch
 import json
 import tomllib

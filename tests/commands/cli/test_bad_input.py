@@ -1,7 +1,5 @@
 """Mistakes on the command line: each causes one clear line and the right exit code, and no lock is lost."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """`holdfast bench` prints plausible figures, draws a chart, and leaves no process running."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

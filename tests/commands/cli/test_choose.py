@@ -1,7 +1,5 @@
 """`holdfast choose` with flags, with questions at a terminal, and with figures that it measures."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Completion of verbs, options and files in bash, zsh and fish."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

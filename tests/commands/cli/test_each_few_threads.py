@@ -1,7 +1,5 @@
 """`each` where threads are scarce."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The command's answers to what a new user gets wrong."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`run`, `lead` and `each` stop their command while all requests hang."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from pathlib import Path

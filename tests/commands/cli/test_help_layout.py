@@ -1,7 +1,5 @@
 """Help texts on a terminal of 80 columns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import click

@@ -1,7 +1,5 @@
 """`holdfast lead` runs its command on one machine at a time, with readiness, restarts and systemd."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

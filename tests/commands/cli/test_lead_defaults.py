@@ -1,7 +1,5 @@
 """Without `--on-unsure`, the engine decides whether `holdfast lead` goes on while it is unsure."""
 
-from __future__ import annotations
-
 import dataclasses
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Every table, screen and progress bar prints a name as it is, and an owner without the digests of `once`."""
 
-from __future__ import annotations
-
 import ast
 import io
 import json

@@ -1,7 +1,5 @@
 """A name means the same under every locale."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

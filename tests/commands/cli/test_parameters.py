@@ -1,7 +1,5 @@
 """How the command reads options that many verbs share."""
 
-from __future__ import annotations
-
 import math
 
 import click

@@ -1,7 +1,5 @@
 """The commands show the pause after a loss, end it, and skip no job because of it."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

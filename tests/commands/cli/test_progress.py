@@ -1,7 +1,5 @@
 """The progress bar, which only some terminals can show."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

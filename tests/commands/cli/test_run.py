@@ -1,7 +1,5 @@
 """`holdfast run` on real engines: its lock, its signals, and what happens if one of the processes dies."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

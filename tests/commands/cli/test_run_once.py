@@ -1,7 +1,5 @@
 """`holdfast run --once-per`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

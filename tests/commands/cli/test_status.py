@@ -1,7 +1,5 @@
 """`holdfast status` and `holdfast evict`, and what all commands have in common."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

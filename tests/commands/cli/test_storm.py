@@ -1,7 +1,5 @@
 """What `holdfast storm` refuses before it starts anything."""
 
-from __future__ import annotations
-
 import re
 import signal
 from pathlib import Path

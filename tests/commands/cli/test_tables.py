@@ -1,7 +1,5 @@
 """Tables on narrow terminals: everything fits, and no number is broken."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

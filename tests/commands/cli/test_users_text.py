@@ -1,7 +1,5 @@
 """Users' text stays text: a terminal gets no control characters, a pipe the bytes, and a format its own escapes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -1,7 +1,5 @@
 """`holdfast watch`, and `holdfast status` for fleets, in a pipe and on a terminal."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

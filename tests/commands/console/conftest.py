@@ -1,7 +1,5 @@
 """Fixtures for tests that look at the console in a real browser."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

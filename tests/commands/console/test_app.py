@@ -1,7 +1,5 @@
 """The console's server: access, refused requests, and how often it sends requests to the engine."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
@@ -30,7 +28,7 @@ SEE = {"page": "x", "addresses": []}
 HERE = {"origin": "http://localhost"}
 KNOWN = {**HERE, "authorization": f"Bearer {SECRET}"}
 
-Open = Callable[..., httpx.Client]
+type Open = Callable[..., httpx.Client]
 
 
 @pytest.fixture

@@ -3,8 +3,6 @@
 ``make pictures`` runs this and keeps the pictures in docs/pictures.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Evicting, handing over and draining in a real browser: each shows its progress and its own outcome."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

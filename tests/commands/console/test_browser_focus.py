@@ -1,7 +1,5 @@
 """The keyboard's focus in the console stays with its election, lock or holder, and can be seen."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterator

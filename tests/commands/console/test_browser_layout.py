@@ -1,7 +1,5 @@
 """The console can be read on a phone and on a laptop, with ordinary names."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the console's page and `holdfast status` say about a set of partitions, on a real Redis."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The console stays readable with the names of pods, many members and events, and times of earlier days."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

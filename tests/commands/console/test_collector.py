@@ -1,7 +1,5 @@
 """The console on a Redis whose listing passes a million keys of the application. In virtual time."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

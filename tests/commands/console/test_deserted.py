@@ -1,7 +1,5 @@
 """A console that is started after the last member has gone shows the elections and partitions without members."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A page shows how far the drain of a store's node has come."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The console's events and failovers say only what is known. With real processes, a real Redis and a real browser."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """What the console shows of failures, and the times and causes that it gives. In a real browser."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

@@ -1,7 +1,5 @@
 """A holder's time is shown as a bound if it may include the holder's wait."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The console and `holdfast status` call only those a holder that are at work, and say what they leave out."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterator

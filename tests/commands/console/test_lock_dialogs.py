@@ -1,7 +1,5 @@
 """The console's locks in a real browser: old data is never shown as live, and dialogs and errors explain themselves."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

@@ -1,7 +1,5 @@
 """Logging in to the console in a real browser, and where its token may appear."""
 
-from __future__ import annotations
-
 import contextlib
 import stat
 import subprocess

@@ -1,7 +1,5 @@
 """The console stays current after an outage and on a distant engine, or says that it is not."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterator

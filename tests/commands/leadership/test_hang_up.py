@@ -1,7 +1,5 @@
 """`holdfast lead` ends when its terminal closes, and takes every other SIGHUP for a request to reload."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """How much of its lease `holdfast lead` spends on waiting for the engine, and how much on stopping its command."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
@@ -20,7 +18,7 @@ from holdfast.core.patience import LONGEST_PAUSE_S
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="lead needs POSIX signals")
 
-UnsureTerm = Callable[..., LeadershipTerm]
+type UnsureTerm = Callable[..., LeadershipTerm]
 
 
 def policy_of(url: str, options: tuple[str, ...]) -> RestartPolicy:

@@ -1,7 +1,5 @@
 """`holdfast run` keeps its lock while the background jobs of its command work."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Why a command could not be started, and what to do: as users of scripts meet it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

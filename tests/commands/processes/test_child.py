@@ -1,7 +1,5 @@
 """The supervisor starts a command cleanly, and stops it while its lease still lasts."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The lock of `run`, `lead` and `each` passes on only after their commands have ended, also when it is taken away."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import sys

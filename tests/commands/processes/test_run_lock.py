@@ -1,7 +1,5 @@
 """The lock of `holdfast run`: one holder, several, or any number, in one queue; and signals to those who wait."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterator

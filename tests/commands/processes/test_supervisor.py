@@ -1,7 +1,5 @@
 """The commands of `run`, `lead` and `each` end before their locks do, and obey a terminal's job control."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """`status.follow` reports each change of locks on an engine. In virtual time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The tables of `status` and `watch` tell holders from waiters, and leave out a recovery delay that was seen."""
 
-from __future__ import annotations
-
 import io
 
 from rich.console import Console

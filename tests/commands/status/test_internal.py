@@ -1,7 +1,5 @@
 """An overview leaves out the locks that holdfast takes for itself."""
 
-from __future__ import annotations
-
 import pytest
 
 import holdfast

@@ -1,7 +1,5 @@
 """`holdfast status` reads very many locks in limited steps, and prints readable tables. In virtual time."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

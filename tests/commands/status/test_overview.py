@@ -1,7 +1,5 @@
 """The overview of all locks on an engine. In virtual time."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """A group that has lost all members stays in view, unless that is its normal end."""
 
-from __future__ import annotations
-
 from holdfast._commands.status.follow import StatusFollower
 from holdfast._runtime.threads import drive
 from holdfast.testing.threads import FakeClient

@@ -1,7 +1,5 @@
 """The failure detector: the value of phi, what it learns from, and when it suspects a member."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator

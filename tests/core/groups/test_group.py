@@ -1,7 +1,5 @@
 """Groups: which events members cause, and the view for routers. In virtual time, with both APIs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

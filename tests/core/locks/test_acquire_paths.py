@@ -1,7 +1,5 @@
 """Plain, sticky, reentrant and overloaded locks are acquired in different ways, and keep the same promises."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from concurrent.futures import ThreadPoolExecutor

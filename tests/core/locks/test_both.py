@@ -2,8 +2,6 @@
 
 # ruff: noqa: PT012 (a block that locks guard is more than one statement)
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

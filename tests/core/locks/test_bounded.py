@@ -1,7 +1,5 @@
 """``max_waiters`` on sets of locks, rate limits and `once`. ``tests/core/test_waiters.py`` tests the counting."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """`Lock.holders` and `Lock.waiters` tell held and waiting time apart, on every engine."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

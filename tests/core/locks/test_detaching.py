@@ -1,7 +1,5 @@
 """A lease waits for its receiver with one TTL, and is attached with another."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

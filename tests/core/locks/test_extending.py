@@ -1,7 +1,5 @@
 """`Lease.extend` moves the end of a lease, and never beyond what the engine has confirmed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """A lock whose name is the unfilled template of a decorated function is refused, since it would exclude no call."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Threads that share a `DistributedLock` may overtake each other in `release`."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest

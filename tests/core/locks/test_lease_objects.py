@@ -1,7 +1,5 @@
 """What a holder can rely on from its lease object: in nested acquires, in other tasks, and about its time."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from typing import Any

@@ -1,7 +1,5 @@
 """Options are checked once for each combination, and no lock gets another's."""
 
-from __future__ import annotations
-
 import enum
 import re
 from dataclasses import dataclass, field, fields

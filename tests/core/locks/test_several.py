@@ -1,7 +1,5 @@
 """`Client.locks` acquires all of its locks or none."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from typing import Any

@@ -1,7 +1,5 @@
 """The threads and tasks of one client use a sticky lock one at a time, in the order in which they came."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """How each waiting strategy sends requests, and handles late, repeated and missing signals."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 from unittest.mock import Mock

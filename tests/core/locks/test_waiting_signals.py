@@ -1,7 +1,5 @@
 """A waiting client misses no signal, even if others began to listen at the same time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

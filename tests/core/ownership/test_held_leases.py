@@ -1,7 +1,5 @@
 """A lease is held until it is released or lost, or its client is closed. After that, nothing of it is left."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

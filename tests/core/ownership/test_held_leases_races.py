@@ -1,7 +1,5 @@
 """The records of acquisitions may change while another thread goes through them."""
 
-from __future__ import annotations
-
 import sys
 
 import holdfast

@@ -1,7 +1,5 @@
 """A lease belongs to whoever has it. Unrelated work in the thread that acquired it waits, and never gets in."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import contextvars

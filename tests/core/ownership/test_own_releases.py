@@ -1,7 +1,5 @@
 """A release frees only its own acquisition, and work that runs at the same time is never inside together."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

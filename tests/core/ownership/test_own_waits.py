@@ -1,7 +1,5 @@
 """No thread or task waits for a lock that it holds itself: the second acquire works, or raises a helpful error."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

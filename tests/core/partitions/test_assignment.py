@@ -1,7 +1,5 @@
 """Assignments of partitions: equal shares, as few moves as possible, and their stored format."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """`Partitions.running` consumes in the background, in threads, on asyncio and on trio."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

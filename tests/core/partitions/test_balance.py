@@ -1,7 +1,5 @@
 """Dividing partitions by their loads: how even the result is, and how little moves."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """A member goes on minding its partitions while another process holds the assignment's lock. In virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Slow callbacks of partitions delay no other partition, and no partition has two owners. In real time."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,7 +1,5 @@
 """The record of changes to the assignment of partitions. In virtual time."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

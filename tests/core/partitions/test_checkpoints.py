@@ -1,7 +1,5 @@
 """Checkpoints that one owner of a partition leaves to the next. In virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Members join and leave at random, in threads and tasks: no partition has two owners. In real time."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

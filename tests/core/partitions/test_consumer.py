@@ -1,7 +1,5 @@
 """`Share.run` calls a step for each partition, and a partition moves only between its steps."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

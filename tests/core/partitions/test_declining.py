@@ -1,7 +1,5 @@
 """A member declines or releases a partition, or changes its weight. In virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

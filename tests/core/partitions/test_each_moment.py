@@ -1,7 +1,5 @@
 """The application is told to stop working on a partition, whatever takes it away, and at whichever moment."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The stream of a member's events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Members of partitions that report loads. In virtual time."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import random

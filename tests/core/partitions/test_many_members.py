@@ -1,7 +1,5 @@
 """Partitions with many members: the cost of a change, and how all members learn of it. In virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

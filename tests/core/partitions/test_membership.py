@@ -1,7 +1,5 @@
 """Members of partitions: names, weights, grace periods and outages. In virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

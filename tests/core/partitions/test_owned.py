@@ -1,7 +1,5 @@
 """`Share.owned` reuses its snapshot, but never one that a change has outdated."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

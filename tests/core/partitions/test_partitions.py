@@ -1,7 +1,5 @@
 """Partitions have at most one owner each, and no more of them move than necessary. In virtual time."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A partition stays with the thread or task that has iterated over `Share.owned`, until its round is over."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

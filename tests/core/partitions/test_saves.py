@@ -1,7 +1,5 @@
 """What members publish about their saves. Mostly in virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

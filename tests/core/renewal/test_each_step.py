@@ -1,7 +1,5 @@
 """No claim drops out of the renewer's care, whichever step of a round fails, and whenever the schedule is rebuilt."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Iterator

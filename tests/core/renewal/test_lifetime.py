@@ -1,7 +1,5 @@
 """The renewer runs whenever it is needed, and for no longer than its client can be used."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

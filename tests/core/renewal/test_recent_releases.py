@@ -1,7 +1,5 @@
 """A client repeats the releases that a new primary lacks, and no others."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 

@@ -1,7 +1,5 @@
 """The renewer with many leases: the order of renewals, and their cost."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """The tasks of an event loop share one attempt to connect."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A pool of threads in a process that is at its limit of threads."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast import Unavailable

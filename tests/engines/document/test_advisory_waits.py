@@ -1,7 +1,5 @@
 """The thread that waits on advisory locks shares its connection with the threads that release."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import threading

@@ -1,7 +1,5 @@
 """A call keeps its time limit while it waits for a thread, or for boto3's credentials."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

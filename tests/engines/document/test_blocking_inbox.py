@@ -1,7 +1,5 @@
 """Senders give up in time, and inboxes that nobody hears do not stay in the store."""
 
-from __future__ import annotations
-
 import threading
 import time
 from typing import Any

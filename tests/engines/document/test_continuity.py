@@ -1,7 +1,5 @@
 """A client that finds that its store has forgotten lets nobody in early, and one that only sees it change does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Clients that compete for one document: a crowd that slows its store, slow writers, and callers of a rate limit."""
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import itertools
@@ -25,7 +23,7 @@ from tests.support.document_clients import LOCK
 
 TTL_S, TIMEOUT_S = 15.0, 2.5
 
-Life = Generator[float, None, Any]
+type Life = Generator[float, None, Any]
 """What a client does. It yields the times at which it goes on."""
 
 

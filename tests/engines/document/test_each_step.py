@@ -1,7 +1,5 @@
 """Tokens rise after a queue is deleted, whichever request fails, and whenever a rival comes between two requests."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable, Sequence
@@ -15,8 +13,8 @@ from tests.support.document_clients import LOCK, Machine
 
 YEAR_S = 3e7
 
-Request = Callable[[], Any]
-Mishap = Callable[["SteppedStore", Request], Any]
+type Request = Callable[[], Any]
+type Mishap = Callable[["SteppedStore", Request], Any]
 """What happens instead of a request. It may execute the request."""
 
 

@@ -1,7 +1,5 @@
 """The document engine on stores that lose replies, throttle, have no clock, or do not keep their word."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """What a dead holder, a dead server and lost data do to locks on each of the six document stores."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 import signal
@@ -28,8 +26,8 @@ from tests.support.zookeeper_live import Waiter
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.timeout(600)]  # some servers take long to start
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 SHORT_S = 4.0
 KEPT_S = 300.0

@@ -1,7 +1,5 @@
 """A hand-over costs little for the clients that it does not concern, and they still know all that they need."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The document engine on stores that are slow, crowded or throttled, and with cells larger than a document."""
 
-from __future__ import annotations
-
 import json
 import random
 from pathlib import Path

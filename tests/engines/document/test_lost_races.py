@@ -1,7 +1,5 @@
 """What an acquire reports if its backend answers, but other clients win each race for the queue's document."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Iterator
@@ -18,7 +16,7 @@ from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.lab.servers import eventually
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 KEPT_S = 600.0
 """The length of leases that outlast the test without a renewal."""

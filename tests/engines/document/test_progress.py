@@ -1,7 +1,5 @@
 """A backend's answers keep a crowd waiting, but not if its writes fail."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

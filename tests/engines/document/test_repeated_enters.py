@@ -1,7 +1,5 @@
 """A signal does not say which place it is for, so none admits a claim that may have had another place before."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Expired records of `once` leave a document store as fast as new ones come."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The threads of a client share its queues without a mutex. Here a second one runs between two lines of the first."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 from collections.abc import Callable, Iterator

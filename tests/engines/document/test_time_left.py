@@ -1,7 +1,5 @@
 """The time that the document engine shows to be left of a claim."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.engines.document.timing import EXACT, ROUGH

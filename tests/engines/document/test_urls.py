@@ -1,7 +1,5 @@
 """Two spellings of a document store's URL reach one place, or one of them is refused."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Passwords, roles and TLS on etcd. Wrong addresses and settings raise errors of one line."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -35,8 +33,8 @@ from tests.support.zookeeper_live import Waiter
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 
 @pytest.fixture

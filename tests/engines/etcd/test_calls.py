@@ -1,7 +1,5 @@
 """Which member of an etcd cluster gets the requests of threads."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

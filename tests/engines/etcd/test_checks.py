@@ -1,7 +1,5 @@
 """How unsure claims on etcd are checked."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from types import SimpleNamespace

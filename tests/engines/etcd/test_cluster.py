@@ -1,7 +1,5 @@
 """Whose word counts: only the cluster that a client has joined, and no cluster that has just forgotten its holders."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -33,8 +31,8 @@ from tests.support.observer import Observer
 from tests.support.redis_live import renewed
 from tests.support.zookeeper_live import Waiter, is_in_doubt
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 live = pytest.mark.live
 KEPT_S = 120.0

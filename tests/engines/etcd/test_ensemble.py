@@ -1,7 +1,5 @@
 """Faults in an etcd cluster of three: holders keep their locks only while two of the members work."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -21,8 +19,8 @@ from tests.support.zookeeper_live import Waiter
 
 pytestmark = [pytest.mark.live]
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 
 def first(ensemble: EtcdEnsemble, server: Any) -> str:

@@ -1,7 +1,5 @@
 """Faults with one etcd server: leases that end, late messages, restarts."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Callable, Iterator
@@ -24,8 +22,8 @@ from tests.support.zookeeper_live import Waiter
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 TTL_S = 2.0
 """The shortest; its lease lasts three seconds, and half a second more until etcd ends it. For what is to end."""

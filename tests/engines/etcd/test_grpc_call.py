@@ -1,7 +1,5 @@
 """The gRPC client for etcd: header fields, frames, flow control and messages, byte for byte."""
 
-from __future__ import annotations
-
 import asyncio
 import struct
 from typing import Any

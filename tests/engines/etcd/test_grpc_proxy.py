@@ -1,7 +1,5 @@
 """Clients behind etcd's own gRPC proxy, which answers some calls itself and outlasts the cluster behind it."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -21,7 +19,7 @@ from tests.support.client_control import renew_now
 from tests.support.observer import Observer
 from tests.support.zookeeper_live import Waiter
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 KEPT_S = 1200.0
 """So long that no renewal wakes a waiter whose watch has failed."""

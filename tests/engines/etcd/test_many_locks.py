@@ -1,7 +1,5 @@
 """One client holds many locks on etcd, and the cost of each does not grow with their number."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence, ValuesView
 from queue import SimpleQueue
 from typing import Any

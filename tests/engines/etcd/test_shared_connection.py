@@ -1,7 +1,5 @@
 """The connection to etcd that the tasks of an event loop share."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import AsyncMock, MagicMock, Mock
 

@@ -1,7 +1,5 @@
 """A client's claims share one lease of etcd's. Each of them still ends, and none is alive again once it has."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import time

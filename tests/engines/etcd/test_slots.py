@@ -1,7 +1,5 @@
 """Clients seldom pick the same slot, since each collision makes etcd send the whole queue."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from unittest import mock

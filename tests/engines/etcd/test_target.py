@@ -1,7 +1,5 @@
 """The TLS settings of an etcd URL."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

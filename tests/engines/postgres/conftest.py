@@ -1,7 +1,5 @@
 """The schema in which tests call the SQL functions directly."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Waiters whose connection has closed stall a lock for a second. No lease that a client may rely on is shortened."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import closing
 from urllib.parse import quote

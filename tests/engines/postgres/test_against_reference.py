@@ -4,8 +4,6 @@ The clock moves only when a test moves it, so calls arrive exactly when leases a
 same few ids and often the same tokens, so a statement that forgets its name reaches another's rows.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Ways to connect to PostgreSQL: pools, functions that return connections, and poolers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal
@@ -26,7 +24,7 @@ from tests.support.peer import Peer
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 def works(target: Any) -> None:

@@ -1,7 +1,5 @@
 """A reply counts only for its own call, whatever a pooler or a proxy in between does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets
@@ -31,7 +29,7 @@ READY = b"Z\0\0\0\5I"
 SYNC = b"S\0\0\0\4"
 PROCESS_ID = b"K\0\0\0\x0c"
 
-CallMany = Callable[..., list[Any]]
+type CallMany = Callable[..., list[Any]]
 
 
 class DroppingProxy(socketserver.ThreadingTCPServer):

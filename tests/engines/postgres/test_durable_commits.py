@@ -1,7 +1,5 @@
 """holdfast's own commits wait for the disk and the standby whatever the default is, unless the URL asks for less."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -20,7 +18,7 @@ from tests.support.postgres_live import LivePostgres
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 LOCAL = "options=-csynchronous_commit%3Dlocal"
 

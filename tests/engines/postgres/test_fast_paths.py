@@ -1,7 +1,5 @@
 """From the same state, a fast path replies and stores what the general path does, and both keep the invariants."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

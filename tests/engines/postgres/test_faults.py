@@ -1,7 +1,5 @@
 """Faults with PostgreSQL: crashes, pauses, failovers, read-only servers."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
@@ -19,7 +17,7 @@ from tests.support.redis_live import Waiter, renewed
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 @pytest.fixture(scope="module")

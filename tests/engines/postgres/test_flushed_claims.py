@@ -1,7 +1,5 @@
 """A waiter's claim is flushed after the lock's row is unlocked, and before the waiter gets its lease."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The SQL functions keep their promises on their fast paths, in states that clients seldom bring about."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A client tells a server that may have forgotten claims from one that has kept them, and believes only the primary."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil
@@ -27,7 +25,7 @@ from tests.support.postgres_live import LivePostgres, make_synchronous, standby_
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """A client that listens again tells the server so, since a crash may have undone an admission that it relies on."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

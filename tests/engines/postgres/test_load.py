@@ -1,7 +1,5 @@
 """A quiet client has one connection. It opens more while calls queue, up to a bound, and gives them back."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -25,7 +23,7 @@ from tests.support.redis_live import renewed
 
 pytestmark = [pytest.mark.live, pytest.mark.quick_on("sync", "aio")]
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 PATIENCE_S = 100.0
 _role_numbers = itertools.count()
 

@@ -1,7 +1,5 @@
 """A client keeps to its connections, and cancels on the server what it has given up."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Interrupts, cancellations, forks and threads in the middle of calls to PostgreSQL; passwords and TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The SQL functions keep their promises in states that random steps do not reach. The clock moves only when told to."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing

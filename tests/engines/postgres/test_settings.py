@@ -1,7 +1,5 @@
 """Locks on PostgreSQL are exclusive with all settings of roles, databases and servers."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any

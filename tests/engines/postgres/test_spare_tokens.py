@@ -1,7 +1,5 @@
 """PostgreSQL counts spare tokens under the lock of the turnstile's row. The clock moves only when told to."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -1,7 +1,5 @@
 """Options in postgresql:// URLs, and errors that show no password."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """PostgreSQL on an event loop without ``add_reader``, as asyncio's default loop on Windows is."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """With ``ends_with_connection``, only a connection that the server has seen close ends a claim."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Iterator
@@ -24,7 +22,7 @@ from tests.support.releases import first_release_on_postgres
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 TIED = "?ends_with_connection=true"
 
 

@@ -1,9 +1,7 @@
 """Results of writes and reads of cells on a quorum whose nodes differ."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import pytest
 
@@ -14,8 +12,6 @@ from holdfast.engines.quorum.rounds import Operation, QuorumRound, at_once
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
 from holdfast.model import CellReply, CellSnapshot, Fence
 from tests.support.quorum_cells_model import KEYS, Node
-
-T = TypeVar("T")
 
 CELL = QuorumCell(3, KEYS, float)
 FENCE, NEXT = Fence("lock:x", 7, "claim", 1), Fence("lock:x", 8, "next", 1)
@@ -103,7 +99,7 @@ def test_a_read_is_one_round_trip_where_a_majority_agrees(newer: Any) -> None:
 # -- on the real scripts
 
 
-class Running(Generic[T]):
+class Running[T]:
     """An operation whose messages the test delivers."""
 
     def __init__(self, nodes: Sequence[Node], operation: Operation[T]) -> None:

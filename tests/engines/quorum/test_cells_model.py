@@ -3,8 +3,6 @@
 The histories come from `quorum_cells_model`, by seeds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 
 import pytest

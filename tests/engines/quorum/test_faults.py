@@ -1,7 +1,5 @@
 """Nodes of a quorum that die, pause, lose their data or are full, and networks that break."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -21,8 +19,8 @@ from tests.support.redis_live import renewed
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 
 def quorum_in(folder: Path, *arguments: str) -> QuorumServers:

@@ -1,7 +1,5 @@
 """Holders and waiters on a quorum: a user with few rights, a killed waiter, and many processes."""
 
-from __future__ import annotations
-
 import select
 import signal
 from collections.abc import Callable, Iterator
@@ -18,8 +16,8 @@ from tests.support.peer import Peer
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-StartPeer = Callable[..., Peer]
+type Connect = Callable[..., Any]
+type StartPeer = Callable[..., Peer]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """Restarts of a quorum's nodes hold locks back only if data may be lost, and then until one deadline for all."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -65,7 +63,7 @@ class Client:
         return self.engine.continuity.recovery_delay() is not None
 
 
-NewClient = Callable[[str], Client]
+type NewClient = Callable[[str], Client]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """What the scripts for locks promise on one node, whatever the order in which requests arrive."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

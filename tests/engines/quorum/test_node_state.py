@@ -1,7 +1,5 @@
 """What a node records about itself, and that no script gets around its vote."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

@@ -1,7 +1,5 @@
 """The ages of claims, their turns and the lifetimes of keys on one node."""
 
-from __future__ import annotations
-
 import math
 from random import Random
 

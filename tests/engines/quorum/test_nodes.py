@@ -1,7 +1,5 @@
 """Addresses and servers that cannot be nodes of a quorum, and nodes that answer as the model expects."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -33,7 +31,7 @@ from tests.support.engines import EXCLUSIVE
 from tests.support.quorum_model import Node, Rules
 from tests.support.seeds import scaled
 
-Three = list[RedisServer]
+type Three = list[RedisServer]
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +66,7 @@ def take_once_aio(url: str, patience_s: float = 20.0) -> Any:
 
 
 BOTH = pytest.mark.parametrize("take", [take_once, take_once_aio], ids=["sync", "aio"])
-Take = Callable[..., Any]
+type Take = Callable[..., Any]
 
 
 # -- addresses

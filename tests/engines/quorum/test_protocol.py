@@ -5,8 +5,6 @@ renewals, late requests and lost replies. Without a limit, any number of request
 nobody waits for any more is never delivered. ``pytest -rP`` prints the number of states.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A holder stays in the queue of each node that refused it while a majority granted it. Its renewals deal with that."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import Any

@@ -3,13 +3,11 @@
 The nodes are databases of the simulator's Redis server, whose clock the tests set.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections import Counter
 from collections.abc import Collection
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -25,8 +23,6 @@ from holdfast.errors import Unavailable
 from holdfast.model import Claim, State, Turnstile
 from simulator.backends.real_redis import Database
 from simulator.clocks import EPOCH_S
-
-T = TypeVar("T")
 
 LOCK = Turnstile("lock", "x", 1)
 HOUR_S = 3600.0
@@ -48,7 +44,7 @@ class Quorum:
         self.undelivered: list[Any] = []
         """The requests that were sent to silent nodes."""
 
-    def call(self, request: Request[T]) -> T:
+    def call[T](self, request: Request[T]) -> T:
         return request.parse(run(self.nodes.with_readmission(request.body.start, lambda: False), self.exchange))
 
     def exchange(self, round: QuorumRound) -> list[Any]:

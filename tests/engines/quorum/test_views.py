@@ -1,7 +1,5 @@
 """The state of a lock on a quorum, combined from the replies of its nodes."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Waiters without a subscriber are passed over, and no client learns of an admission while its lease is cut."""
 
-from __future__ import annotations
-
 import contextlib
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """A client without ``wait_replicas=strict`` announces itself before its first grant. Its reads cost nothing more."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The error for a lost lease names a restart that the client has noticed, and only then."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Settings of redis-py's Sentinel and cluster clients that decide which server is reached, and how."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Locks on a Redis cluster while slots move and primaries die."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os
@@ -34,8 +32,8 @@ from tests.support.redis_live import LiveRedis, Waiter, renewed  # noqa: E402
 
 pytestmark = [pytest.mark.live]
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 
 @pytest.fixture

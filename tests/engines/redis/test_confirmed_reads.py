@@ -4,8 +4,6 @@ Redis 7.0 lets WAIT cover all earlier writes, and later versions only those of i
 So CI runs these tests on the newest Redis too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator

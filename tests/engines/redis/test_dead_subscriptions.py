@@ -1,7 +1,5 @@
 """A client that has had to open a connection replaces its subscriptions if they are dead, and only then."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterator
@@ -18,7 +16,7 @@ from tests.support.redis_live import LiveRedis, lock_hastily, subscribed_waiter
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 TTL_S = 900.0  # so that no renewal finds the admission
 
 

@@ -1,7 +1,5 @@
 """URLs of Sentinel and cluster deployments, and how the slots of a cluster are used."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

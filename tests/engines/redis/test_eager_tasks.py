@@ -1,7 +1,5 @@
 """The links to Redis work on a loop whose tasks start at once, as with ``asyncio.eager_task_factory``."""
 
-from __future__ import annotations
-
 import asyncio
 import types
 from collections.abc import Coroutine, Generator

@@ -1,7 +1,5 @@
 """The Redis engine gives the same answers as the reference engine, and handles faults that only Redis has."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

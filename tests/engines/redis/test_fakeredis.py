@@ -1,7 +1,5 @@
 """fakeredis is refused with advice, and the address that it was given is never contacted."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib.util

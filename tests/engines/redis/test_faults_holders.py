@@ -1,7 +1,5 @@
 """What a paused holder knows when it goes on."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 

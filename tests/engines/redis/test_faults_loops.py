@@ -1,7 +1,5 @@
 """One asyncio client on several event loops, and a loop that is blocked while it holds a lock."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """Connections to Redis break, or go silent, while clients hold a lock or wait for it."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading
@@ -20,7 +18,7 @@ from tests.support.redis_live import LiveRedis, Waiter, gone, in_doubt, renewed
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 @pytest.mark.quick_on("aio")

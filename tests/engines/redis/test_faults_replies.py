@@ -3,8 +3,6 @@
 The client repeats each request under the same id, so the request has an effect only once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -20,7 +18,7 @@ from tests.support.redis_live import LiveRedis, Waiter, load_scripts, renewed
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 @pytest.fixture(autouse=True)

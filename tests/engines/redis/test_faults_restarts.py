@@ -1,7 +1,5 @@
 """Redis servers that restart, lose their scripts, run out of memory, or have their clock changed."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -18,7 +16,7 @@ from tests.support.redis_live import LiveRedis, gone, renewed
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 def test_leases_go_on_through_a_restart_with_persistence(tmp_path: Path, connect: Connect) -> None:

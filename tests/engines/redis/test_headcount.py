@@ -1,7 +1,5 @@
 """Each attachment of a replica needs an acknowledgement, until the overseer has been asked."""
 
-from __future__ import annotations
-
 import math
 
 from holdfast.engines.redis.headcount import Census, Headcount

@@ -1,7 +1,5 @@
 """A Redis that may evict keys is refused when a program starts, and never later."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle

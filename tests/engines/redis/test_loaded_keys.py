@@ -1,7 +1,5 @@
 """A young Redis that has loaded keys but has no marker counts as restarted. Other servers delay nobody."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -24,7 +22,7 @@ from tests.engines.redis.test_marker_scripts import COMPARE_WITH_INFO_IN_KEYS, N
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 LOG = ("--appendonly", "yes")
 

@@ -3,8 +3,6 @@
 Each request of a seeded history runs twice from the same stored state: without the fast paths, and with them.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import math

@@ -3,8 +3,6 @@
 The scripts read the time from a key here, so that the test can turn the clock.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Where only a plain command may ask INFO, clients notice what they notice elsewhere."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -30,7 +28,7 @@ from tests.support.redis_live import LiveRedis
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 @pytest.fixture(autouse=True)

@@ -1,7 +1,5 @@
 """A Redis cluster behind one address, where no script may use keys of several slots."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
@@ -28,7 +26,7 @@ from tests.support.redis_live import renewed
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 @contextlib.contextmanager

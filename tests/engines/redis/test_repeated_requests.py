@@ -1,7 +1,5 @@
 """A repeated request writes again, since WAIT covers only the writes of its own connection."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A client leaves a server that has become a replica, if the server's name leads to the new primary."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -22,7 +20,7 @@ from tests.support.store_live import open_store
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 _names = count()
 
 

@@ -1,7 +1,5 @@
 """Each condition of the proof for ``wait_replicas=strict``, and which acknowledgements count. Without servers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

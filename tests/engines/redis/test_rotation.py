@@ -1,7 +1,5 @@
 """A client whose URL is from a file follows a rotated password, on every kind of deployment."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -13,7 +11,7 @@ from holdfast.errors import Misuse
 from holdfast.lab.servers.quorum import QuorumServers
 from holdfast.lab.servers.redis import RedisServer
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 @contextlib.contextmanager

@@ -1,7 +1,5 @@
 """Redis with Sentinel, while primaries die, are replaced, and come back."""
 
-from __future__ import annotations
-
 import math
 import os
 import threading
@@ -32,8 +30,8 @@ from tests.support.redis_live import Waiter, gone, renewed  # noqa: E402
 
 pytestmark = [pytest.mark.live]
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 
 @pytest.fixture

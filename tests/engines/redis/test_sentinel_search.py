@@ -1,7 +1,5 @@
 """How the primary is found through Sentinel, with scripted replies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

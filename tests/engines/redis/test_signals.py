@@ -1,7 +1,5 @@
 """The channels of a connection follow the watches, and count as confirmed only while the server sends on them."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Redis counts spare tokens only where no claim can have had them, whatever it has lost."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """With ``wait_replicas=strict``, real servers prove that a failover has lost nothing, and prove nothing if it has."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -24,7 +22,7 @@ from tests.support.redis_strict import StrictService, cut_off, is_proven, reconn
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 TTL_S = 600
 

@@ -1,7 +1,5 @@
 """A link's subscription goes on after a signal handler has used the link, or the application has cancelled its task."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

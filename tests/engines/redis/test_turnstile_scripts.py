@@ -1,7 +1,5 @@
 """What the scripts of turnstiles store: the layout's invariants, the fast path, and the compact form of marks."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,7 +1,5 @@
 """Only the replies of the true primary count, and with wait_replicas only the grants that a replica has."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
@@ -25,8 +23,8 @@ from tests.support.redis_live import LiveRedis, Waiter, gone, renewed  # noqa: E
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """A long transaction of another process delays no call beyond its timeout."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A closed link keeps no socket, descriptor or connection, whatever was under way when it was closed."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

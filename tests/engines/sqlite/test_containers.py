@@ -1,7 +1,5 @@
 """Two containers share one SQLite file, although they cannot see each other's processes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """What a lock costs on SQLite, in statements, in pages, and in checks of other processes."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The SQLite engine gives the same replies and signals as the reference engine."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import replace

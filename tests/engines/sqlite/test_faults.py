@@ -1,7 +1,5 @@
 """Processes that are killed or paused while they use SQLite."""
 
-from __future__ import annotations
-
 import signal
 import threading
 import time
@@ -25,8 +23,8 @@ from tests.support.peer import Peer
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-StartPeer = Callable[..., Peer]
+type Connect = Callable[..., Any]
+type StartPeer = Callable[..., Peer]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """Where the SQLite file may be, and which files are refused."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """The SQLite file is deleted, replaced or damaged while clients hold locks and wait."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import signal
@@ -20,8 +18,8 @@ from tests.support.peer import Peer
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-StartPeer = Callable[..., Peer]
+type Connect = Callable[..., Any]
+type StartPeer = Callable[..., Peer]
 
 
 @pytest.fixture

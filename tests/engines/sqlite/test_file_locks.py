@@ -1,7 +1,5 @@
 """A process that reads the SQLite file loses its POSIX locks on it, and still excludes others."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import subprocess

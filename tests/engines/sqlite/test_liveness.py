@@ -1,7 +1,5 @@
 """On SQLite, claims end with the last process that may use them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import queue

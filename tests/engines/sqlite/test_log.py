@@ -1,7 +1,5 @@
 """The write-ahead log stays short under a load without pauses, and nobody waits for one that cannot be emptied."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import subprocess

@@ -1,7 +1,5 @@
 """Confirmed writes to cells and records of `once` are on the disk. With ``synchronous=full``, so are locks."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

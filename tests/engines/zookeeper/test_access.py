@@ -1,7 +1,5 @@
 """Passwords, permissions and TLS on ZooKeeper. Wrong addresses and settings raise errors of one line."""
 
-from __future__ import annotations
-
 import logging
 import subprocess
 from collections.abc import Callable, Iterator
@@ -22,7 +20,7 @@ from holdfast.model import Change
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 @pytest.fixture

@@ -1,7 +1,5 @@
 """Whose word counts: a majority of the URL's ensemble, and no ensemble that has just forgotten its holders."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 import struct
@@ -26,8 +24,8 @@ from tests.support.zookeeper_live import LONG, Waiter, is_in_doubt, session_of
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 
 @pytest.mark.slow

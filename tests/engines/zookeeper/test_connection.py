@@ -1,7 +1,5 @@
 """Requests of many threads to one ZooKeeper connection are sent once, in order and whole."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """A ZooKeeper with stock settings grants sessions of 40 s at most, and refuses none of holdfast's defaults."""
 
-from __future__ import annotations
-
 import gc
 import re
 import time

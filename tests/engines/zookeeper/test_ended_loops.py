@@ -1,7 +1,5 @@
 """The connections of event loops that end without closing their client. A stock server allows 60 for each machine."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

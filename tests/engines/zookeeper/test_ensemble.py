@@ -1,7 +1,5 @@
 """Faults in a ZooKeeper ensemble of three: holders keep their locks only while two of the servers work."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -17,8 +15,8 @@ from tests.support.zookeeper_live import LONG, SHORT, Waiter, session_of
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 
 def server_of(ensemble: ZooKeeperEnsemble, client: Any) -> ZooKeeperServer:

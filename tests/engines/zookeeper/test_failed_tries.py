@@ -1,7 +1,5 @@
 """A failed ``try_acquire()`` tells the holder, and leaves no znode behind once the lock is free."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 
@@ -15,7 +13,7 @@ from tests.support.zookeeper_live import expire, session_of
 
 pytestmark = pytest.mark.live
 
-Queues = Callable[[], list[str]]
+type Queues = Callable[[], list[str]]
 
 
 @pytest.fixture

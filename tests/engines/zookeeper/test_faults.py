@@ -1,7 +1,5 @@
 """Faults with one ZooKeeper server: sessions that are unsure or expired, broken connections, late messages."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -20,8 +18,8 @@ from tests.support.zookeeper_live import LONG, Waiter, expire, expire_session, s
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 
 @pytest.fixture

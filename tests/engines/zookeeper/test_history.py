@@ -1,7 +1,5 @@
 """A session that is opened after a restore notices it by what its client, or the parent of a fork, has seen before."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import signal

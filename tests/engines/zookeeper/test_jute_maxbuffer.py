@@ -1,7 +1,5 @@
 """The URL option ``jute_maxbuffer`` moves every limit that depends on the servers' buffer."""
 
-from __future__ import annotations
-
 import base64
 import random
 from collections.abc import Iterator

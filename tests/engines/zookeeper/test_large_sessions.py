@@ -1,7 +1,5 @@
 """One client's session never grows beyond what a stock ZooKeeper can end."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import Any

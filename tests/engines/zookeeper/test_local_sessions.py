@@ -1,7 +1,5 @@
 """With localSessionsEnabled, only one server knows a session until it asks for an ephemeral znode."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

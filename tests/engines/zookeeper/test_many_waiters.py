@@ -1,7 +1,5 @@
 """Many clients wait for one lock on ZooKeeper: each is woken only when it gets the lock, and needs no thread."""
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib
@@ -26,8 +24,8 @@ LONGEST = "session_timeout_s=60"
 SOON_S = 20.0
 """Long before the first renewal, which would find out for whom it was never woken."""
 
-Connect = Callable[..., Any]
-InThreads = Callable[[list[Callable[[], None]]], None]
+type Connect = Callable[..., Any]
+type InThreads = Callable[[list[Callable[[], None]]], None]
 
 
 class Inside:

@@ -1,7 +1,5 @@
 """Which claims a waiting client watches on ZooKeeper."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A ZooKeeper whose hard quota of znodes or bytes is full."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections.abc import Callable, Iterator

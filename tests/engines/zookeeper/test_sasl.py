@@ -1,7 +1,5 @@
 """Logins by SASL, on a server that serves no other clients."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from typing import Any

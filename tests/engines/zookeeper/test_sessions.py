@@ -1,7 +1,5 @@
 """A session opens past a silent host, outlasts the leases that it is trusted for, and survives deleted znodes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """ZooKeeper makes spare tokens by blank transactions, and counts none if another claim may have got one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """A ZooKeeper that refuses the requests which have waited longer than its `throttledOpWaitTime`."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

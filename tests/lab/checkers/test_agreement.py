@@ -1,7 +1,5 @@
 """The checker `agreement` reports the differences between a process and its engine that last, and no others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
@@ -12,8 +10,8 @@ from holdfast.lab.checkers import Verdict, agreement
 from holdfast.lab.history import Event
 from tests.support.histories import LOCK, story
 
-Claims = list[dict[str, Any]]
-Changing = Claims | Callable[[float], Claims]
+type Claims = list[dict[str, Any]]
+type Changing = Claims | Callable[[float], Claims]
 
 CALM_AT, AGREE_S, WAKE_S = 10.0, 4.0, 1.0
 

@@ -1,7 +1,5 @@
 """The checkers accept correct histories, and name each violation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import pytest
@@ -23,7 +21,7 @@ from holdfast.lab.checkers.verdict import SHOWN
 from holdfast.lab.history import Event
 from tests.support.histories import LOCK, proof, story
 
-Check = Callable[[Sequence[Event]], Verdict]
+type Check = Callable[[Sequence[Event]], Verdict]
 
 GOOD: dict[str, tuple[Check, str, dict[str, object]]] = {
     "a lock handed on": (admission.check, LOCK, {}),

@@ -1,7 +1,5 @@
 """The checker of linearizability, with known histories, and compared to a search of all orders."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from random import Random

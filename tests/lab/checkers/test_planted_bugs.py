@@ -4,8 +4,6 @@ Bugs of the engine are planted in the reference engine, and the history is what 
 the quorum are imitated by a few lines that do something wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The checkers accept random correct histories, and notice random changes in them."""
 
-from __future__ import annotations
-
 import itertools
 from random import Random
 

@@ -1,7 +1,5 @@
 """A cell may refuse a writer only because of an opening that has taken effect, on every engine."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.lab.checkers import linearizable

@@ -1,7 +1,5 @@
 """A program has to be told that its lease has ended."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.lab.checkers import agreement

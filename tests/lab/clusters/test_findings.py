@@ -1,7 +1,5 @@
 """What a scenario reads from a history, and how it judges that."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

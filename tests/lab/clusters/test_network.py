@@ -1,7 +1,5 @@
 """A cut separates processes that use the same addresses."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

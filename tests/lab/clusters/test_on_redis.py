@@ -1,7 +1,5 @@
 """A Redis Cluster is whole only when a planned failover would get its votes."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Real deployments keep the aims through each event, and a scenario notices one that does not."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import tempfile

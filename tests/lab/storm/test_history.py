@@ -1,7 +1,5 @@
 """How the history of a storm is judged, and which violations its faults explain."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections import Counter

@@ -1,7 +1,5 @@
 """The storm's observer shows a queue as it is now, and does not repair it."""
 
-from __future__ import annotations
-
 import holdfast
 from holdfast._runtime.threads import drive
 from holdfast.engines.document.stores.memory import MemoryStore

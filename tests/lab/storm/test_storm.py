@@ -1,7 +1,5 @@
 """`holdfast storm` reports what held and what did not, and leaves no process or server behind."""
 
-from __future__ import annotations
-
 import functools
 import json
 import os

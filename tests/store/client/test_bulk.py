@@ -1,7 +1,5 @@
 """All keys of a store are listed, counted, exported and restored while it is in use, and while a node is away."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import count
 from typing import Any

@@ -1,7 +1,5 @@
 """An async store's `aclose` leaves no connection open, whatever is in flight."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """Counters of a store, and lifetimes of values, with several clients whose clocks differ."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from itertools import count

@@ -1,7 +1,5 @@
 """A fill does not store its value if the key was deleted after the fill began."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

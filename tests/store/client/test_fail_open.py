@@ -1,7 +1,5 @@
 """`get_or_fill` of a cache computes its value while the key's servers are down."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Only the first caller waits for an engine that does not answer; the others compute a value without its lock."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator

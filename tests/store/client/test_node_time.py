@@ -1,7 +1,5 @@
 """A client whose clock is wrong counts the lifetimes of values by the clocks of the nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.store.client.node_time import TOLERANCE_S, NodeTime

@@ -1,7 +1,5 @@
 """A scan finds each key, and counts it once, though nodes fail or change meanwhile."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

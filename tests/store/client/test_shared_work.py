@@ -1,7 +1,5 @@
 """Work that the callers of a store share does not die with one of them, and a crowd does not spoil it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Callable, Iterator

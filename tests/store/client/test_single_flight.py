@@ -1,7 +1,5 @@
 """One thread at a time computes a missing value, and the others wait for it, but not for ever."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -1,7 +1,5 @@
 """`update` changes a value in one atomic step, in caches and in strict stores; and stores that fail fast."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace

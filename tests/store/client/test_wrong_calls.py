@@ -1,7 +1,5 @@
 """Calls as redis-py, clients of memcached and dicts have them are refused with the right call."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

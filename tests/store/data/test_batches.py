@@ -1,7 +1,5 @@
 """Batches are bounded in number and in bytes."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.store.data.batches import MOST_AT_ONCE, MOST_BYTES_AT_ONCE, ReplyTooLarge, batches

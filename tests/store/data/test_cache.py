@@ -1,7 +1,5 @@
 """The cache of values in a client: it never returns a value after a node has reported a write to it."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any
 

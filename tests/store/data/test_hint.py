@@ -1,7 +1,5 @@
 """A hint is small, and does no harm if it is written to the node as it is."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.store.data.hint import MOST_HINT_BYTES, hint_for

@@ -1,7 +1,5 @@
 """The map of a store: which nodes keep a key, before, during and after a change of nodes."""
 
-from __future__ import annotations
-
 import uuid
 from types import SimpleNamespace
 from typing import Any

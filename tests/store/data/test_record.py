@@ -1,7 +1,5 @@
 """The rules by which a node accepts writes: the same record wins, in whatever order writes arrive."""
 
-from __future__ import annotations
-
 from itertools import permutations
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes that return, or were put back from a snapshot, are caught up at once, and by one client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import deepcopy
 

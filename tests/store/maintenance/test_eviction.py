@@ -1,7 +1,5 @@
 """Nodes that delete keys when their memory is full: no strict store begins on them, and one in use says so."""
 
-from __future__ import annotations
-
 import logging
 
 import pytest

@@ -1,7 +1,5 @@
 """A fill goes on where it stopped, sends only what the node lacks, and neither loses a write nor brings one back."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """A list of nodes is founded once: servers that lost their data are not taken for new ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

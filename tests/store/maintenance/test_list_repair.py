@@ -1,7 +1,5 @@
 """A cache follows an edited list of servers: no call fails, values stay, and no outdated value returns."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.store.data.record import GRACE_MS

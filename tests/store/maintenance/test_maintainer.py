@@ -1,7 +1,5 @@
 """The maintainer: nodes that are new, restarted or empty serve again once they have all their data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 

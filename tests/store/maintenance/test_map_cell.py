@@ -1,7 +1,5 @@
 """The map of a store in a cell: one process changes it at a time, and all clients see the change."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterator
 

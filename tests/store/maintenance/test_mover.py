@@ -1,7 +1,5 @@
 """Changes of nodes while the store is in use: no write is lost, and no data move without need."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Maintenance ends beside busy keys, and a program goes on where an earlier one was ended."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections import Counter
@@ -42,7 +40,7 @@ KEYS = [f"key-{number}" for number in range(200)]
 REQUEST_S = 0.1
 LIFE_S = 60.0
 
-Program = Callable[[MemoryAccess], Coroutine[Any, Any, object]]
+type Program = Callable[[MemoryAccess], Coroutine[Any, Any, object]]
 
 
 class Ended(Exception):

@@ -1,7 +1,5 @@
 """How a store purges deleted keys, what it does afterwards, and what a read with a token leaves unchanged."""
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable

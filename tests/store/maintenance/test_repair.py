@@ -1,7 +1,5 @@
 """Anti-entropy: replicas get the records that they lack, and no write that a fence refused comes back."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The early purge of tombstones on full nodes costs no acknowledged write."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

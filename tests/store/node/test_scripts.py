@@ -1,7 +1,5 @@
 """A Redis node and a node in memory give the same replies to the same requests."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from random import Random

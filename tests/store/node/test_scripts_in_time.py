@@ -1,7 +1,5 @@
 """What the scripts of a Redis node store, and for how long, to the millisecond."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import product

@@ -1,7 +1,5 @@
 """While all nodes of a cache are well, a plain write that races with an update takes effect exactly once."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A cache serves each call while one of the key's nodes answers, and gives misses for values that are in doubt."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.errors import Misuse, Unavailable, Unsupported

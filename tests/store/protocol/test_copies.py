@@ -1,7 +1,5 @@
 """Values that are imported into a store end up on a quorum, also if an earlier import was interrupted."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.errors import OutcomeUnknown

@@ -1,7 +1,5 @@
 """Reads of a cache from one node each: one round while all is well, and correct values if it is not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A node answers reads and fails writes, as on a full disk: no old value is read from it, however long that lasts."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Nodes that answer reads but refuse writes: clients do not read old values from them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

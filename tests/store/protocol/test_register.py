@@ -1,7 +1,5 @@
 """Quorum reads and writes, compare-and-set and tokens, on nodes in memory."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

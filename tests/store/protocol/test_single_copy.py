@@ -1,7 +1,5 @@
 """A store with one copy of each key writes in a single round, and still loses and repeats no write."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.errors import OutcomeUnknown, Unavailable

@@ -1,7 +1,5 @@
 """A busy event loop does not make a store send more requests."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """With hiredis installed, which redis-py then uses to connect, both APIs read large replies as they do without it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

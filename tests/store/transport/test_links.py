@@ -1,7 +1,5 @@
 """Requests to many nodes from threads and event loops: which replies are awaited, and which are ignored."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """What the client of a cache concludes when a connection breaks after the call has returned."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from functools import partial

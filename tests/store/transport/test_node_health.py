@@ -1,7 +1,5 @@
 """The health of nodes as a client sees it: which nodes it asks, which it avoids, and how often it tries again."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

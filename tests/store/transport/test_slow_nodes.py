@@ -1,7 +1,5 @@
 """A slow answer is an answer, and a connection that stays silent is replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

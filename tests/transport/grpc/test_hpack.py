@@ -1,7 +1,5 @@
 """Our HPACK against that of the package `hpack`."""
 
-from __future__ import annotations
-
 import hpack
 import pytest
 

@@ -1,7 +1,5 @@
 """Our HTTP/2 client against the server of the package `h2`, which refuses whatever breaks the protocol."""
 
-from __future__ import annotations
-
 import random
 import struct
 from collections import defaultdict

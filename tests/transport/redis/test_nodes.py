@@ -1,7 +1,5 @@
 """The checks of a Redis server that is a node of a quorum or store."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

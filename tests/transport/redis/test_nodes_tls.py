@@ -1,7 +1,5 @@
 """A quorum and a store on servers that are reached over TLS."""
 
-from __future__ import annotations
-
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
@@ -17,7 +15,7 @@ from tests.support.store_live import open_store
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
+type Connect = Callable[..., Any]
 
 
 @pytest.fixture(scope="module")

@@ -1,7 +1,5 @@
 """A server that has stopped answering gets few connections, and a closed connection raises no error of its socket."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import selectors

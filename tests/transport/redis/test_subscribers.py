@@ -1,7 +1,5 @@
 """Closing the subscribers to several servers ends all their threads, whoever starts them meanwhile."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

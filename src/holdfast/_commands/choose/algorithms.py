@@ -1,7 +1,5 @@
 """The placement algorithms among which `holdfast choose ring` chooses: their features and measured figures."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -5,21 +5,16 @@ tie in the first group, and so on. The second group follows, ranked in the same 
 each candidate is behind the winner.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
-
-C = TypeVar("C")
 
 SAME = 1.5
 """Figures that differ by less than this factor count as equal, since they were measured on a shared machine."""
 
 
 @dataclass(frozen=True)
-class Criterion(Generic[C]):
+class Criterion[C]:
     """A measure to rank by, such as latency."""
 
     title: str
@@ -54,7 +49,7 @@ class Criterion(Generic[C]):
 
 
 @dataclass(frozen=True)
-class RankedCandidate(Generic[C]):
+class RankedCandidate[C]:
     """A candidate in the ranking. ``behind`` says why it lost, and is empty for the winner."""
 
     candidate: C
@@ -62,7 +57,7 @@ class RankedCandidate(Generic[C]):
 
 
 @dataclass(frozen=True)
-class RefusedCandidate(Generic[C]):
+class RefusedCandidate[C]:
     """A candidate, and the requirements that it fails."""
 
     candidate: C
@@ -70,7 +65,7 @@ class RefusedCandidate(Generic[C]):
 
 
 @dataclass(frozen=True)
-class RankedChoice(Generic[C]):
+class RankedChoice[C]:
     """The ``ranked`` candidates, best first; the ``refused``, nearest miss first; and the names of the criteria."""
 
     ranked: tuple[RankedCandidate[C], ...]
@@ -88,7 +83,7 @@ class RankedChoice(Generic[C]):
         return self.ranked[1] if len(self.ranked) > 1 else None
 
 
-def choose(
+def choose[C](
     candidates: Sequence[C], objections: Callable[[C], Iterable[str]], criteria: Sequence[Criterion[C]]
 ) -> RankedChoice[C]:
     """Rank the candidates without ``objections``. ``criteria`` has the most important first. Ties keep their order."""
@@ -98,7 +93,7 @@ def choose(
     return RankedChoice(tuple(ranked), tuple(refused), tuple(criterion.title for criterion in criteria))
 
 
-def _ranked(
+def _ranked[C](
     pool: Sequence[C], criteria: Sequence[Criterion[C]], rest: Sequence[Criterion[C]], behind: str
 ) -> list[RankedCandidate[C]]:
     """Rank ``pool`` by ``rest``, the ``criteria`` that are yet to be applied. Full ties keep the order of ``pool``."""

@@ -4,8 +4,6 @@ They agree with `tests/FAULTS.md`, and `tests/commands/choose/test_shipped.py` n
 Power failures are not tested: their outcome is deduced from what was written to disk.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

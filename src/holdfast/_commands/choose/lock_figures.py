@@ -1,7 +1,5 @@
 """The speed of locks on each deployment, as shipped or as measured by ``--measure``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 

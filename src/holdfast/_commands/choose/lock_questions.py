@@ -1,7 +1,5 @@
 """The questions of `holdfast choose lock`, and the answers to them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from .deployments import DEPLOYMENTS, FAULTS

@@ -1,7 +1,5 @@
 """Recommends whether to queue for a lock each time or to keep it, and shows by figures why not to poll."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import Enum
 from functools import partial

@@ -1,7 +1,5 @@
 """Recommends a deployment for `holdfast choose lock`, by speed, ease of setup and behaviour under faults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Measures locks on an engine, for `holdfast choose lock --measure` and for the shipped figures."""
 
-from __future__ import annotations
-
 import functools
 import os
 import statistics

@@ -1,7 +1,5 @@
 """Measure all placement algorithms with the user's nodes and keys, for `holdfast choose ring --measure`."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import math

@@ -1,7 +1,5 @@
 """A question of `holdfast choose`. Its option, its prompt and its documentation come from one definition."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace

@@ -1,7 +1,5 @@
 """The questions of `holdfast choose ring`, and how their answers exclude and rank the algorithms."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial

@@ -1,14 +1,12 @@
 """Loads the measured figures that come with holdfast, each with its command, machine and date."""
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Iterator, Mapping
 from importlib import resources
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple, cast, override
 
-Number = float | list[float] | None
+type Number = float | list[float] | None
 
 
 class FigureSource(NamedTuple):
@@ -18,6 +16,7 @@ class FigureSource(NamedTuple):
     machine: str
     page: str = ""
 
+    @override
     def __str__(self) -> str:
         return f"{self.made_by}: {self.machine}" + f" ({self.page})" * bool(self.page)
 

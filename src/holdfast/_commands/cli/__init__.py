@@ -1,7 +1,5 @@
 """The ``holdfast`` command-line tool, with one file for each subcommand. It needs the extra ``cli``."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

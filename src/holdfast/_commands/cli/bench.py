@@ -1,7 +1,5 @@
 """The verb ``holdfast bench``, which compares strategies of waiting for a lock."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

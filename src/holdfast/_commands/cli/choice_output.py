@@ -1,10 +1,8 @@
 """The output that `holdfast choose lock` and `holdfast choose ring` share: the reasons for a recommendation."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -12,10 +10,8 @@ from ..choose.choice import Criterion, RankedChoice
 from ..choose.question import as_flags
 from .output import printable, show_text
 
-C = TypeVar("C")
 
-
-def show_reasons(choice: RankedChoice[C], criteria: Sequence[Criterion[C]], title: Callable[[C], str]) -> None:
+def show_reasons[C](choice: RankedChoice[C], criteria: Sequence[Criterion[C]], title: Callable[[C], str]) -> None:
     """Print the reasons for the recommendation, and name the runner-up."""
     best = choice.best
     assert best is not None
@@ -32,7 +28,7 @@ def show_reasons(choice: RankedChoice[C], criteria: Sequence[Criterion[C]], titl
         show_text(f"Runner-up: {title(runner_up.candidate)} ({runner_up.behind})")
 
 
-def show_refused(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
+def show_refused[C](choice: RankedChoice[C], title: Callable[[C], str]) -> None:
     """Print each refused candidate with the requirements that it fails."""
     if choice.refused:
         show_text("\nRuled out:")
@@ -40,7 +36,7 @@ def show_refused(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
             show_text(f"  {title(refused.candidate)}: {'; '.join(refused.reasons)}")
 
 
-def show_nothing_left(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
+def show_nothing_left[C](choice: RankedChoice[C], title: Callable[[C], str]) -> None:
     """Say that nothing meets all requirements, and list what comes closest."""
     show_text("Nothing meets all requirements. The closest:")
     fewest = len(choice.refused[0].reasons)
@@ -56,7 +52,7 @@ def show_answers(answers: Any) -> None:
     show_text("\n" + printable(f"Answers: {flags}"))
 
 
-def choice_as_dict(
+def choice_as_dict[C](
     choice: RankedChoice[C], key: Callable[[C], str], about: Callable[[C], dict[str, Any]]
 ) -> dict[str, Any]:
     """Return a ranking for JSON. ``key`` gives a candidate's name, and ``about`` its other fields."""

@@ -1,7 +1,5 @@
 """The verb ``holdfast choose``, which recommends an engine or a placement algorithm."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from dataclasses import replace

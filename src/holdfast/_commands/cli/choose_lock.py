@@ -1,7 +1,5 @@
 """The output of `holdfast choose lock`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

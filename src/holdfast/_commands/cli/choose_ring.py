@@ -1,7 +1,5 @@
 """The output of `holdfast choose ring`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,6 +1,6 @@
 """The verb ``holdfast completion``, which prints a script that completes verbs and options in a shell."""
 
-from __future__ import annotations
+from typing import override
 
 import click
 from click.shell_completion import (
@@ -41,6 +41,7 @@ class _Bash(BashComplete):
 
     name = "bash"
 
+    @override
     def get_completion_args(self) -> tuple[list[str], str]:
         args, incomplete = super().get_completion_args()
         if incomplete == "=":
@@ -51,6 +52,7 @@ class _Bash(BashComplete):
 class _WholeWord(ShellComplete):
     """Completes to ``--option=value``, for shells that replace the whole word."""
 
+    @override
     def get_completions(self, args: list[str], incomplete: str) -> list[CompletionItem]:
         found = super().get_completions(args, incomplete)
         option, equals, _ = incomplete.partition("=")

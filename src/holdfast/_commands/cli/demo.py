@@ -1,7 +1,5 @@
 """The verb ``holdfast demo``, which runs a job, kills one worker, pauses another, and checks the results."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -20,8 +20,6 @@ what any first client writes, such as PostgreSQL's tables.
 | store persistence | note | Some nodes do not sync every write to disk. |
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The report of ``holdfast doctor``, for people and as JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any

@@ -1,7 +1,5 @@
 """``holdfast each``: a command for each line of input, on any number of machines."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json
@@ -13,7 +11,7 @@ import stat
 import sys
 from collections.abc import Iterator
 from functools import partial
-from typing import IO, Any
+from typing import IO, Any, override
 
 import click
 
@@ -118,6 +116,7 @@ Exit codes: 0 all items are done; 1 an item failed, or a list was cut short; 2 w
 class EachVerb(Verb):
     """Refuses ``holdfast each -- rm {}``, which would take ``rm`` as JOB and run each line as a command."""
 
+    @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         has_dashes = "--" in args
         before_cmd = args[: args.index("--")] if has_dashes else []

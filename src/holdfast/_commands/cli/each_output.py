@@ -1,7 +1,5 @@
 """What ``holdfast each`` itself prints: warnings, the progress bar, the summary, results and planned commands."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The options that connect a subcommand to its engine."""
 
-from __future__ import annotations
-
 import functools
 import math
 import os
@@ -37,10 +35,10 @@ SCOPE_TEXTS = {"process": "this process only", "machine": "this machine only", "
 
 ttl_option = time_option("--ttl", help=TTL_HELP)
 
-Options = Mapping[str, Any]
+type Options = Mapping[str, Any]
 """The values of a command's options, and of its arguments, by their names in Python."""
 
-Access = Literal["reads", "edits", "creates"]
+type Access = Literal["reads", "edits", "creates"]
 """What a command does to the engine's data. Only one that creates data makes a missing SQLite file."""
 
 

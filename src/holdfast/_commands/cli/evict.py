@@ -1,7 +1,5 @@
 """The verb ``holdfast evict``, which takes locks away from processes that hang."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import sys

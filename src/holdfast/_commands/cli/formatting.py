@@ -1,7 +1,5 @@
 """Durations, times and payloads as short text."""
 
-from __future__ import annotations
-
 import time
 
 from ..._util.numbers import duration

@@ -1,7 +1,5 @@
 """The verb ``holdfast handover``, which asks a leader to resign in favour of another machine."""
 
-from __future__ import annotations
-
 import click
 
 from ...errors import OutcomeUnknown, Unavailable

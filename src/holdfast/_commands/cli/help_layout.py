@@ -1,11 +1,10 @@
 """Lays out help texts so that no line is wider than the terminal, and no word is broken."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import textwrap
 from collections.abc import Iterable, Iterator
+from typing import override
 
 import click
 
@@ -20,6 +19,7 @@ _OPTION = rf"(?:--\S+|[|<>]) (?=[^-]){_SHELL_WORD}|{_SHELL_WORD}"
 
 
 class HelpLayout(click.HelpFormatter):
+    @override
     def write_text(self, text: str) -> None:
         import shutil  # It loads the libraries for compression.
 
@@ -27,9 +27,11 @@ class HelpLayout(click.HelpFormatter):
         paragraphs = (_fitted(paragraph, width) for paragraph in inspect.cleandoc(f"\n{text}").split("\n\n"))
         super().write_text("\n\n".join(paragraphs).replace("-", _HYPHEN))
 
+    @override
     def write_dl(self, rows: Iterable[tuple[str, str]], col_max: int = 30, col_spacing: int = 2) -> None:
         super().write_dl([(term, text.replace("-", _HYPHEN)) for term, text in rows], col_max, col_spacing)
 
+    @override
     def getvalue(self) -> str:
         return super().getvalue().replace(_HYPHEN, "-")
 

@@ -1,7 +1,5 @@
 """What ``holdfast place`` and ``holdfast plan`` share: keys from stdin, and the options of a placement."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from io import BufferedReader
@@ -14,10 +12,10 @@ from ...errors import Misuse
 from ...placement.base import Placement
 from ...placement.hashing import Key
 from .output import printable, say
-from .parameters import NODES, F, number_option
+from .parameters import NODES, number_option
 from .streams import has_input, is_terminal
 
-Columns = list[list[str]]
+type Columns = list[list[str]]
 """``columns[r][k]`` is the node that has replica ``r`` of key ``k``."""
 
 
@@ -36,7 +34,7 @@ def find_nodes(placement: Placement, keys: Sequence[Key], replicas: int, down: f
     return [list(column) for column in zip(*rows, strict=True)]
 
 
-def nodes_option(*names: str, **settings: Any) -> Callable[[F], F]:
+def nodes_option[F: Callable[..., Any]](*names: str, **settings: Any) -> Callable[[F], F]:
     """Return a required option that takes a nodes file, or the names of nodes."""
     return click.option(*names, required=True, type=NODES, metavar="FILE|a,b,c", **settings)
 

@@ -1,7 +1,5 @@
 """The verb ``holdfast lead``, which keeps a command running on exactly one machine."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import replace
 from typing import Any

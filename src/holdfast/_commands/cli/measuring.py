@@ -1,7 +1,5 @@
 """What ``holdfast bench`` and ``holdfast choose`` share for measuring an engine."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import platform

@@ -1,6 +1,6 @@
 """How verbs print messages, tables and text, and the exit code of each error."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import os
 import sys

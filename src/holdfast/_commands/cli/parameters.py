@@ -1,12 +1,12 @@
 """Options that several verbs share, and the types of their values."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import math
 import os
 import re
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, override
 
 import click
 
@@ -26,17 +26,14 @@ else:
             return cls
 
 
-T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
-
-
-class Parsed(ParamType[T]):
+class Parsed[T](ParamType[T]):
     """A type whose values are what ``parse`` returns. Its `Misuse` is reported with the name of the option."""
 
     def __init__(self, parse: Callable[[str], T], name: str = "text") -> None:
         self.parse = parse
         self.name = name
 
+    @override
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> T:
         try:
             return self.parse(value)
@@ -75,7 +72,7 @@ def names_of(known: Iterable[str] = ()) -> Parsed[list[str]]:
 NAMES = names_of()
 
 
-def list_option(
+def list_option[F: Callable[..., Any]](
     *names: str, type: ParamType[Any] = NAMES, default: str | None = None, **settings: Any
 ) -> Callable[[F], F]:
     """Return an option that takes a list: ``-x a -x b`` means ``-x a,b``.
@@ -133,22 +130,22 @@ DURATION = DurationType()
 FINITE = DurationType(finite=True)
 
 
-def time_option(*names: str, type: DurationType = DURATION, **settings: Any) -> Callable[[F], F]:
+def time_option[F: Callable[..., Any]](*names: str, type: DurationType = DURATION, **settings: Any) -> Callable[[F], F]:
     """Return an option that takes a duration. The command gets it in seconds."""
     return click.option(*names, type=type, metavar="TIME", show_default=True, **settings)
 
 
-def number_option(*names: str, type: Any = int, **settings: Any) -> Callable[[F], F]:
+def number_option[F: Callable[..., Any]](*names: str, type: Any = int, **settings: Any) -> Callable[[F], F]:
     """Return an option that takes a whole number."""
     return click.option(*names, type=type, metavar="N", show_default=True, **settings)
 
 
-def flag_option(*names: str, help: str) -> Callable[[F], F]:
+def flag_option[F: Callable[..., Any]](*names: str, help: str) -> Callable[[F], F]:
     """Return an option that takes no value. The command gets whether it was given."""
     return click.option(*names, is_flag=True, help=help)
 
 
-def own_engine_option(purpose: str) -> Callable[[F], F]:
+def own_engine_option[F: Callable[..., Any]](purpose: str) -> Callable[[F], F]:
     """Return ``--engine`` for a verb that makes an engine of its own by default. The help begins with ``purpose``."""
     text = f"{purpose} the engine at this URL, such as redis://host.  [default: a temporary SQLite file]"
     return click.option("--engine", type=URL, help=text)
@@ -181,6 +178,7 @@ class FileName(ParamType[str]):
 
     name = "file"
 
+    @override
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
         from click.shell_completion import CompletionItem  # imported here, so that other calls start faster
 
@@ -190,6 +188,7 @@ class FileName(ParamType[str]):
 class FileOrNames(FileName):
     """A nodes file, or the names of nodes."""
 
+    @override
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         return value if os.path.exists(value) else as_name(value)
 

@@ -1,7 +1,5 @@
 """The option ``--svg``, which saves a picture of a placement."""
 
-from __future__ import annotations
-
 import click
 
 from .output import say

@@ -1,7 +1,5 @@
 """The verb ``holdfast place``, which shows on which node each key is placed, and how even the shares are."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

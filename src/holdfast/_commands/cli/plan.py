@@ -1,7 +1,5 @@
 """The verb ``holdfast plan``, which shows which keys move when nodes are added or removed."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

@@ -1,7 +1,5 @@
 """The verb ``holdfast probe``, which checks a running ``holdfast lead``. Kubernetes can use it for its probes."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -1,6 +1,6 @@
 """Progress, as a bar on the terminal or as lines."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import contextlib
 import os

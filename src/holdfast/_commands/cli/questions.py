@@ -1,7 +1,5 @@
 """Collects the answers to the questions of `holdfast choose`, from options or at the terminal."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -9,11 +7,11 @@ from typing import Any
 import click
 
 from ..choose.question import NOTHING, Question, with_defaults
-from .parameters import F, Parsed, list_option
+from .parameters import Parsed, list_option
 from .streams import is_terminal
 
 
-def as_options(questions: Sequence[Question]) -> Callable[[F], F]:
+def as_options[F: Callable[..., Any]](questions: Sequence[Question]) -> Callable[[F], F]:
     """Return a decorator that adds an option for each question. The command gets None for those that are not given."""
 
     def decorate(command: F) -> F:

@@ -1,8 +1,7 @@
 """The verb ``holdfast run``."""
 
-from __future__ import annotations
-
 import sys
+from typing import override
 
 import click
 
@@ -82,6 +81,7 @@ def parse_holders(text: str) -> int:
 class RunVerb(Verb):
     """A verb whose error has a hint for users of flock."""
 
+    @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
             return super().parse_args(ctx, args)

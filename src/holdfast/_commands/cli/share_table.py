@@ -1,7 +1,5 @@
 """Tables with bars, for the shares of nodes and for what moves between them."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The verb ``holdfast status``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Any

@@ -1,11 +1,8 @@
 """The status as tables for a terminal. Long tables are cut, and say how many rows are left out."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import TypeVar
 
 from rich.cells import cell_len, set_cell_size
 from rich.console import Group as Lines
@@ -27,8 +24,6 @@ from ..status.recovery_delay import DelayStatus, PastDelay
 from .formatting import clock, exact, short, span
 from .output import printable
 from .tables import fits, fitted, grouped, plain_table
-
-T = TypeVar("T")
 
 ROWS = 20
 """The most rows in a table, without --all."""
@@ -290,7 +285,7 @@ class StatusTables:
         row = (printable_name(name), printable(member.claim.owner), *cells, *(wide if self.wide else ()))
         table.add_row(*row, style=style)
 
-    def _bounded(self, things: Sequence[T]) -> tuple[Sequence[T], int]:
+    def _bounded[T](self, things: Sequence[T]) -> tuple[Sequence[T], int]:
         """Return those that a table has room for, and the number of the others."""
         if self.rows is None or len(things) <= self.rows:
             return things, 0

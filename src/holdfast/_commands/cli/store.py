@@ -1,7 +1,5 @@
 """The verb ``holdfast store``, which creates stores, changes their nodes, shows their status and repairs them."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Mapping, Sequence

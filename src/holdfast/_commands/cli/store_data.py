@@ -1,7 +1,5 @@
 """The verbs of ``holdfast store`` that list, count, export and import the data of a store."""
 
-from __future__ import annotations
-
 import functools
 import json
 import sys

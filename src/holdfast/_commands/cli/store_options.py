@@ -2,8 +2,6 @@
 removing, draining or reweighting nodes.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from itertools import chain
@@ -19,7 +17,7 @@ from ..processes.environment import as_name
 from .parameters import FILE, Parsed, number_option
 
 NODE_FORM = "[NAME=]URL[,weight=W][,zone=Z]"
-Nodes = tuple[tuple[str, Server], ...]
+type Nodes = tuple[tuple[str, Server], ...]
 
 
 def parse_node(text: str) -> tuple[str, Server]:

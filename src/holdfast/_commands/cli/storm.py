@@ -1,7 +1,5 @@
 """The verb ``holdfast storm``, which tests an engine and its clients under faults."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

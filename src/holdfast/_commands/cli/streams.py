@@ -1,12 +1,10 @@
 """The command's standard streams, which may be closed or lead to a full disk."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os
 import sys
-from typing import Any, TextIO
+from typing import Any, TextIO, override
 
 
 def prepare_streams() -> None:
@@ -56,6 +54,7 @@ def finish_output(output: TextIO) -> None:
 class _MessageFile(io.FileIO):
     """A file for messages that ignores write errors: they must not stop the user's program, or its renewals."""
 
+    @override
     def write(self, data: Any) -> int:
         try:
             return super().write(data) or len(data)

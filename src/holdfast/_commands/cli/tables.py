@@ -1,7 +1,5 @@
 """Tables that fit a narrow terminal without breaking numbers and words."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Keys and signals for the full screen of ``holdfast watch``: quitting, Ctrl-Z and resizing."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

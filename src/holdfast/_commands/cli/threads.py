@@ -1,7 +1,5 @@
 """What the command does if threads are scarce, as under ``ulimit -v`` or ``ulimit -u``."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """The verb ``holdfast watch``, which shows the status live in the terminal."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """Runs the console's actions in the background, and publishes their progress and outcomes to all pages."""
 
-from __future__ import annotations
-
 import secrets
 import threading
 import time

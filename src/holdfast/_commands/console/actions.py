@@ -3,8 +3,6 @@
 Each function that prepares an action changes nothing. It raises `Misuse` unless the target is still as the user saw it.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The console's HTTP endpoints: the page, its updates, and requests to evict, hand over and drain."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import secrets

@@ -1,7 +1,5 @@
 """Finds the elections and sets of partitions that have had members. A listing has only those that still do."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from ...contract import ListsCells, as_listing_cells

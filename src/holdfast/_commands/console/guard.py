@@ -1,7 +1,5 @@
 """Protection of the console: which requests it answers, and what browsers may do with the page."""
 
-from __future__ import annotations
-
 import contextlib
 import hmac
 import ipaddress

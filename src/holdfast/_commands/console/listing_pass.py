@@ -1,7 +1,5 @@
 """One listing of all names, read in slices so that the console's other polls go on meanwhile."""
 
-from __future__ import annotations
-
 from ...model import Turnstile
 from ..core_access import Session
 from ..status.internal import is_internal

@@ -1,7 +1,5 @@
 """A lock as the console's page gets it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...contract import Capabilities

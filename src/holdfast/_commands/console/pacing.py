@@ -4,8 +4,6 @@ Only the time to a reply can be measured. It includes the network, retries and o
 those may put off a poll.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 
 from ..status.follow import BUSY_SHARE

@@ -1,7 +1,5 @@
 """Shows the nodes of stores in the console, and drains them."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any

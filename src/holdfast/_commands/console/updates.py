@@ -1,7 +1,5 @@
 """Sends updates to the console's open pages. One thread polls the engine for all, and pauses while there is none."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

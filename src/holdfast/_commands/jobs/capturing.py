@@ -4,8 +4,6 @@ The command writes to pipes. A short output is kept in memory, and a long one in
 to such a file itself, ``echo done > /dev/stderr`` would reopen the file and erase the earlier output.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

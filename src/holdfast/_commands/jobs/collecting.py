@@ -1,7 +1,5 @@
 """Collects what a job's command prints, and splits it into one result for each item."""
 
-from __future__ import annotations
-
 import os
 import select
 from collections.abc import Callable

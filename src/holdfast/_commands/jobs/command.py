@@ -1,7 +1,5 @@
 """The command of a job: puts items in place of ``{}``, and knows how many fit into one command line."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

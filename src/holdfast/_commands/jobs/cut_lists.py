@@ -3,8 +3,6 @@
 Lists are compared by their items alone. One machine can bring different lists, and many machines the same one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from ..._util.numbers import count
@@ -14,7 +12,7 @@ from .records import JobRecords
 from .results import dead_items
 from .state import JobState
 
-Leftovers = Mapping[tuple[str, OpenList], Collection[str]]
+type Leftovers = Mapping[tuple[str, OpenList], Collection[str]]
 """The ids of the items by which the repeat of each open pipe is recognized, by the pipe's key and note.
 
 A command may remove each file that it has done, so a repeat need not have the items that are done. A pipe's leftovers

@@ -7,8 +7,6 @@ Each step waits for progress, such as a certain number of finished files, and ne
 behaves the same on fast and slow machines.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The commands that a job would run, for ``holdfast each --dry-run``."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 

@@ -3,12 +3,11 @@
 An item is recorded only after its output is printed. So a job that is resumed goes on where its output ended.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections import deque
 from collections.abc import Sequence
+from typing import override
 
 from ...model import NEVER_S
 from .items import BLOCK_ITEMS, JobItem
@@ -38,6 +37,7 @@ class OrderedPartitions(OwnedPartitions):
                         self._sort(part)
                 self._changed.notify_all()
 
+    @override
     def loaded(self, part: OwnedPartition, items: Sequence[JobItem] | None) -> None:
         with self._changed:
             super().loaded(part, items)
@@ -50,10 +50,12 @@ class OrderedPartitions(OwnedPartitions):
         )
         part.fresh = deque(sorted(items, key=lambda item: item.position))
 
+    @override
     def next_task(self, count: int, room: int) -> WorkerTask | None:
         # Load a block ahead, since the lines that a later run has added are in later blocks.
         return super().next_task(BLOCK_ITEMS, room)
 
+    @override
     def _find_task(self, count: int, room: int, now: float) -> WorkerTask | None:
         usable = [part for part in self._live.values() if not (part.closing or part.lost)]
         for part in usable:

@@ -4,17 +4,13 @@ An item is a line with its occurrence, so a line that appears twice in one input
 occurrences in its own input only, so two processes with the same input do not double the work.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ...errors import Misuse
-
-T = TypeVar("T")
 
 LINE_BYTES = 1 << 18
 """The longest line. Every engine can store this much, and it is twice what Linux allows in one argument."""
@@ -108,7 +104,7 @@ def take_batch(waiting: deque[JobItem], count: int, room: int) -> list[JobItem]:
     return items
 
 
-def grouped(things: Iterable[T], size: Callable[[T], int], most: int = BLOCK_ITEMS) -> Iterator[list[T]]:
+def grouped[T](things: Iterable[T], size: Callable[[T], int], most: int = BLOCK_ITEMS) -> Iterator[list[T]]:
     """Yield ``things`` in order, in lists of at most ``most``, and of `BLOCK_BYTES` unless one alone is larger."""
     group: list[T] = []
     total = 0

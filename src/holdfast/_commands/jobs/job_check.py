@@ -1,7 +1,5 @@
 """Before a process joins a job: waits for items, its own or those of others, and checks whether any are to be run."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Callable

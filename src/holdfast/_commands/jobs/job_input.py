@@ -1,7 +1,5 @@
 """Buffers one process's input in a temporary file. Publishing can begin before all of it is read."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import sqlite3

@@ -1,7 +1,5 @@
 """What a job notes beside its state: its command, and which failed items not to retry."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple

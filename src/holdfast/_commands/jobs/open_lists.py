@@ -4,8 +4,6 @@ A process notes its list when it joins, and deletes the note after it has publis
 left when nobody publishes means that a list was cut short, however its process has ended.
 """
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 
@@ -27,7 +25,7 @@ class OpenList(NamedTuple):
     """Whether the process has read the whole list."""
 
 
-OpenLists = dict[str, OpenList]
+type OpenLists = dict[str, OpenList]
 """The open lists of a job, oldest first. Each process draws a random key for its own."""
 
 

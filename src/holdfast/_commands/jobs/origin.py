@@ -4,8 +4,6 @@ An item is only a line, such as ``./01.wav``. That it is done says nothing about
 that name in another folder.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -17,7 +15,7 @@ from .state import JobState
 FOLDERS_BYTES = 1 << 16
 """The most bytes for a job's folders, which must fit into one value. Containers can have a new name in each run."""
 
-Folders = Mapping[str, str]
+type Folders = Mapping[str, str]
 """The folder in which each machine last brought input, by host name, oldest first.
 
 Machines are not compared with each other, since they may mount the same files in different places.

@@ -1,7 +1,5 @@
 """One partition of a job in the process that owns it: loads its items and records their outcomes."""
 
-from __future__ import annotations
-
 import heapq
 import json
 import threading

@@ -3,8 +3,6 @@
 Callbacks add and remove partitions while the threads ask for tasks. One mutex protects all of this state.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

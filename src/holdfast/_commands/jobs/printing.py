@@ -1,7 +1,5 @@
 """Prints the output of each of a job's commands in one piece: when it ends, or in the order of the input."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading
@@ -22,7 +20,7 @@ FILES_PER_WORKER = 12
 FILES = 200
 """Upper estimates of the descriptors that a thread needs to start a command, and that the rest of the process needs."""
 
-Aside = Callable[[int], contextlib.AbstractContextManager[object]]
+type Aside = Callable[[int], contextlib.AbstractContextManager[object]]
 """Keeps the progress bar out of the way while output is written to a descriptor."""
 
 

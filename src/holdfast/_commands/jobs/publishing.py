@@ -4,8 +4,6 @@ Each process adds those of its items that are missing. A partition is stored in 
 one at a time.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Reads a job's items in a background thread, so that work can begin while input still arrives."""
 
-from __future__ import annotations
-
 import io
 import os
 import threading

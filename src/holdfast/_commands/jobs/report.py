@@ -1,7 +1,5 @@
 """A member's settings and final summary."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

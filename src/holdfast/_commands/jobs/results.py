@@ -1,7 +1,5 @@
 """The recorded results of a job, for users."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """One run of a job's command."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -4,8 +4,6 @@ A member swaps one of its unfinished partitions for a finished one of the other.
 give them, so the next assignment, by whichever release, leaves the swap alone.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The values in a job's cells: its state, and the counters of each partition."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass
 from typing import NamedTuple

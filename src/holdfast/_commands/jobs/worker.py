@@ -1,7 +1,5 @@
 """The worker threads of a job, which run the command for its items and record the outcomes."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Runs the command of `holdfast lead` once, and follows its readiness and heartbeats. POSIX only."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Python's handlers do not learn who sent a signal. So a SIGHUP counts as a hang-u
 about the same time. The loss alone is no hang-up: a job that its shell leaves behind gets no SIGHUP, and must go on.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import math

@@ -1,7 +1,5 @@
 """When `holdfast lead` stops and restarts its command, and when it gives up."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Keep a command running on exactly one of the machines that run this code. POSIX only."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

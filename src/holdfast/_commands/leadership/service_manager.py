@@ -3,8 +3,6 @@
 A message has lines of KEY=VALUE. It comes as a datagram, or through the descriptor HOLDFAST_READY_FD.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -1,7 +1,5 @@
 """The signal handlers of `holdfast lead`, and a sleep that they end."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

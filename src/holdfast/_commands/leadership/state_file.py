@@ -1,7 +1,5 @@
 """The state of a `holdfast lead` process in a file, for probes from outside, such as those of Kubernetes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -15,7 +13,7 @@ from ..._util.text_input import read_small_file
 from ...errors import Misuse
 from ..processes.process_table import process_space, process_start, send
 
-Wanted = Literal["ready", "leading", "alive"]
+type Wanted = Literal["ready", "leading", "alive"]
 
 BEAT_S = 2.0
 """The longest pause between two writes of the state file."""

@@ -1,7 +1,5 @@
 """One term of `holdfast lead` as the leader."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 

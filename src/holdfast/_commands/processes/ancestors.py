@@ -1,7 +1,5 @@
 """The ancestors that may be waiting for this process. `run` needs them to refuse a deadlock. Linux only."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The error for a command that cannot be started."""
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -1,7 +1,5 @@
 """One command that runs under a lease, and the times at which it gets SIGTERM and SIGKILL."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

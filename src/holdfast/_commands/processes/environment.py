@@ -1,7 +1,5 @@
 """What a command inherits from this process: the environment and the open files that this process was started with."""
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

@@ -1,7 +1,5 @@
 """The guard, a process that ends the running commands if holdfast is killed. Linux only."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import subprocess

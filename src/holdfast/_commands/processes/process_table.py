@@ -3,8 +3,6 @@
 The guard runs this file without the rest of holdfast, so it imports only the standard library.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

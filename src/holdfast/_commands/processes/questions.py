@@ -1,7 +1,5 @@
 """Notices that a command asks a question at the terminal."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

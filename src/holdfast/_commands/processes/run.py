@@ -1,6 +1,6 @@
 """Runs a command while holding a lock, like ``flock`` across machines. POSIX only."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import contextlib
 import math

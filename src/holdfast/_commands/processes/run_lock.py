@@ -1,7 +1,5 @@
 """The lock of ``holdfast run``, which is exclusive or shared."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import socket

@@ -1,7 +1,5 @@
 """Signals to this process, and the terminal that sends some of them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

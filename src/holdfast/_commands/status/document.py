@@ -1,7 +1,5 @@
 """The status of an engine as JSON, for ``holdfast status --json`` and for the console."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterable, Iterator, Sequence

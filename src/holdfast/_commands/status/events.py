@@ -3,19 +3,15 @@
 Much may happen between two readings. So an event has the time that was recorded for it, or else the bounds of its time.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ..._util.numbers import count, duration
 from ..core_access import ChangeStep
 from .members import ALIVE, SUSPECT, MemberStatus
 from .overview import RESTARTING, ElectionStatus, Failover, Overview
 from .partitions import PartitionsStatus
-
-T = TypeVar("T", ElectionStatus, PartitionsStatus)
 
 GAP_S = 3.0
 """If two readings are further apart than this, the time of the second does not pass for that of a change."""
@@ -262,7 +258,9 @@ def _identity(failover: Failover) -> tuple[str, str, tuple[ChangeStep, ...]]:
     return failover.address, failover.change.what, failover.change.steps[:1]
 
 
-def _paired(old: Iterable[T], new: Iterable[T]) -> Mapping[str, tuple[T | None, T | None]]:
+def _paired[T: (ElectionStatus, PartitionsStatus)](
+    old: Iterable[T], new: Iterable[T]
+) -> Mapping[str, tuple[T | None, T | None]]:
     """Map each name to its old and its new item, with None for a missing one."""
     was = {item.name: item for item in old}
     now = {item.name: item for item in new}

@@ -3,8 +3,6 @@
 A change that is undone between two polls goes unnoticed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -34,7 +32,7 @@ BUSY_SHARE = 0.2
 MOST_DESERTED = 100
 """How many elections, groups and sets of partitions stay in the status after their last member has gone."""
 
-GatherOverview = Callable[[LeaseLengths, float], Awaitable[Overview]]
+type GatherOverview = Callable[[LeaseLengths, float], Awaitable[Overview]]
 """Reads the status, given the estimates of TTLs and the timeout of each request in seconds."""
 
 PUBLISHERS = "group:each:publishing:"

@@ -4,8 +4,6 @@ A party at a barrier is admitted while it waits. And `holdfast run` takes the mu
 while it waits for ``shared:NAME``. Those two queues are then shown as one lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The locks that holdfast takes for itself, which an overview leaves out."""
 
-from __future__ import annotations
-
 import re
 
 from ...model import Turnstile

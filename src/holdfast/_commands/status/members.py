@@ -1,7 +1,5 @@
 """Judges the health of members by the time that is left of their leases."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

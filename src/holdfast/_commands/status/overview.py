@@ -3,14 +3,11 @@
 It is read in several requests, so it is no consistent snapshot, and programs should not base decisions on it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from types import MappingProxyType
-from typing import TypeVar
 
 from ...contract import Request
 from ...errors import HoldfastError
@@ -30,8 +27,6 @@ from .listing import NONE, FoundTurnstiles, LockTotals, find, give_up_at
 from .members import LeaseLengths, MemberStatus
 from .partitions import PartitionsStatus
 from .recovery_delay import DelayStatus, PastDelay
-
-T = TypeVar("T")
 
 RECORDED = ("election", "partitions")
 """The kinds that have a cell under their address: the leader's record, or the assignment of partitions."""
@@ -294,7 +289,7 @@ async def read_save_reports(
     return {name: cell.entries for name, cell in zip(names, replies, strict=True)}
 
 
-async def _call_in_batches(session: Session, requests: Sequence[Request[T]], patience_s: float | None) -> list[T]:
+async def _call_in_batches[T](session: Session, requests: Sequence[Request[T]], patience_s: float | None) -> list[T]:
     replies: list[T] = []
     for start in range(0, len(requests), REQUESTS_AT_ONCE):
         replies += await session.call_many(requests[start : start + REQUESTS_AT_ONCE], give_up_at(session, patience_s))

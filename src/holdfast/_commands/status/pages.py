@@ -1,7 +1,5 @@
 """The pages of an engine's listing, with only as many records of `once` as are wanted. There may be millions."""
 
-from __future__ import annotations
-
 from ...contract import Request, as_skipping_marks
 from ...model import MARK, NEVER_S, Listed, Page, is_named
 from ..core_access import Session

@@ -1,7 +1,5 @@
 """The status of partitions: who owns each by its turnstile, and who should by the assignment."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The recovery delay, as the commands show it."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import NamedTuple
 

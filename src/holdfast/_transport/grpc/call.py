@@ -1,7 +1,5 @@
 """One gRPC call on an HTTP/2 connection, without I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import lru_cache
 from urllib.parse import unquote

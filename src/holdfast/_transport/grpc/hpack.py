@@ -3,8 +3,6 @@
 It works only on connections that do not use HPACK's dynamic table, a cache of headers that were sent earlier.
 """
 
-from __future__ import annotations
-
 import functools
 
 from .varints import read_varint, varint

@@ -14,8 +14,6 @@ The server is told not to use HPACK's dynamic table of headers. So each header b
 decoded by itself, or skipped.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -73,7 +71,7 @@ This client acknowledges such a ping only together with its next request. Acknow
 double the number of packets.
 """
 
-MetadataFor = Callable[[bytes, bytes], Iterable[tuple[bytes, bytes]]]
+type MetadataFor = Callable[[bytes, bytes], Iterable[tuple[bytes, bytes]]]
 """Returns the header fields that a service needs besides gRPC's, for a call's path and login. Results are cached."""
 
 

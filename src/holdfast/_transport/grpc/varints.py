@@ -1,7 +1,5 @@
 """Integers of variable length, as protocol buffers and HPACK write them: seven bits a byte, the lowest first."""
 
-from __future__ import annotations
-
 
 def varint(value: int) -> bytes:
     if value < 128:

@@ -1,7 +1,5 @@
 """Calls an application's provider of Redis credentials with the context variables that it expects."""
 
-from __future__ import annotations
-
 from contextvars import copy_context
 from typing import Any
 

@@ -5,8 +5,6 @@ comes from `dialing`, through a class that is put between redis-py's `Connection
 as the user gave it, so TLS checks the name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,19 +1,14 @@
 """Gives each Redis server of a link its own `Opener`, so that a late connection serves only that server's callers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
-from typing import Generic, TypeVar
 
 from ..opener import Opener
 from .connections import RedisConnection
 from .target import RedisTarget
 
-C = TypeVar("C", bound=RedisConnection)
 
-
-class Openers(Generic[C]):
+class Openers[C: RedisConnection]:
     """The openers of one link. A forked child needs a new instance."""
 
     def __init__(self) -> None:

@@ -4,14 +4,12 @@ redis-py only opens the connections, which covers TLS, passwords and the databas
 itself, because redis-py would spend as much time on a request as the server does.
 """
 
-from __future__ import annotations
-
 import importlib
 import math
 import re
 from collections.abc import Iterable, Sequence
 from functools import cache
-from typing import Any, TypeAlias
+from typing import Any
 
 from ... import model
 from ..._util import forks
@@ -127,7 +125,7 @@ class ScriptCall:
         return b"*%d\r\n%b%b" % (self.count + 2, self.script.by_text, self.rest)
 
 
-Command: TypeAlias = ScriptCall | bytes
+type Command = ScriptCall | bytes
 """What a connection can send: the call of a script, or any other command in encoded form."""
 
 

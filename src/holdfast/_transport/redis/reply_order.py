@@ -9,8 +9,6 @@ before, and a caller would get another's lock. So replies are held until their c
 If the server refuses an echo, or a proxy answers it without the number, writes pause until all replies have come.
 """
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """A Lua script, encoded once for all its calls."""
 
-from __future__ import annotations
-
 import hashlib
 
 

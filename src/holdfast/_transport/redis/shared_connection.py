@@ -4,13 +4,11 @@ Redis answers in the order of the requests, as `connections` explains. So this c
 that was written, even if nobody waits for it any more.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import Any, cast
+from typing import Any, cast, override
 
 from ..._util import descriptors
 from ..._util.contexts import in_empty_context
@@ -77,6 +75,7 @@ class SharedRedisConnection(WholeReads):
     def unsent_bytes(self) -> int:
         return self.transport.get_write_buffer_size()
 
+    @override
     def data_received(self, data: bytes) -> None:
         self.received_at = self._loop.time()
         try:
@@ -90,6 +89,7 @@ class SharedRedisConnection(WholeReads):
         except HoldfastError as error:
             self.fail(error)
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._former_protocol.connection_lost(exc)
         if not self.lost.done():

@@ -4,8 +4,6 @@ twemproxy closes the connection at each command that it does not know, as in the
 balancer whose server is down. But only twemproxy answers a PING first, and does both time after time.
 """
 
-from __future__ import annotations
-
 from ..._insides.interruptions import raise_interruption
 from ..._util.clock import monotonic, timeout_until
 from ...model import UnfitServer

@@ -1,7 +1,5 @@
 """What has become of a client's requests for one lock. By this, callers inside tell a busy lock from an outage."""
 
-from __future__ import annotations
-
 from ...errors import Unavailable
 from ...model import NEVER_S
 from ..claim_state import ClaimState

@@ -12,7 +12,7 @@ see an ordinary lease.
   those that give up. It also ends after `LONGEST_S`. Then the next client has its turn.
 """
 
-from __future__ import annotations
+from typing import override
 
 from .. import claim_layers
 from ..claim_rules import HELD
@@ -57,6 +57,7 @@ class Cohort(ClaimObserver):
     def will_serve(self, caller: LocalCaller, now: float) -> bool:
         return self._is_open and now < self.ends_at and caller.options == self._options
 
+    @override
     def pass_on(self, claim_state: ClaimState) -> bool:
         local_queue = self._local_queue
         now = self._registry.runtime.now()
@@ -69,9 +70,11 @@ class Cohort(ClaimObserver):
             self._close(now)  # before the leave, so that the next claim is sent beside it
         return False
 
+    @override
     def on_wanted(self, claim_state: ClaimState) -> None:
         self._is_wanted = True
 
+    @override
     def on_ended(self, claim_state: ClaimState) -> None:
         """Wake the heir, or let the next caller send a claim. After an interrupt, this is called again."""
         local_queue = self._local_queue
@@ -89,6 +92,7 @@ class Cohort(ClaimObserver):
         if not heir.tokens_left:  # the next claim is sent while the last holder works
             self._close(now)
 
+    @override
     def stop_passing_on(self) -> None:
         self._close(self._registry.runtime.now())
 

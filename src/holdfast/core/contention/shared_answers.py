@@ -4,11 +4,9 @@ A caller accepts only the answer to a request that was sent after its own call b
 that very answer, so nobody sees anything stale.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ...errors import Unavailable
 from ...model import NEVER_S
@@ -16,16 +14,14 @@ from ..patience import replies_until
 from ..renewal.pacer import SLOT_S, Pacer
 from ..session import Session
 
-T = TypeVar("T")
 
-
-class _Answer(NamedTuple, Generic[T]):
+class _Answer[T](NamedTuple):
     value: T
     request_number: int
     shared_until: float
 
 
-class _Question(Generic[T]):
+class _Question[T]:
     """The callers that ask one question now, and the last answer."""
 
     def __init__(self, session: Session, at_once: int) -> None:
@@ -39,7 +35,7 @@ class _Question(Generic[T]):
         self.failure = ""
 
 
-class SharedAnswers(Generic[T]):
+class SharedAnswers[T]:
     """The questions of one kind that a client is asking."""
 
     def __init__(self, session: Session) -> None:

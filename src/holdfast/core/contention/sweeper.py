@@ -5,8 +5,6 @@ and wakes them if the engine falls silent. It also gives out the turns that no c
 or because a cohort's holder works for long. It holds no claim.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """`ItemBatch`, which takes over an admitted claim and the items that wait for it, and answers their callers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextvars import copy_context
 from typing import Any

@@ -1,7 +1,5 @@
 """The caller's side of ``batched``: it waits until a batch takes its item, or leads one, and then gets its outcome."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads the signature of a function that ``batched`` decorates, which is ``(lease, items, …)``."""
 
-from __future__ import annotations
-
 import inspect
 from annotationlib import Format
 from collections.abc import Callable

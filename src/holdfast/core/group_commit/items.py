@@ -1,7 +1,5 @@
 """`Item`, one call of ``batched`` in its lock's local queue, and the race that decides who gets it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..._insides.strands import Strand

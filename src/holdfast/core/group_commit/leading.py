@@ -1,7 +1,5 @@
 """How the leader of a batch waits for the engine: in its turn, or alone until a second item comes."""
 
-from __future__ import annotations
-
 from ...model import NEVER_S, STATE_WAITING, ClaimStatus
 from ..claim_state import ClaimState
 from ..contention import local_waiting

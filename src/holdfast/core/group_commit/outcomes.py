@@ -1,7 +1,5 @@
 """Turns the end of a batch into an outcome for each of its items. No I/O."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Sequence
 from types import TracebackType

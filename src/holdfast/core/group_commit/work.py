@@ -1,7 +1,5 @@
 """What a batch does with its items, and so which calls may share one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Any, NamedTuple
 

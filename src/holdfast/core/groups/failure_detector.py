@@ -5,8 +5,6 @@ It learns how regularly heartbeats arrive, and turns a silence into a suspicion:
 is the engine's time, so a pause of the observer makes nobody look dead.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from functools import lru_cache

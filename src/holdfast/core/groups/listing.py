@@ -3,8 +3,6 @@
 Often each member watches its group. If each listed it at every look, the cost would grow with the square of its size.
 """
 
-from __future__ import annotations
-
 from ...contract import as_summarizing, glance_at
 from ...model import NEVER_S, SMALL_GROUP, Snapshot, Turnstile
 from ..session import Session

@@ -5,8 +5,6 @@ will join again, so its node is kept for a grace. An outage that ends a lease la
 gap between two looks. After a loss of data, none of the earlier claims is listed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 

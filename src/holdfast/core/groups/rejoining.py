@@ -2,9 +2,8 @@
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 from contextvars import copy_context
+from typing import override
 
 from ..._util.contexts import in_context
 from ..._util.messages import get_logger
@@ -30,6 +29,7 @@ class MemberLeaseBase(LeaseBase):
         claim_state.users = self._claim_state.users
         self._claim_state = claim_state
 
+    @override
     def _let_go(self) -> bool:
         rejoiner = self._claim_state.observer
         if super()._let_go():
@@ -156,6 +156,7 @@ class _Rejoiner(ClaimObserver):
         if claim_state.ended:  # before it had an observer
             self.on_ended(claim_state)
 
+    @override
     def on_ended(self, claim_state: ClaimState) -> None:
         if claim_state in self.notices and claim_state.ended == "lost":
             self._session.renewer.release_unused(self._membership._claim_state)

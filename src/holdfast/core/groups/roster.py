@@ -1,7 +1,5 @@
 """Tracks a group's members and their health, by comparing each listing with the last. No I/O."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterable, Mapping

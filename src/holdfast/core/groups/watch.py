@@ -3,11 +3,9 @@
 A signal only prompts the client to read the state again. The client also polls, so a lost signal only costs time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from ... import model
 from ..._runtime.interface import Runtime
@@ -16,9 +14,6 @@ from ...errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, Unavaila
 from ...model import NEVER_S, Signal, Turnstile
 from ..session import Session
 from .listing import WatchedClaims
-
-T_co = TypeVar("T_co", covariant=True)
-T = TypeVar("T")
 
 log = get_logger("holdfast.watch")
 
@@ -35,11 +30,11 @@ def check_in_s(runtime: Runtime, end_s: float) -> float:
     return max(0.02, min(LOOK_S, end_s + 0.005)) + runtime.random() * 0.02
 
 
-ReadState = Callable[[], Awaitable[tuple[T, float]]]
+type ReadState[T] = Callable[[], Awaitable[tuple[T, float]]]
 """Reads the state, and also returns when to read it again at the latest: an expiry sends no signal."""
 
 
-class ChangeSource(Protocol[T_co]):
+class ChangeSource[T_co](Protocol):
     """Something whose changes can be awaited one by one."""
 
     async def next_change(self, until: float) -> tuple[T_co] | None: ...
@@ -47,7 +42,7 @@ class ChangeSource(Protocol[T_co]):
     async def stop(self) -> None: ...
 
 
-class Watch(Generic[T]):
+class Watch[T]:
     """Reports the changes of what ``read`` returns. It may skip states, but always reports the latest.
 
     It reads about every `LOOK_S`, and whenever a claim enters or leaves ``turnstile``. The state ``ignores`` is never

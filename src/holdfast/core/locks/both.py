@@ -2,14 +2,12 @@
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from ..._runtime.blocks import Block, BlockManager
 from ..._util.messages import get_logger
@@ -22,17 +20,13 @@ from .lease import LeaseBase
 from .nesting import strategy_for
 from .options import USED_UP_S, LockSpec, lock_deadline, timeout_until
 
-T = TypeVar("T")
-L = TypeVar("L", bound=LeaseBase)
-L_co = TypeVar("L_co", bound=LeaseBase, covariant=True)
-
 log = get_logger("holdfast.both")
 
 RELEASE_OLD_FOR_S = 600.0
 """How long a failed release of the old lock is repeated."""
 
 
-async def resolve(result: Awaitable[T] | T) -> T:
+async def resolve[T](result: Awaitable[T] | T) -> T:
     """Return the result of a method of either API: that of the asyncio API must be awaited first."""
     if inspect.isawaitable(result):
         return await cast("Awaitable[T]", result)
@@ -82,7 +76,7 @@ class _NewLocksClient(Protocol):
     def session(self) -> Session: ...
 
 
-class NewLock(Protocol[L_co]):
+class NewLock[L_co: LeaseBase](Protocol):
     """The holdfast lock of a pair: a `Lock` of either API."""
 
     _spec: LockSpec
@@ -94,7 +88,7 @@ class NewLock(Protocol[L_co]):
 
 
 @dataclass(slots=True)
-class PairedLease(Generic[L]):
+class PairedLease[L: LeaseBase]:
     """An old and a new lock that are held together."""
 
     session: Session
@@ -108,7 +102,7 @@ class PairedLease(Generic[L]):
         return self.lease._is_lost
 
 
-async def wait(
+async def wait[L: LeaseBase](
     new: NewLock[L],
     old: ForeignLease,
     timeout_s: float | None,
@@ -136,7 +130,7 @@ async def wait(
     return lease
 
 
-async def acquire(
+async def acquire[L: LeaseBase](
     new: NewLock[L],
     old: ForeignLease,
     take_new: Callable[[float | None], Awaitable[L | None] | L | None],
@@ -192,13 +186,15 @@ async def acquire(
             return None
 
 
-def settle(new: NewLock[L]) -> PairedLease[L]:
+def settle[L: LeaseBase](new: NewLock[L]) -> PairedLease[L]:
     """Return the pair that a call of ``release()`` means. Raises as `releasing.settle` does."""
     key, name = key_and_name(new._spec)
     return cast("PairedLease[L]", releasing.settle(new._client._held_leases, key, name))
 
 
-async def release(pair: PairedLease[L], release_new: Callable[[], object], error: BaseException | None = None) -> None:
+async def release[L: LeaseBase](
+    pair: PairedLease[L], release_new: Callable[[], object], error: BaseException | None = None
+) -> None:
     """Release the new lock, and then the old one even if that failed.
 
     ``error`` is the exception that the caller is handling. After an exception, a failure of the second release becomes
@@ -212,7 +208,7 @@ async def release(pair: PairedLease[L], release_new: Callable[[], object], error
     await _release_old(pair, error)
 
 
-async def _release_old(pair: PairedLease[L], error: BaseException | None) -> None:
+async def _release_old[L: LeaseBase](pair: PairedLease[L], error: BaseException | None) -> None:
     # In a forked child, the old lock still belongs to the parent. And a second release could free the next holder's.
     if pair.session.abandoned or pair.is_released:
         return
@@ -233,7 +229,7 @@ async def _release_old(pair: PairedLease[L], error: BaseException | None) -> Non
         raise
 
 
-async def _release_old_late(pair: PairedLease[L]) -> None:
+async def _release_old_late[L: LeaseBase](pair: PairedLease[L]) -> None:
     """Release the old lock after the threads of a cancelled block. No caller is left to get an error."""
     try:
         await pair.old.release()
@@ -301,7 +297,7 @@ async def _repeat_undo(session: Session, old: ForeignLease) -> None:
             return
 
 
-def check_pair(old: Any, new: NewLock[L]) -> None:
+def check_pair[L: LeaseBase](old: Any, new: NewLock[L]) -> None:
     """Raise `Misuse` if ``new`` is reentrant, or if both are the same lock. ``old`` may be of any library."""
     if new._spec.reentrant:
         raise Misuse("the second lock passed to Both() cannot be reentrant: create that lock without reentrant=True")

@@ -4,8 +4,6 @@
 ends, and once more after an interrupt, which may have cut the first call short.
 """
 
-from __future__ import annotations
-
 from ..session import Session
 from ..waiters import ListedCall
 from .options import LockSpec

@@ -1,7 +1,5 @@
 """Who holds a lock, and who waits for it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Acquiring a lock beside other callers of the same client: by a claim that one of them passes on, or in a turn."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from ..._insides.strands import Strand

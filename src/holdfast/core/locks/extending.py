@@ -4,8 +4,6 @@ Only ``hold_until`` moves. The engine sees ordinary renewals with the claim's ow
 deadline. A longer TTL would be unsafe: a delayed renewal would cut it short, and etcd and ZooKeeper cannot change it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ...errors import LeaseLost, Unavailable

@@ -1,8 +1,6 @@
 """Errors that name the right call, for somebody who writes a method of redis-py's Lock on a native lock or lease."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, NoReturn, override
 
 DROP_IN = "holdfast.compat.RedisLock and AsyncRedisLock take the calls of redis-py's Lock unchanged"
 
@@ -34,6 +32,7 @@ class _ForeignCalls:
 
     __slots__ = ()
 
+    @override
     def __dir__(self) -> list[str]:
         missing = {name for name, found in vars(ForeignLockCalls).items() if isinstance(found, _Missing)}
         return [name for name in super().__dir__() if name not in missing or hasattr(self, name)]

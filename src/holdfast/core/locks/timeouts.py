@@ -1,7 +1,5 @@
 """When a wait for a lock ends, and the errors that say why the lock was not acquired."""
 
-from __future__ import annotations
-
 from ...errors import AcquireTimeout
 from ...model import NEVER_S, Claim, Turnstile
 from ..claim_state import ClaimState

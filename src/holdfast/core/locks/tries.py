@@ -6,8 +6,6 @@ lock. So the claim is sent again until the caller's deadline, or without one for
 A waiter in the engine's queue has a loop of its own, since its claim can also expire while it waits: see `queueing`.
 """
 
-from __future__ import annotations
-
 from ...errors import Unavailable
 from ...model import NEVER_S, STATE_GONE, ClaimStatus
 from ..claim_state import ClaimState

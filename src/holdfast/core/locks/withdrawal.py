@@ -1,7 +1,5 @@
 """Withdrawing the claim of a caller that has failed or given up, and how long that caller waits for the leave."""
 
-from __future__ import annotations
-
 import itertools
 
 from ..._runtime.interface import LEASE_LOST

@@ -4,15 +4,13 @@ Arguments are read batch by batch. So a class is examined once for all its insta
 does little else than convert them. A single value is a batch of one.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal
 from types import NoneType
 from typing import Any
 
-Enclosing = tuple[int, ...]
+type Enclosing = tuple[int, ...]
 """The ids of the containers and objects around a value, from the outside in."""
 
 _SCALAR_TYPES = frozenset((str, int, float, bool, NoneType, Decimal))

@@ -1,7 +1,5 @@
 """The division of time into periods, and the period for which a call runs. No I/O."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo

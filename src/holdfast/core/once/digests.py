@@ -4,8 +4,6 @@ The *plain* digest sees a pydantic model as ``model_dump()`` shows it, and no na
 the rest. Both change when a field is added, so `match_earlier_version` tries the arguments without optional fields.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import hashlib

@@ -1,7 +1,5 @@
 """Lets only a few duplicates of one `once` key wait for its lock. The others need no lock once the work is recorded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Which values are data, and the fields of dataclasses and pydantic models, in one form."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 from collections import UserDict

@@ -4,8 +4,6 @@ A duplicate cannot know beforehand that the run will do so. The run therefore se
 claim of its lock. A duplicate that has waited for long looks for that mark, and gives up if it is there.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable

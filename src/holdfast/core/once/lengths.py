@@ -1,7 +1,5 @@
 """How long a key may be, and how to notice that a key or a result is far too long without writing all of it out."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from typing import Any, NamedTuple, cast

@@ -1,7 +1,5 @@
 """How large compared arguments may be. They often come from a client, and comparing them delays renewals."""
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Iterable

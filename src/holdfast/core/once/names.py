@@ -5,8 +5,6 @@ says where the parts end. A mark has that after its owner's name, where earlier 
 ``OWNER parts#5,9``. A record that does not say it matches any parts.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import os
@@ -17,7 +15,7 @@ from datetime import date
 from enum import Enum
 from numbers import Number
 from pathlib import PurePath
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, override
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
@@ -25,7 +23,7 @@ from ..._util.decorators import is_dummy
 from ...errors import KeyReused, Misuse
 from ..locks.names import FilledName, escape_part, shape_of
 
-KeyParts = tuple[str | int | UUID, ...]
+type KeyParts = tuple[str | int | UUID, ...]
 
 BEFORE_ENDS = " parts#"
 REMEMBERED_KEYS = 10_000
@@ -74,6 +72,7 @@ class _Definition(NamedTuple):
     file: str
     """The module's file, or "" if it has none."""
 
+    @override
     def __str__(self) -> str:
         return f"{self.module}.{self.name}"
 

@@ -10,8 +10,6 @@ the key's parts, so it says nothing about a later mark, or about other parts tha
 Only both together show that a task waits. A caller that finds no receipt sends its own task.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from typing import NamedTuple

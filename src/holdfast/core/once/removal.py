@@ -1,7 +1,5 @@
 """Removes the records of keys whose commit an outer transaction has undone."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from typing import NamedTuple

@@ -7,8 +7,6 @@ A record of layout 1.2 has no types, so it cannot show that a class has changed.
 it is refused only if it lacks a required field.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import dataclasses
@@ -30,7 +28,7 @@ from ..._insides.modules import imported
 from ..._orms import rows
 from .fields import DeclaredField, declared_fields, has_fields, is_model
 
-StoredTypes = dict[str, str]
+type StoredTypes = dict[str, str]
 """The `type_digest` of each field when it was stored."""
 
 FLATTENED = "~"

@@ -19,8 +19,6 @@ A *strand* is a thread or task. The *running work* is the current strand, or the
 
 # pyright: reportPrivateUsage=false
 
-from __future__ import annotations
-
 import contextlib
 import weakref
 from collections import deque
@@ -48,7 +46,7 @@ REMEMBERED = 1024
 _CHECKED_FOR_LOSS = 4
 """How many of its latest acquisitions of a lock are checked for an unreported loss when a thread acquires again."""
 
-Lender = Literal["once", "block"]
+type Lender = Literal["once", "block"]
 """What has left its lease to a transaction: a run of `once`, or a lock's block or release."""
 
 

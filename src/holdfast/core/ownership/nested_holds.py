@@ -3,8 +3,6 @@
 A reentrant lock may share such an acquisition. For any other lock, a wait for it would never end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ..._insides import call_stack, other_stacks

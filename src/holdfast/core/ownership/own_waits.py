@@ -3,8 +3,6 @@
 Such a wait may be a deadlock. It is no error, since the lease may have been passed to somebody who will release it.
 """
 
-from __future__ import annotations
-
 import weakref
 from typing import Protocol
 

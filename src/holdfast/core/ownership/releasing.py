@@ -5,8 +5,6 @@ calls and mean different acquisitions, so no rule is right for both. The rules h
 that may be late or repeated, unless that holder is the caller. The docstrings of `Lock` and `Lock.release` list them.
 """
 
-from __future__ import annotations
-
 import weakref
 
 from ..._insides import call_stack

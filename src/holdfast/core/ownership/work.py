@@ -1,13 +1,11 @@
 """Units of work. A task or a thread is one, and so is each context in it that `work` or a host has begun."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 
-_Link = tuple[weakref.ref[object], "_Link | None", int]
+type _Link = tuple[weakref.ref[object], "_Link | None", int]
 """An acquisition, the link before it, and how many more links may follow before those of ended ones are taken out."""
 
 _ROOM = 16

@@ -5,8 +5,6 @@ little later, and so on (see `intervals`). The assignment is in a cell, so a pau
 The release of the lock signals all members to read it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -33,7 +31,7 @@ LOCK_TTL_S = 3.0
 """The TTL of the assignment's lock. Assigning takes milliseconds, and the others wait this long if the holder dies."""
 
 
-Edit = Callable[[Assignment], Assignment]
+type Edit = Callable[[Assignment], Assignment]
 
 
 async def _members_and_cell(

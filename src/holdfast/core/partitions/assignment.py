@@ -8,8 +8,6 @@ Hashing would need no stored state, but with 100 partitions per member its share
 would move partitions between members that have neither joined nor left.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import json

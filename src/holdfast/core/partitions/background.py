@@ -1,10 +1,8 @@
 """Joins a partition set and consumes in the background, for the duration of a block of `Partitions.running`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import Generic, TypeVar
+from typing import override
 
 from ..._util.messages import get_logger
 from ...errors import Misuse, OutcomeUnknown, Unavailable
@@ -16,10 +14,8 @@ from .share import ShareBase
 
 log = get_logger("holdfast.partitions")
 
-L = TypeVar("L", bound=LeaseBase)
 
-
-class BackgroundMember(WorkSupervisor, Generic[L]):
+class BackgroundMember[L: LeaseBase](WorkSupervisor):
     """One block of `Partitions.running`. Only the first join is retried here; later, the share rejoins by itself."""
 
     def __init__(
@@ -39,6 +35,7 @@ class BackgroundMember(WorkSupervisor, Generic[L]):
         self._share: ShareBase[L] | None = None  # set once it has joined
         self._has_ended = False
 
+    @override
     def start(self) -> None:
         """Consume in the background, until the client is closed or `stop` is called."""
         self._runtime.spawn(self._keep_running(), "holdfast-consumer", copy_context())
@@ -83,6 +80,7 @@ class BackgroundMember(WorkSupervisor, Generic[L]):
         finally:
             share.stop()
 
+    @override
     async def _end_work(self) -> None:
         """Let the current step finish, and leave."""
         if self._share is None:

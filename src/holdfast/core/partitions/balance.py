@@ -5,8 +5,6 @@ move is below A's before it. So no move raises the highest level, and the algori
 swapped: that costs two moves, and shifts only the difference of their loads.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Sequence
 

@@ -7,13 +7,11 @@ Nothing here sends a request or waits for one. So the application hears of a los
 hangs in a request, as it does when the member is cut off.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar, copy_context
-from typing import Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 from weakref import WeakSet
 
 from ... import model
@@ -31,7 +29,6 @@ from .held import HeldPartition
 
 log = get_logger("holdfast.partitions")
 
-L = TypeVar("L", bound=LeaseBase)
 
 MAX_RUNNING = 64
 """How many callbacks of one member run at the same time, each in a thread or task of its own.
@@ -46,7 +43,7 @@ _revoking: ContextVar[HeldPartition[Any] | None] = ContextVar("holdfast_revoking
 """The ownership whose ``on_revoked`` runs in this context."""
 
 
-class PartitionEvent(NamedTuple, Generic[L]):
+class PartitionEvent[L: LeaseBase](NamedTuple):
     """An event that tells a process to start (ASSIGNED) or stop (REVOKED) working on one
     partition of a shared workload.
 
@@ -58,7 +55,7 @@ class PartitionEvent(NamedTuple, Generic[L]):
     lease: L
 
 
-class PartitionCallbacks(Generic[L]):
+class PartitionCallbacks[L: LeaseBase]:
     """The callbacks or the events of one member.
 
     Only the member's loop and `run` take the mutex. All other threads, and signal handlers, append to a queue and wake

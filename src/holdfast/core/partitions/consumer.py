@@ -4,13 +4,10 @@ The loop neither acquires nor releases. It marks the partition on which a step r
 keeps that partition until the step has ended. All other partitions can move meanwhile.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections import defaultdict
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Generic, TypeVar
 
 from ..._insides import executor_calls
 from ..._insides.interruptions import raise_handlers_exit
@@ -29,7 +26,6 @@ from .retries import PartitionRetries
 
 log = get_logger("holdfast.partitions")
 
-L = TypeVar("L", bound=LeaseBase)
 
 PAUSE_S = 0.1
 """The pause after a round without work. It also limits the time in which a round begins retries."""
@@ -78,7 +74,7 @@ class _Failures:
         return is_due
 
 
-class Consumer(Generic[L]):
+class Consumer[L: LeaseBase]:
     """One call of `Share.run`. ``held`` is the member's own dictionary, which its loop changes at any time.
 
     A consumer that ``survives_errors`` retries a partition after any error of its step, as `Partitions.running` does.

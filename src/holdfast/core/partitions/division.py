@@ -3,14 +3,12 @@
 As few partitions as possible change their owner. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from .worker import NOBODY, Worker
 
-Refusals = Mapping[int, Collection[int]]
+type Refusals = Mapping[int, Collection[int]]
 """Maps a partition number to the workers that must not get that partition. Each worker is given as an index into the
 list of workers. Partitions that any worker may get are left out.
 """

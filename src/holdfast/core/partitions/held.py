@@ -1,10 +1,8 @@
 """The partitions that a member holds, and what its application sees of them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal
 
 from ..._insides.strands import Strand
 from ...model import NEVER_S, Signal
@@ -13,8 +11,6 @@ from ..locks.lease import LeaseBase
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
-
-L = TypeVar("L", bound=LeaseBase)
 
 
 class StepCall:
@@ -35,7 +31,7 @@ class StepCall:
 
 
 @dataclass(slots=True, weakref_slot=True, eq=False)
-class HeldPartition(Generic[L]):
+class HeldPartition[L: LeaseBase]:
     """One ownership of a partition. It is among the watchers of its claim, and calls ``on_ended`` at the claim's end.
     It calls ``on_changed`` at any news of the claim.
 
@@ -107,7 +103,7 @@ class HeldPartition(Generic[L]):
         self.on_ended(self)
 
 
-class OwnedLeases(dict[int, L]):
+class OwnedLeases[L: LeaseBase](dict[int, L]):
     """The leases that have not ended, by partition.
 
     ``on_revoked`` gets only the number, and may look up the lease by it. So the ownership that the caller is
@@ -139,7 +135,7 @@ class OwnedLeases(dict[int, L]):
         return self._ended[partition]
 
 
-class OwnedCache(Generic[L]):
+class OwnedCache[L: LeaseBase]:
     """The snapshot that `Share.owned` returns until something changes. A change replaces this whole object."""
 
     __slots__ = ("_partitions", "leases", "pollers")

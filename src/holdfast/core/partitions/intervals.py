@@ -5,8 +5,6 @@ their number. So only the oldest do so at once. The others wait for a new assign
 none comes. A member's rank is 0 for the oldest, 1 for the next, and so on.
 """
 
-from __future__ import annotations
-
 from ..groups.watch import LOOK_S
 
 RANKS = 5

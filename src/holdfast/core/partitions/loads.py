@@ -1,7 +1,5 @@
 """Stores the reported loads of partitions in the assignment, where they remain after their reporter has left."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from ...errors import Misuse, Unsupported, shown

@@ -4,8 +4,6 @@ Each member has a claim, whose payload is its `MemberInfo`. The group's capacity
 engine refuses a member that uses another number.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import json

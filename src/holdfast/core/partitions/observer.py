@@ -3,8 +3,6 @@
 In a large group, most members read only their own share, which is cheaper.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..._runtime.interface import Mailbox

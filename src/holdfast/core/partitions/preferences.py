@@ -1,7 +1,5 @@
 """A member's preference: its weight, and the partitions that it declines. Both are stored in the assignment."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from ...errors import LeaseLost, Misuse, shown

@@ -8,17 +8,13 @@ A task that is cancelled does so while a thread that it awaited may still work o
 until that thread has ended.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any, override
 
 from ..._insides import executor_calls
 from ..._insides.strands import Strand
 from ..locks.lease import LeaseBase
 from .held import HeldPartition, OwnedLeases
-
-L = TypeVar("L", bound=LeaseBase)
 
 KEEP_S = 30.0
 """How long readers keep a revoked partition, unless ``revoke_timeout_s`` is given. A reader may never come back."""
@@ -27,7 +23,7 @@ POLL_S = 0.1
 """How often a member checks whether the readers of a revoked partition have ended. No signal tells of that."""
 
 
-class _KeptPartitions(Generic[L]):
+class _KeptPartitions[L: LeaseBase]:
     """The partitions that one thread or task keeps."""
 
     def __init__(self) -> None:
@@ -45,7 +41,7 @@ class _KeptPartitions(Generic[L]):
         return not (self.is_round_over or strand.has_ended()) or self.has_running_threads()
 
 
-class Readers(Generic[L]):
+class Readers[L: LeaseBase]:
     """The readers of one member. Any thread or signal handler may use this, so it takes no mutex.
 
     ``may_begin`` says whether the application may begin a batch on a partition.
@@ -125,7 +121,7 @@ class Readers(Generic[L]):
             self._wake_member()
 
 
-class OwnedView(Mapping[int, L]):
+class OwnedView[L: LeaseBase](Mapping[int, L]):
     """The snapshot that `Share.owned` returns. Iterating makes the caller a reader, and nothing else does."""
 
     __slots__ = ("_leases", "_readers")
@@ -134,30 +130,37 @@ class OwnedView(Mapping[int, L]):
         self._leases = leases
         self._readers = readers
 
+    @override
     def __iter__(self) -> Iterator[int]:
         return self._readers.iterate(self._leases.partitions.values())
 
     def __reversed__(self) -> Iterator[int]:
         return self._readers.iterate(reversed(self._leases.partitions.values()))
 
+    @override
     def __len__(self) -> int:
         return len(self._leases)
 
+    @override
     def __getitem__(self, partition: int) -> L:
         return self._leases[partition]
 
     # `Mapping` would build these two on `__getitem__`, which also finds a lease that has ended.
+    @override
     def __contains__(self, partition: object) -> bool:
         return partition in self._leases
 
+    @override
     def get(self, partition: int, default: Any = None, /) -> Any:
         return self._leases.get(partition, default)
 
+    @override
     def __eq__(self, other: object) -> bool:
         return self._leases == other
 
     __hash__ = None  # type: ignore[assignment]
 
+    @override
     def __repr__(self) -> str:
         return repr(self._leases)
 

@@ -4,18 +4,14 @@ A pause for each partition is not enough. Steps often fail slowly, by a timeout,
 always due. So all retries together also get only a small part of the time in which other partitions have work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ..._util.pauses import GrowingPause
 from ...model import NEVER_S
 from ..locks.lease import LeaseBase
 from ..supervision import LONGEST_PAUSE_S
 from .held import HeldPartition
-
-L = TypeVar("L", bound=LeaseBase)
 
 WORK_PER_RETRY = 9
 """How many seconds healthy partitions may work for each second that failed retries have taken."""
@@ -39,7 +35,7 @@ class PartitionRetries:
     def is_failing(self, partition: int) -> bool:
         return partition in self._backoffs
 
-    def due(self, partitions: Iterable[HeldPartition[L]], now: float) -> list[HeldPartition[L]]:
+    def due[L: LeaseBase](self, partitions: Iterable[HeldPartition[L]], now: float) -> list[HeldPartition[L]]:
         """Return the failing ``partitions`` whose pause is over, the longest overdue first."""
         failing = [held for held in partitions if held.partition in self._backoffs]
         due = [held for held in failing if now >= self._backoffs[held.partition].retry_at]

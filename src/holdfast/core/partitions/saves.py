@@ -7,8 +7,6 @@ A report takes four requests, so members publish in the background, and only aft
 therefore lags by a few seconds, and by more in a large set (see `intervals`). Metrics have no such lag.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import struct

@@ -10,8 +10,6 @@ A writer saves the version that its write produces, say 8, in the entry `HEAD`. 
 writer has opened the cell. A reader that finds a version above 9 does not trust the entries.
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from typing import NamedTuple

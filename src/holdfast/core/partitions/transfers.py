@@ -3,8 +3,6 @@
 The time at which the last one arrives is added to the stored history of ownership changes.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 `Worker` says who the process is. `Preference` says how large a share it wants, and which partitions it refuses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import NamedTuple
 

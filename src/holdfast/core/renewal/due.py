@@ -1,7 +1,5 @@
 """The claims of a client that are due for renewal, with holders ahead of waiters. No I/O."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from ..claim_state import ClaimState

@@ -1,7 +1,5 @@
 """The interfaces to the helper process that renews leases, and to the watch for dead processes."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Combines similar warnings about locks into one log line, if they occur at about the same time."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence

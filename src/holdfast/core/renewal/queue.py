@@ -1,15 +1,10 @@
 """Decides which leases to renew next, and which together in one request. No I/O."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from ...model import NEVER_S
-
-T = TypeVar("T")
 
 AT_ONCE = 250
 """The most leases in one request. Building it and reading its replies blocks an event loop for a few milliseconds."""
@@ -35,7 +30,7 @@ ALIKE = 1.25
 
 
 @dataclass(eq=False, slots=True)
-class RenewalCall(Generic[T]):
+class RenewalCall[T]:
     """One call that renews several leases."""
 
     claims: list[T]
@@ -45,7 +40,7 @@ class RenewalCall(Generic[T]):
     """How long the call waited for its task or thread to begin."""
 
 
-class RenewalQueue(Generic[T]):
+class RenewalQueue[T]:
     """The leases that are due for renewal, the one that expires first ahead."""
 
     def __init__(self, patience_s: float) -> None:

@@ -1,7 +1,5 @@
 """Releases in the background the claims that a client has given up, but that the engine may still have."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable, Sequence

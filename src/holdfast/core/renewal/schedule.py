@@ -1,7 +1,5 @@
 """The schedule that says when each of a client's leases must next be renewed or released. No I/O."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections.abc import Iterable

@@ -1,14 +1,9 @@
 """Splits work into batches that fit one request: renewals by lock, and keys by their size."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from typing import TypeVar
 
 from ...model import Claim, Turnstile
-
-T = TypeVar("T")
 
 CLAIMS_AT_ONCE = 1000
 """The most claims of one turnstile that are renewed together. A larger reply would block an event loop too long."""
@@ -28,7 +23,7 @@ def by_turnstile(items: Sequence[tuple[Turnstile, Claim]], most: int) -> Iterato
         yield list(itertools.chain.from_iterable(batch))
 
 
-def by_size(items: Iterable[T], size: Callable[[T], int], most: int, most_size: int) -> list[list[T]]:
+def by_size[T](items: Iterable[T], size: Callable[[T], int], most: int, most_size: int) -> list[list[T]]:
     """Split ``items``, in order, into batches of at most ``most`` items, whose sizes fit ``most_size``.
 
     An item that is larger than that gets a batch of its own.

@@ -4,8 +4,6 @@ Every engine that decides in Python calls it. The scripts of Redis, the quorum a
 servers, and the contract suite holds them to the same replies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 from typing import NamedTuple
 

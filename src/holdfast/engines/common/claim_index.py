@@ -1,9 +1,8 @@
 """The claims of a queue, with the sums and orders that spare a change a pass over all of them."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Mapping
+from typing import override
 
 from .queue_entry import QueueEntry
 
@@ -45,6 +44,7 @@ class ClaimIndex(dict[str, QueueEntry]):
         self.holder_ends.sort()
         self.waiter_ends.sort()
 
+    @override
     def __setitem__(self, id: str, entry: QueueEntry) -> None:
         if id in self:
             self._uncount(id)

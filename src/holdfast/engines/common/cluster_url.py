@@ -1,7 +1,5 @@
 """The URLs of etcd and ZooKeeper: ``scheme://[user:password@]host[:port],…[/path][?option=…]``."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from urllib.parse import unquote
 

@@ -1,20 +1,16 @@
 """Opens the connection that all tasks of an event loop share."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ..._transport import names
 from ..._util.contexts import in_empty_context
 from ..._util.messages import NAME_UNANSWERED
 from ...errors import Misuse, Unavailable
 
-C = TypeVar("C")
 
-
-class Connector(Generic[C]):
+class Connector[C]:
     """One attempt to connect at a time. It goes on if a task that waits for it is cancelled or times out."""
 
     def __init__(self, engine: str) -> None:

@@ -4,8 +4,6 @@ The ``health.py`` of each engine reads these facts and changes nothing. `holdfas
 could not be read is listed with the reason, and never guessed.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

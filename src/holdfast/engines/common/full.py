@@ -1,7 +1,5 @@
 """The refusal of a server that has no room for a write."""
 
-from __future__ import annotations
-
 from ...errors import Unavailable
 
 

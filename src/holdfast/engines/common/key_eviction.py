@@ -5,8 +5,6 @@ again. So neither a changed setting nor a failover stops a running program, or c
 next claim asks again, so a corrected server needs no restart of its clients.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -1,22 +1,17 @@
 """Runs a function in a separate thread, where Python's signal handlers cannot interrupt it."""
 
-from __future__ import annotations
-
 import queue
 from collections.abc import Callable
-from typing import TypeVar
 
 from ..._util.contexts import try_start_thread
 from ..._util.thread_queue import ThreadQueue
-
-T = TypeVar("T")
 
 
 class Overdue(TimeoutError):
     """Raised if a function has not returned in time. It is still running."""
 
 
-def in_own_thread(function: Callable[[], T], timeout_s: float | None = None) -> T:
+def in_own_thread[T](function: Callable[[], T], timeout_s: float | None = None) -> T:
     """Call ``function`` in a new thread, where no signal handler can interrupt it, and return or raise its outcome.
 
     If the caller is interrupted, or gets `Overdue` after ``timeout_s``, the function still runs to completion.

@@ -1,7 +1,5 @@
 """Pages of a listing, for engines that have their names in order."""
 
-from __future__ import annotations
-
 import bisect
 from collections.abc import Sequence
 

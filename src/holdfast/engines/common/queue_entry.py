@@ -1,7 +1,5 @@
 """What a queue stores for each claim."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ...model import NEVER_S, Claim

@@ -1,7 +1,5 @@
 """Counts the spare tokens of a `SharedClaim`: the unused numbers between the previous claim's token and its own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ...contract import MOST_SPARE_TOKENS

@@ -1,23 +1,19 @@
 """The threads in which an event loop makes its blocking calls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
-from typing import ParamSpec, TypeVar
+from typing import override
 
 from ..._util.contexts import in_empty_context
 from ..._util.shortages import raise_if_shortage
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class ThreadPool(ThreadPoolExecutor):
     """A pool that runs each call with its caller's context variables, and whose threads have none of their own."""
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    @override
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Schedule a call. Raises `NoThread` if it needs a thread and none is free; the call is then never made."""
         context = copy_context()
         future: Future[T] = Future()

@@ -8,8 +8,6 @@ of the queue. So one round trip does the work of three. The connection also carr
 wait, because the backend's own connections were idle meanwhile, and checking one would take another round trip.
 """
 
-from __future__ import annotations
-
 import functools
 import queue
 import threading

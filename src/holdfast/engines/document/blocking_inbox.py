@@ -4,8 +4,6 @@ Each client has one document as its inbox. Others append signals to it, one a li
 it, reads it and deletes it. The first line has the id of the latest write, and the date of the first.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable, Sequence

@@ -1,12 +1,10 @@
 """One client's operations on the cells in a backend."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ...errors import OutcomeUnknown, Unavailable
 from ...model import CellReply, CellSnapshot
@@ -18,9 +16,6 @@ from .documents import MOST_PAUSE_S, Documents, Environment, Outcome
 from .names import key_of, parts_prefix
 from .requests import Deadline
 from .steps import Steps
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 CELLS_KEPT = 64
 """How many cells a client caches, and how many cells' parts. A write to any other takes more reads."""
@@ -159,7 +154,7 @@ def _size(name: str, state: CellState) -> int:
     return len(CELL.dump(state, {"name": name})) + parts.SPARE_BYTES
 
 
-def _keep(cache: OrderedDict[K, V], key: K, value: V) -> None:
+def _keep[K, V](cache: OrderedDict[K, V], key: K, value: V) -> None:
     cache[key] = value
     with contextlib.suppress(KeyError):  # another thread has changed the cache
         cache.move_to_end(key)

@@ -1,7 +1,5 @@
 """How long a backend that expires documents by itself must keep them."""
 
-from __future__ import annotations
-
 import json
 
 SPARE_S = 86400.0

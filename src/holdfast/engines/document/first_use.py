@@ -1,7 +1,5 @@
 """Checks a backend at its first use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Has a backend push the changes of queues, which saves most polls."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Advisory locks whose requests also read and write the queue, so that a hand-over takes fewer round trips."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from typing import Any, NamedTuple
 

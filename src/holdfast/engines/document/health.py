@@ -1,7 +1,5 @@
 """Collects facts about a backend for `holdfast doctor`. Nothing is written."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

@@ -3,11 +3,8 @@
 The links for threads, for asyncio and in the simulator only carry out the steps that these operations yield.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Generator
-from typing import TypeVar
 
 from ..._util.messages import get_logger
 from ...contract import Deliver, LostRacesUnsure, LostRacesUnwritten, Request
@@ -21,8 +18,6 @@ from .names import inbox_key
 from .requests import Deadline, pause_of
 from .steps import Alarm, Call, Sleep, Steps, Wait
 from .store import Document, Throttled
-
-T = TypeVar("T")
 
 log = get_logger("holdfast.document")
 
@@ -62,7 +57,7 @@ class LinkOperations:
         self._idle_alarm: Alarm | None = None
         """Wakes the loop that waits for the inbox, while that sleeps because the client is idle."""
 
-    def call(self, request: Request[T], timeout_s: float) -> Steps[T]:
+    def call[T](self, request: Request[T], timeout_s: float) -> Steps[T]:
         if self.is_closed:
             raise Misuse("this client is closed")
         client = self.client

@@ -1,7 +1,5 @@
 """The links to a backend, for threads and for asyncio. They carry out the steps of `LinkOperations`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -11,7 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from ..._insides.interruptions import raise_interruption
 from ..._transport.operations import run, run_async
@@ -35,8 +33,6 @@ from .steps import LEAST_CALL_S, Call, Sleep, Step, Steps, Wait
 from .store import Document, DocumentStore, async_method, has_advisory_locks, supports_asyncio
 from .timing import machine_id
 from .tracers import call_without_new_trace, in_this_trace
-
-T = TypeVar("T")
 
 log = get_logger("holdfast.document")
 
@@ -109,7 +105,7 @@ class DocumentLink:
         if self._following.watch is not None:
             observed.follower = self._following
 
-    def call(self, request: Request[T], timeout_s: float) -> T:
+    def call[T](self, request: Request[T], timeout_s: float) -> T:
         operation = self.operations.call(request, timeout_s)
         thread = threading.get_ident()
         if thread in self._calling:  # a signal handler or a finalizer has interrupted another call
@@ -152,7 +148,7 @@ class DocumentLink:
 
         run(operation, exchange)
 
-    def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         until = clock.now() + timeout_s
         replies: list[Any] = [None] * len(requests)
         unsent = deque(enumerate(requests))
@@ -231,17 +227,17 @@ class AsyncDocumentLink:
         """The same client's link for threads."""
         return self._link
 
-    async def _in_thread(self, function: Callable[..., T], *args: Any) -> T:
+    async def _in_thread[T](self, function: Callable[..., T], *args: Any) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, function, *args)
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         if not self._is_async:
             threads = self._enter_threads if request.op == "enter" else self._threads
             loop = asyncio.get_running_loop()
             return await loop.run_in_executor(threads, self._call_in_turn, request, timeout_s, clock.now())
         return await run_async(self._link.operations.call(request, timeout_s), self._exchange)
 
-    def _call_in_turn(self, request: Request[T], timeout_s: float, queued_at: float) -> T:
+    def _call_in_turn[T](self, request: Request[T], timeout_s: float, queued_at: float) -> T:
         """Make a call that has waited for a thread. The wait counts in an outage, but not behind calls that succeed."""
         if outage := self._outage:
             timeout_s -= clock.now() - max(queued_at, self._answered_at)
@@ -276,7 +272,7 @@ class AsyncDocumentLink:
         except (HoldfastError, OSError) as error:
             return _failure(self._backend, step, error)
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not self._is_async:
             loop = asyncio.get_running_loop()
             try:

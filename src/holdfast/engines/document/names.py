@@ -1,7 +1,5 @@
 """The keys of documents. Any text is a valid name of a lock, but backends allow only some characters in a key."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import hashlib

@@ -3,8 +3,6 @@
 The further back a waiter is, the less often it polls, so a long queue costs the backend hardly more than a short one.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence

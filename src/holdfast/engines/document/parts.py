@@ -4,8 +4,6 @@ Whenever the cell's document is full, all entries are compressed into new parts,
 lists them in the cell's document makes them count. Later changes of entries go into that document again.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

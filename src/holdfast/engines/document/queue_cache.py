@@ -1,7 +1,5 @@
 """A client's copies of queues, which let it write without reading first."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import OrderedDict
 from collections.abc import Callable

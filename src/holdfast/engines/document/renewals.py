@@ -1,7 +1,5 @@
 """Builds the requests that renew claims: one for each queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
@@ -14,7 +12,7 @@ from .requests import Deadline
 from .steps import Steps
 from .write_sharing import Update
 
-Statuses = dict[str, ClaimStatus]
+type Statuses = dict[str, ClaimStatus]
 
 
 def bodies(items: Sequence[tuple[Turnstile, Claim]], at_once: int) -> Iterator[Body[Statuses]]:

@@ -1,7 +1,5 @@
 """Sends requests to a backend in the time that an operation has, and keeps the pauses that the backend asks for."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tells whether a remembered address has led to the backend that this process knew."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

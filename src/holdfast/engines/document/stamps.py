@@ -7,8 +7,6 @@ No step back of a clock makes either come early. A stamp is the latest time that
 ends a claim only by a reading that was asked for after the stamp was seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,11 +1,7 @@
 """The steps that an operation yields to its link: call the backend, pause, or wait for another operation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
-from typing import Any, NamedTuple, TypeVar
-
-T = TypeVar("T")
+from typing import Any, NamedTuple
 
 LEAST_CALL_S = 0.001
 
@@ -56,9 +52,9 @@ class Wait(NamedTuple):
     timeout_s: float
 
 
-Step = Call | Sleep | Wait
+type Step = Call | Sleep | Wait
 
-Steps = Generator[Step, Any, T]
+type Steps[T] = Generator[Step, Any, T]
 
-Ask = Callable[..., Steps[Any]]
+type Ask = Callable[..., Steps[Any]]
 """Calls a method of the `DocumentStore`, as in ``yield from ask("read", key)``."""

@@ -3,8 +3,6 @@
 The guide is docs/other-engines.md, and `holdfast.testing.contract` has the tests that every backend must pass.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import cached_property

@@ -5,8 +5,6 @@ few that have to stay. So the clients that add documents remove more than they a
 pays nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -3,8 +3,6 @@
 All times in memory are by the client's own clock. Another clock is known only by a reading of it.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

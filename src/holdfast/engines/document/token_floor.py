@@ -6,8 +6,6 @@ of every deleted queue. It is raised before a deletion, and a queue's first toke
 So a client reads the floor before it enters a queue that is missing, and then also sees if the backend has lost data.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

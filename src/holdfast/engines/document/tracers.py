@@ -4,22 +4,17 @@ Tracers instrument drivers such as PyMongo and botocore. Outside a trace, ddtrac
 each call, so every renewal and every poll would be a trace. Sentry starts none.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from contextvars import copy_context
-from typing import TypeVar
 
 from ..._insides.modules import imported
-
-T = TypeVar("T")
 
 REJECTED = -1
 """The sampling priority with which Datadog discards a trace."""
 
 
-def call_without_new_trace(function: Callable[[], T]) -> T:
+def call_without_new_trace[T](function: Callable[[], T]) -> T:
     """Call a function. Its spans belong to the current trace, and are discarded if there is none.
 
     ddtrace forgets the rejection when the first span ends, so the function should send one request.
@@ -45,7 +40,7 @@ def call_without_new_trace(function: Callable[[], T]) -> T:
     return copy_context().run(call)
 
 
-def in_this_trace(function: Callable[[], T]) -> Callable[[], T]:
+def in_this_trace[T](function: Callable[[], T]) -> Callable[[], T]:
     """Return a function for another thread, which does `call_without_new_trace` in the caller's context."""
     context = copy_context()
     return lambda: context.run(lambda: call_without_new_trace(function))

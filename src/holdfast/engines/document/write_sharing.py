@@ -4,13 +4,11 @@ Only one of several concurrent writes succeeds, so n threads that try at once ne
 Renewals and releases need no turn of their own: they *ride* on the next write of the update that has its turn.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ...contract import LostRacesUnwritten
 from ...errors import Unavailable
@@ -19,14 +17,12 @@ from ..common.queue_change import QueueChange
 from .requests import Deadline
 from .steps import LEAST_CALL_S, Alarm, Sleep, Steps, Wait
 
-T = TypeVar("T")
-
 STUCK_S = 1.0
 """If a request is this many seconds overdue, its connection may be dead. The other updates then stop waiting."""
 
 
 @dataclass(eq=False, slots=True)
-class Update(Generic[T]):
+class Update[T]:
     """One operation on a queue."""
 
     turnstile: Turnstile
@@ -73,7 +69,7 @@ class WriteSharing:
         self._mutex = threading.RLock()  # reentrant, because a signal handler may use a lock
         self._queues: weakref.WeakValueDictionary[str, _Turns] = weakref.WeakValueDictionary()
 
-    def in_turn(self, update: Update[T], operation: Steps[T]) -> Steps[T]:
+    def in_turn[T](self, update: Update[T], operation: Steps[T]) -> Steps[T]:
         """Run ``operation``, which writes ``update``, when it has its turn, unless another update writes it before.
 
         The wait leaves half of the timeout for the write. Then a rider goes ahead, and a new claim is `Unavailable`.

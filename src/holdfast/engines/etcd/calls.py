@@ -3,8 +3,6 @@
 Threads use a pool of connections. The tasks of an event loop share one connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import threading

@@ -9,8 +9,6 @@ The keys of a cell start with the namespace's prefix and ``k/CELL/``, and end in
 Every write replaces the header, and succeeds only if the header is unchanged since it was read.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Any

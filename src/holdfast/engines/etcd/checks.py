@@ -4,8 +4,6 @@ This is needed when watch events leave it open, for example after a broken conne
 batches, so that even thousands need few calls.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ A member that is made anew without its peers founds a cluster of its own, in whi
 only the cluster that most addresses of its URL belong to, and asks each new connection for its cluster id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ...continuity import Continuity

@@ -1,14 +1,12 @@
 """Connections to one member of an etcd cluster: one for a thread, and one for all tasks of an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import math
 import socket
 import ssl
 from collections.abc import Callable, Sequence
-from typing import Any, cast
+from typing import Any, cast, override
 
 from ..._insides.interruptions import raise_interruption
 from ..._transport import async_dialing, dialing, handshakes, names
@@ -187,10 +185,12 @@ class SharedEtcdConnection(WholeReads):
     def closed(self) -> bool:
         return self.lost.done() or self._connection.closing or self.transport.is_closing()
 
+    @override
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
         self._send()
 
+    @override
     def data_received(self, data: bytes) -> None:
         self.received_at = monotonic()
         try:
@@ -200,6 +200,7 @@ class SharedEtcdConnection(WholeReads):
         if self._connection.urgent:
             self._send()
 
+    @override
     def connection_lost(self, exc: Exception | None) -> None:
         self._failure = self._failure or exc or ConnectionError("the server closed the connection")
         self._connection.end_calls()

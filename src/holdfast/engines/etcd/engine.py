@@ -4,8 +4,6 @@ A claim is a key that is attached to an etcd lease, and its token is the revisio
 decides by its own clock when a lease has expired. A waiter watches the keys of the claims that block it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any

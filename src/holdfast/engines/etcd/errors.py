@@ -1,7 +1,5 @@
 """The exceptions for failed etcd requests, and the functions that choose one for each gRPC error."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..._transport.grpc.call import Http2Call

@@ -4,8 +4,6 @@ Each server is queried directly, both over gRPC and at its HTTP metrics endpoint
 itself handles a login as a write.
 """
 
-from __future__ import annotations
-
 import contextlib
 import email.utils
 import http.client

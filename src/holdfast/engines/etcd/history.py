@@ -1,7 +1,5 @@
 """Questions that tell a restored etcd from one that has lost nothing, when revisions and terms show no difference."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from typing import Any
 
@@ -9,10 +7,10 @@ from .errors import PermissionDenied, RevisionMissing
 from .replies import KeyValue, checked
 from .requests import EtcdRequest, KeyRange, attached_keys, get, txn
 
-Witness = tuple[bytes, int]
+type Witness = tuple[bytes, int]
 """A key, and a revision at which etcd has confirmed that the key was on a certain etcd lease."""
 
-Question = Generator[Sequence[EtcdRequest], list[Any], bool]
+type Question = Generator[Sequence[EtcdRequest], list[Any], bool]
 
 MOST_SUSPECTS = 100
 """How many keys are read to find a stray claim. etcd allows 128 actions in a transaction."""

@@ -1,7 +1,5 @@
 """The links to etcd, for threads and for asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -9,7 +7,7 @@ import secrets
 import socket
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, override
 
 from ..._transport.operations import ParallelOperations, in_batches, operation_on, run, run_async
 from ..._util.clock import monotonic
@@ -27,8 +25,6 @@ from .state import LinkState, Operation
 from .target import EtcdTarget
 from .turnstile import TurnstileOperations
 from .watcher import ClaimWatcher
-
-T = TypeVar("T")
 
 
 class EtcdLinkBase:
@@ -57,7 +53,7 @@ class EtcdLinkBase:
     def _set_watcher(self, watcher: ClaimWatcher | None) -> None:
         self.watcher = self.turnstiles.watcher = watcher
 
-    def _all_of(self, requests: Sequence[Request[T]]) -> Operation[list[T | Exception]]:
+    def _all_of[T](self, requests: Sequence[Request[T]]) -> Operation[list[T | Exception]]:
         """Run the operations of ``requests`` side by side, and return a result or an exception for each."""
         results: list[T | Exception] = []
         # Renewals are sent all at once. They need no new etcd lease, and beside a crowd each round trip is long.
@@ -87,16 +83,17 @@ class EtcdLinkBase:
 class EtcdLink(EtcdLinkBase):
     """The link for threads. A separate thread runs the watches and delivers the signals."""
 
+    @override
     def _start(self) -> None:
         super()._start()
         self._calls: EtcdCalls = EtcdCalls(self._members)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._lock = threading.Lock()
 
-    def call(self, request: Request[T], timeout_s: float) -> T:
+    def call[T](self, request: Request[T], timeout_s: float) -> T:
         return run(operation_on(self, request), functools.partial(self._calls.exchange, until=monotonic() + timeout_s))
 
-    def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         exchange = functools.partial(self._calls.exchange, until=monotonic() + timeout_s, waits=False)
         return run(self._all_of(requests), exchange)
 
@@ -168,15 +165,16 @@ def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
 class AsyncEtcdLink(EtcdLinkBase):
     """The link for the tasks of an event loop."""
 
+    @override
     def _start(self) -> None:
         super()._start()
         self._calls: AsyncEtcdCalls = AsyncEtcdCalls(self._members)
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         exchange = functools.partial(self._calls.exchange, until=monotonic() + timeout_s)
         return await run_async(operation_on(self, request), exchange)
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         exchange = functools.partial(self._calls.exchange, until=monotonic() + timeout_s)
         return await run_async(self._all_of(requests), exchange)
 

@@ -1,7 +1,5 @@
 """Lists the turnstiles that are in use on etcd, and reads their claims."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Sequence
 from urllib.parse import unquote

@@ -1,7 +1,5 @@
 """Chooses the member of an etcd cluster to use, fails over to another, and logs in."""
 
-from __future__ import annotations
-
 import math
 import socket
 import ssl
@@ -39,7 +37,7 @@ log = get_logger("holdfast.etcd")
 STALLED_S = 2.0
 """For how long requests time out, without a success in between, before the client tries a new login."""
 
-Handshake = Generator[Sequence[EtcdRequest], list[Any], Any]
+type Handshake = Generator[Sequence[EtcdRequest], list[Any], Any]
 
 
 class MemberConnection(Protocol):

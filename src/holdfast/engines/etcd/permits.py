@@ -7,8 +7,6 @@ which its etcd lease was granted. Clocks decide only in a later term. They decid
 A permit may be `_allowed_lag_s` late. Half of that is a margin for clock skew. In the rest, a waiter notices.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -17,8 +17,6 @@ claim was admitted and did not merely give up. So the waiter knows that it is ad
 ``w`` and ``l`` expire 1 to 1.5 times the holders' TTL after they were written.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

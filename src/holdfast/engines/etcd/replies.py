@@ -3,8 +3,6 @@
 The numbers of the fields are those of etcd's ``rpc.proto`` and ``kv.proto``. A field that is 0 or empty is not sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

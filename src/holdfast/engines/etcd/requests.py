@@ -3,8 +3,6 @@
 The numbers of the fields are those of etcd's ``rpc.proto``. Some fields are written as bytes, which saves a call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 

@@ -16,12 +16,10 @@ Nobody deletes tombstones and notes. They are on etcd leases that are never exte
 them forever.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ..._insides.interruptions import raise_interruption
 from ..._util.clock import now as now
@@ -36,8 +34,7 @@ from .queue import QueuedClaim, TurnstileKeys, quoted, slot_of
 from .replies import KeyValue, checked
 from .requests import EtcdRequest, KeyRange, created_at, delete, get, grant, keepalive, on_lease, txn
 
-T = TypeVar("T")
-Operation = Generator[Sequence[EtcdRequest], list[Any], T]
+type Operation[T] = Generator[Sequence[EtcdRequest], list[Any], T]
 """A generator that yields requests to be sent together, receives their replies, and returns a ``T``."""
 
 TRIES = 8

@@ -1,13 +1,12 @@
 """The addresses, login and TLS settings of an etcd cluster, read from a URL."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import platform
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import override
 
 from ..._transport.credentials import Credentials
 from ..._transport.tls import TLS_OPTIONS, client_context
@@ -59,6 +58,7 @@ class EtcdTarget:
     """The user and the password."""
     tls: TlsSettings | None
 
+    @override
     def __repr__(self) -> str:
         return f"<etcd at {self.where}>"
 

@@ -4,8 +4,6 @@ Each write is a transaction that fails if the data it relies on has changed. The
 also reads the queue, so entering takes only one request.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math
@@ -44,12 +42,12 @@ from .watcher import ClaimWatcher
 
 NO_SLOT = -1
 
-ReadKey = tuple[bytes, bool]
+type ReadKey = tuple[bytes, bool]
 """Names what a renewal reads, so that claims can share a read: a claim's key or a queue's prefix, and whether the
 claim is unknown to this link. An unknown claim is found by its id, for which the keys' values are needed.
 """
 
-RenewalRead = tuple[TurnstileKeys, ReadKey, list[bytes]]
+type RenewalRead = tuple[TurnstileKeys, ReadKey, list[bytes]]
 """The read that tells one claim's status, with its actions. Plain tuples are cheaper, and each claim needs one."""
 
 

@@ -1,7 +1,5 @@
 """The conditions with which a renewal confirms that claims have kept their status, without reading their queues."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

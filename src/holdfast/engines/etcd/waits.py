@@ -1,7 +1,5 @@
 """Adds to a claim's value how long it waited, since etcd does not know when a claim is admitted."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 

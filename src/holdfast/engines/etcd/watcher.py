@@ -4,8 +4,6 @@ A waiter watches only the keys of the claims that block it, so a release wakes n
 watches for the deletion of any claim, including its own, and so can tell without another request that it is admitted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -5,8 +5,6 @@ it reported. Events can be lost then, if etcd has compacted its history. So afte
 is told to read the keys again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable
@@ -30,7 +28,7 @@ RECONNECT_PAUSE = GrowingPause(0.02, 2.0)
 
 log = get_logger("holdfast.etcd")
 
-WatchCallback = Callable[[list[WatchEvent] | None], None]
+type WatchCallback = Callable[[list[WatchEvent] | None], None]
 """Called with the events of a watch, or with None if events may have been missed."""
 
 CONNECT_S = 5.0

@@ -1,12 +1,10 @@
 """The link to PostgreSQL for an event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
 from collections.abc import AsyncGenerator, Callable, Sequence
-from typing import TypeVar
+from typing import override
 
 from ..._runtime.threads import refuse_subinterpreter
 from ..._transport.off_loop import off_loop
@@ -26,8 +24,6 @@ from .schema import NOTIFY
 from .shared_connection import SharedPostgresConnection
 from .signals import SignalSource
 
-T = TypeVar("T")
-
 
 class AsyncPostgresLink(PostgresLinkBase):
     """A link whose tasks pipeline their calls, usually on one connection, which also receives the signals.
@@ -35,6 +31,7 @@ class AsyncPostgresLink(PostgresLinkBase):
     Where signals need a connection of their own or cannot arrive, a `SignalSource` with its thread takes over.
     """
 
+    @override
     def _start(self) -> None:
         refuse_subinterpreter()
         super()._start()
@@ -47,7 +44,7 @@ class AsyncPostgresLink(PostgresLinkBase):
         self._connecting_signals = asyncio.Lock()
         self._closed = False
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         loop = asyncio.get_running_loop()
         until = loop.time() + timeout_s
         if self._signals.must_tie(request):
@@ -65,7 +62,7 @@ class AsyncPostgresLink(PostgresLinkBase):
             return outcome
         raise AssertionError("unreachable")
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not requests:
             return []
         loop = asyncio.get_running_loop()
@@ -122,7 +119,7 @@ class AsyncPostgresLink(PostgresLinkBase):
                 await listener.subscribe(self._left_s(until))
         return is_new
 
-    async def _connect_signals(self, connect: Callable[[float], T], timeout_s: float) -> T:
+    async def _connect_signals[T](self, connect: Callable[[float], T], timeout_s: float) -> T:
         """Run ``connect`` in a thread."""
         until = self._system.monotonic() + timeout_s
         async with self._alone(timeout_s):

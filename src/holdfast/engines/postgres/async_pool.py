@@ -1,7 +1,5 @@
 """The connections for the calls of an event loop's tasks: one, and more while the server is slow to answer them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

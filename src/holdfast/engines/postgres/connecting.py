@@ -1,7 +1,5 @@
 """Connecting to PostgreSQL with libpq, cancelling a call, and waiting on sockets."""
 
-from __future__ import annotations
-
 import contextlib
 import select
 from collections import deque

@@ -1,7 +1,5 @@
 """When a client may open another connection for its calls. Both links follow these rules."""
 
-from __future__ import annotations
-
 from ...errors import Unavailable
 from .connection import ERROR, PostgresConnection
 from .schema import Statement

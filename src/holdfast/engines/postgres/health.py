@@ -1,8 +1,6 @@
 """What `holdfast doctor` reads from a PostgreSQL server. It only runs SELECT, and creates no schema."""
 
-from __future__ import annotations
-
-from typing import Any, cast
+from typing import Any, cast, override
 
 from ..._transport.operations import unwrap
 from ..._util.clock import monotonic
@@ -40,6 +38,7 @@ STATE_NAMES = ("in_recovery", "connections", "idle_in_transaction_s", "standbys"
 class _UncheckedConnection(PostgresConnection):
     """A connection that also accepts a read-only server, and does not create the schema."""
 
+    @override
     def _check_server(self, until: float) -> None:
         return
 

@@ -1,7 +1,5 @@
 """What a client has seen of its database, from which it tells whether a server has kept all claims. No I/O."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ...continuity import Continuity

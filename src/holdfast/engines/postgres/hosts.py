@@ -1,7 +1,5 @@
 """Which hosts libpq would connect to. holdfast looks their names up itself, since libpq does that with the GIL."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import Any

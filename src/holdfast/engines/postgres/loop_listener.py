@@ -1,7 +1,5 @@
 """Receiving signals in an event loop, on a connection that also carries the tasks' calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ In an SQL file, a name such as ``SqlReply.BUSY`` stands for that constant. `with
 a name costs the server nothing. Never change a code or a format: a schema serves the clients of all releases.
 """
 
-from __future__ import annotations
-
 import re
 
 from ... import model

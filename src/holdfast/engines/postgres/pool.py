@@ -1,11 +1,9 @@
 """The connections for the calls of a process's threads: one, and more while calls queue."""
 
-from __future__ import annotations
-
 import contextlib
 import weakref
 from collections.abc import Callable
-from typing import TypeVar
+from typing import override
 
 from ..._transport.connection_pool import ConnectionPool, NoFreeConnection
 from ..._util.messages import get_logger
@@ -15,8 +13,6 @@ from .connection import PostgresConnection
 from .growth import Growth
 from .system import System
 from .target import Postgres
-
-T = TypeVar("T")
 
 log = get_logger("holdfast.postgres")
 
@@ -62,7 +58,7 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
         self._closing = system.queue()  # not an event, whose mutex a signal handler could wait for
         self._review_wanted = system.queue()  # ends the rest of `_follow_load`
 
-    def borrow(
+    def borrow[T](
         self, work: Callable[[PostgresConnection], T], timeout_s: float, prefer: PostgresConnection | None = None
     ) -> T:
         """Do as `lend` does. A signal handler or finalizer never waits, since the interrupted call cannot end."""
@@ -75,7 +71,7 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
         finally:
             borrowers.remove(thread)
 
-    def borrow_first(self, work: Callable[[PostgresConnection], T], timeout_s: float) -> T:
+    def borrow_first[T](self, work: Callable[[PostgresConnection], T], timeout_s: float) -> T:
         """Borrow ahead of all calls that wait. If those under way hang, open one more connection for the time being."""
         until = self._now() + timeout_s
         try:
@@ -94,7 +90,7 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
         left_s = until - self._now()
         return self.lend(work, left_s, ahead_s=left_s)
 
-    def borrow_to_listen(self, work: Callable[[PostgresConnection], T], timeout_s: float) -> T:
+    def borrow_to_listen[T](self, work: Callable[[PostgresConnection], T], timeout_s: float) -> T:
         """Borrow a connection for the listener to take over. The one that it has lost is dropped first."""
         for connection in self:
             if connection.relay is not None and self._remove_idle(connection):
@@ -104,6 +100,7 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
     def is_idle(self, connection: PostgresConnection) -> bool:
         return connection in list(self._idle)
 
+    @override
     def give_back(self, connection: PostgresConnection) -> None:
         self._calls_counted += 1
         if self._calls_counted >= BUSY_CALLS:
@@ -126,17 +123,20 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
         elif len(self._open) > 1 or self._needs_more():
             self._start_sizing()
 
+    @override
     def discard(self, connection: PostgresConnection) -> None:
         self._discarded.add(weakref.ref(connection, self._discarded.discard))
         self._open.discard(weakref.ref(connection))
         self._size = max(1, min(self._size, len(self._open)))
         connection.close()
 
+    @override
     def close(self) -> None:
         super().close()
         self._closing.put(None)
         self._review_wanted.put(None)
 
+    @override
     def _wait(self, call: object, timeout_s: float) -> float:
         self._start_sizing()
         return super()._wait(call, max(timeout_s / 2, timeout_s - REPLY_S))

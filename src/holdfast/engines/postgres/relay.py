@@ -3,8 +3,6 @@
 The listener's thread makes these calls. So it alone reads the socket, and no signal handler can lose a notification.
 """
 
-from __future__ import annotations
-
 import queue
 from collections import deque
 from collections.abc import Callable, Sequence

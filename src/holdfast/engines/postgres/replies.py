@@ -1,9 +1,7 @@
 """Turning PostgreSQL's replies into results or exceptions, and deciding what to send again. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from ..._transport.operations import each_outcome
 from ...contract import Request
@@ -11,8 +9,6 @@ from . import errors
 from .connection import ERROR, SQLSTATE, Call, PostgresConnection
 from .names import SqlReply
 from .schema import rows_of
-
-T = TypeVar("T")
 
 ATTEMPTS = 5
 """How often a call is tried that is rolled back for a deadlock or a serialization failure."""
@@ -28,7 +24,7 @@ class PostgresReplies:
         This is turned on behind a pooler whose sessions default to another level, since they must not be changed.
         """
 
-    def parse(self, request: Request[T], reply: Any, connection: PostgresConnection) -> T:
+    def parse[T](self, request: Request[T], reply: Any, connection: PostgresConnection) -> T:
         if isinstance(reply, Exception):
             raise reply
         if reply.status == ERROR:

@@ -1,7 +1,5 @@
 """A connection that the tasks of an event loop share. Their calls are pipelined on it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """How a client receives signals: on a listening connection or, where a pooler prevents that, by polling."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable, Generator, Sequence

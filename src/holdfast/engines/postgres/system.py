@@ -3,8 +3,6 @@
 The simulator passes a `System` of its own, and so runs the links in virtual time.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The user supplies a URL, a psycopg pool whose settings are copied, or a function that opens connections.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import os
@@ -14,7 +12,7 @@ import secrets
 from collections.abc import Callable, Mapping
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any
+from typing import Any, override
 from urllib.parse import unquote
 
 import psycopg
@@ -151,6 +149,7 @@ class Postgres:
         self.polls = False
         """Set once it is known that signals cannot arrive, so that waiters poll."""
 
+    @override
     def __getstate__(self) -> dict[str, Any]:
         """Leave the context out of a pickle or a copy, since Python cannot pickle one."""
         return {name: value for name, value in vars(self).items() if name != "context"}

@@ -1,7 +1,5 @@
 """Waits for a socket on behalf of an event loop that cannot, such as asyncio's default loop on Windows."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -1,7 +1,5 @@
 """Lets one thread end another's wait for sockets."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 

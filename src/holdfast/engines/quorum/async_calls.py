@@ -3,11 +3,9 @@
 Time, waiting and connections are parameters. `async_links` passes those of asyncio, and the simulator its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ..._transport.operations import run_async
 from ..._transport.redis.nodes.async_connections import AsyncNodeConnection
@@ -15,8 +13,6 @@ from ...contract import Request
 from ...errors import HoldfastError, Misuse, OutcomeUnknown
 from .nodes import STILL_RUNNING, QuorumNodes, QuorumOperation, RoundReplies
 from .rounds import Operation, QuorumRound
-
-T = TypeVar("T")
 
 
 class Wakeup(Protocol):
@@ -35,7 +31,7 @@ class Tasks(Protocol):
 
     def wakeup(self) -> Wakeup: ...
 
-    def gather(self, coroutines: Sequence[Coroutine[Any, Any, T]]) -> Awaitable[list[T]]:
+    def gather[T](self, coroutines: Sequence[Coroutine[Any, Any, T]]) -> Awaitable[list[T]]:
         """Run the coroutines at the same time, and return their results."""
         ...
 
@@ -65,20 +61,20 @@ class AsyncQuorumCalls:
         self._tasks = tasks
         self._claims: dict[str, list[Wakeup]] = {}  # the claims with a running operation, and the tasks that are next
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         return await self._call(request, self._tasks.now() + timeout_s)
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         until = self._tasks.now() + timeout_s
         return await self._tasks.gather([self._attempt(request, until) for request in requests])
 
-    async def _attempt(self, request: Request[T], until: float) -> T | Exception:
+    async def _attempt[T](self, request: Request[T], until: float) -> T | Exception:
         try:
             return await self._call(request, until)
         except HoldfastError as error:
             return error
 
-    async def _call(self, request: Request[T], until: float) -> T:
+    async def _call[T](self, request: Request[T], until: float) -> T:
         body: QuorumOperation = request.body  # type: ignore[assignment]
         start, claim_id = body
         if not claim_id:
@@ -96,7 +92,7 @@ class AsyncQuorumCalls:
             for wakeup in self._claims.pop(claim_id):
                 wakeup.wake()
 
-    async def _run(self, start: Callable[[QuorumNodes], Operation[T]], until: float) -> T:
+    async def _run[T](self, start: Callable[[QuorumNodes], Operation[T]], until: float) -> T:
         await self._connect(until)
         operation = self._nodes.with_readmission(start, lambda: self._tasks.now() >= until)
         try:

@@ -1,11 +1,9 @@
 """The connections of one event loop to the nodes of a quorum, one to each node, shared by all tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, TypeVar
+from typing import Any, override
 
 from ..._transport.redis.nodes.async_connections import AsyncNodeConnections
 from ..._transport.redis.nodes.async_subscribers import AsyncNodeSubscribers
@@ -15,8 +13,6 @@ from ...model import Turnstile
 from .async_calls import AsyncQuorumCalls
 from .links import QuorumLinkBase
 from .signals import QuorumSubscription
-
-T = TypeVar("T")
 
 
 class _Wakeup:
@@ -44,13 +40,14 @@ class _AsyncioTasks:
     def wakeup(self) -> _Wakeup:
         return _Wakeup()
 
-    def gather(self, coroutines: Sequence[Coroutine[Any, Any, T]]) -> Awaitable[list[T]]:
+    def gather[T](self, coroutines: Sequence[Coroutine[Any, Any, T]]) -> Awaitable[list[T]]:
         return asyncio.gather(*coroutines)
 
 
 class AsyncQuorumLink(QuorumLinkBase):
     """The link to a quorum for an event loop. A task for each node receives its signals."""
 
+    @override
     def _start(self) -> None:
         super()._start()
         self._connections = AsyncNodeConnections(self._nodes)

@@ -1,7 +1,5 @@
 """The requests by which the clients of a quorum stamp its nodes, and share a loss and its end."""
 
-from __future__ import annotations
-
 from ..._transport.redis.protocol import ScriptCall, bulk
 from ...contract import Request
 from ...errors import Misuse

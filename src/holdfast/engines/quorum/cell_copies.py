@@ -1,7 +1,5 @@
 """The copies that the nodes of a quorum keep of a cell: which is the newest, and how it gets to other nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -81,7 +79,7 @@ class CellCopy(NamedTuple):
         return cls(outcome, stands == QuorumAck.YES, stamp, writer.decode(), fence, data)
 
 
-Copies = Mapping[int, CellCopy]
+type Copies = Mapping[int, CellCopy]
 """The copies by the index of their node."""
 
 _DESCRIBED = 12

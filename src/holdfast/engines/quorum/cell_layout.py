@@ -17,8 +17,6 @@ Invariants:
 4. Only a tombstone expires, and only while it has no fence.
 """
 
-from __future__ import annotations
-
 from ..._util.lua_files import LuaArgument, LuaKey
 
 

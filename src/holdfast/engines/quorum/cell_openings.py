@@ -9,8 +9,6 @@ That writer is refused only once a majority has the stamp of a later opening. If
 itself. It may do so only if the opener cannot have chosen another copy, since both write under the same stamp.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable

@@ -8,8 +8,6 @@ The token of a snapshot is that of the content's stamp. A fence that is merely r
 has not taken effect yet (see `cell_openings`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

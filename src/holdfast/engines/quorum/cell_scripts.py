@@ -1,7 +1,5 @@
 """The Lua scripts for a cell on one node of a quorum. `cell_layout` describes their keys, arguments and replies."""
 
-from __future__ import annotations
-
 from ..._transport.redis.script import Script
 from ..._util.lua_files import read_lua
 from .cell_layout import CELL_TABLES

@@ -4,8 +4,6 @@ A tombstone keeps the stamp of the last writer, so that it outranks the copy on 
 also outrank a new cell that is opened with a lower token. So such an opening first lowers the tombstones on all nodes.
 """
 
-from __future__ import annotations
-
 from ...errors import OutcomeUnknown
 from ...model import Fence
 from . import cell_scripts as scripts

@@ -7,8 +7,6 @@ Of two puts for one version, at most one is accepted. But a node keeps the other
 one node of each cannot tell which was accepted. So `core.cell` settles each put before it sends the next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from ...errors import OutcomeUnknown

@@ -10,8 +10,6 @@ This engine has only exclusive locks. It supports neither semaphores nor group m
 waiters are woken roughly in order of arrival, but another client may get there first.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import zlib

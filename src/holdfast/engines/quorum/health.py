@@ -1,7 +1,5 @@
 """The facts about a quorum for `holdfast doctor`: those of each Redis server, and whether its vote counts."""
 
-from __future__ import annotations
-
 import dataclasses
 from contextlib import closing
 from functools import partial

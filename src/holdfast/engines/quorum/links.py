@@ -5,14 +5,12 @@ and when to readmit. Only the waiting differs. A thread reads its own sockets, a
 tasks get their replies from callbacks.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn, override
 
 from ..._transport.operations import each_outcome, run
 from ..._transport.redis.connections import SERVER_FULL
@@ -29,8 +27,6 @@ from .losses import QuorumLosses
 from .nodes import STILL_RUNNING, QuorumNodes, QuorumOperation, RoundReplies
 from .rounds import Operation, QuorumRound
 from .signals import QuorumSubscription
-
-T = TypeVar("T")
 
 MAX_CONNECTIONS = 16
 """How many connections to each node a link pools. Renewals may exceed the limit."""
@@ -65,6 +61,7 @@ class QuorumLinkBase:
 class QuorumLink(QuorumLinkBase):
     """The link for threads. A thread for each node receives its signals."""
 
+    @override
     def _start(self) -> None:
         super()._start()
         nodes = self._nodes
@@ -75,15 +72,15 @@ class QuorumLink(QuorumLinkBase):
         self._subscription.make_room = self._pool.make_room
         self._subscribers = NodeSubscribers(nodes.targets, self._subscription)
 
-    def call(self, request: Request[T], timeout_s: float) -> T:
+    def call[T](self, request: Request[T], timeout_s: float) -> T:
         return self._call(request, monotonic() + timeout_s)
 
-    def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         # Any thread may send a batch, but the renewer limits how many of its own are under way.
         waits = all(request.op != "renew" for request in requests)
         return each_outcome(partial(self._call, until=monotonic() + timeout_s, waits=waits), requests)
 
-    def _call(self, request: Request[T], until: float, *, waits: bool = True) -> T:
+    def _call[T](self, request: Request[T], until: float, *, waits: bool = True) -> T:
         body: QuorumOperation = request.body  # type: ignore[assignment]
         start, claim_id = body
         if not claim_id:
@@ -101,7 +98,7 @@ class QuorumLink(QuorumLinkBase):
         finally:
             self._calls.remove(call)
 
-    def _run(self, start: Callable[[QuorumNodes], Operation[T]], until: float, waits: bool) -> T:
+    def _run[T](self, start: Callable[[QuorumNodes], Operation[T]], until: float, waits: bool) -> T:
         def operate(connections: NodeConnections[int]) -> T:
             self._connect(connections, until)
             had_majority = len(connections.open) >= self._nodes.majority

@@ -1,7 +1,5 @@
 """Listing the locks of a quorum and their claims. Only what a majority of the nodes reports is listed."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Callable, Sequence

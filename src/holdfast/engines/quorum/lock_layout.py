@@ -14,8 +14,6 @@ the node's clock.
 The queue and the turn only make the lock fair and quick. They can delay a grant, and never cause one.
 """
 
-from __future__ import annotations
-
 from ..._transport.redis.protocol import LockSignal
 from ..._util.lua_files import LuaArgument, LuaKey
 

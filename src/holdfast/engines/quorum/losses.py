@@ -7,8 +7,6 @@ With its requests, a client *stamps* each node once a second: it raises a count 
 process. A node that syncs each write, and after a restart still has the client's last count, has kept its data.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple

@@ -10,8 +10,6 @@ Invariants:
 3. The counters, the floor and the longest TTL never fall.
 """
 
-from __future__ import annotations
-
 from ..._util.lua_files import LuaArgument, LuaKey
 from ...contract import LAYOUT
 

@@ -1,11 +1,9 @@
 """The nodes of a quorum as one client knows them: their addresses, and which are down or have lost their data."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast, override
 
 from ..._transport.redis.nodes.group import NodeGroup, ServerIdentity
 from ..._transport.redis.protocol import CHANNELS, ErrorReply, ScriptCall, bulk, reply_or_error
@@ -23,8 +21,6 @@ from . import readmission, scripts
 from .losses import QuorumLosses, Stamped
 from .node_layout import QuorumDurability, QuorumFlag, QuorumReply
 from .rounds import SITTING_OUT, Operation, QuorumRound, count_answers, majority, run_on_majority
-
-T = TypeVar("T")
 
 RECONNECT_PAUSE = GrowingPause(0.02, 1.0)
 
@@ -182,14 +178,17 @@ class QuorumNodes(NodeGroup[int]):
         self.scans: dict[str, NameScan] = {}  # the unfinished scans for those names, by the start of their next page
         self._readmit_at = 0.0
 
+    @override
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
         if not identity.is_synced:
             return QuorumDurability.UNSYNCED, identity.run_id
         return QuorumDurability.WAS_REPLICA if identity.was_replica else QuorumDurability.SYNCED, identity.run_id
 
+    @override
     def must_run(self, request: Any) -> bool:
         return request.script in MUST_RUN
 
+    @override
     def connected(self, node: int, identity: ServerIdentity) -> None:
         """Record a new connection. Raises `DuplicateNode` if another address leads to the same server."""
         for number, other in enumerate(self.all):
@@ -201,6 +200,7 @@ class QuorumNodes(NodeGroup[int]):
         self._losses.connected(node, identity)
         self.all[node].connected(identity)
 
+    @override
     def connect_failed(self, node: int, error: HoldfastError) -> None:
         """Record the failure. Raise it if it is a `DuplicateNode`, or a misconfiguration before `has_served`."""
         if isinstance(error, DuplicateNode):
@@ -209,9 +209,11 @@ class QuorumNodes(NodeGroup[int]):
         if not self.has_served and isinstance(error, (Misuse, Unsupported)):
             raise error
 
+    @override
     def timed_out(self, node: int, error: HoldfastError) -> None:
         self.all[node].failed(error)
 
+    @override
     def late_reply(self, reply: Any) -> None:
         # A node that is always slower than the majority would otherwise never be readmitted.
         if reply == SITTING_OUT:
@@ -244,7 +246,7 @@ class QuorumNodes(NodeGroup[int]):
             return other_layout("a node of this quorum", reply[2:].decode(), LAYOUT)
         return reply
 
-    def with_readmission(
+    def with_readmission[T](
         self, start: Callable[[QuorumNodes], Operation[T]], is_late: Callable[[], bool]
     ) -> Operation[T]:
         """Run the operation that ``start`` creates, after readmitting the nodes that sit out.

@@ -9,8 +9,6 @@ last one, so the nodes usually agree. If they do not, the waiter chooses one sco
 waiting for a reply. No clock is involved. A wrong order costs time only, since a grant needs a majority in any case.
 """
 
-from __future__ import annotations
-
 from .lock_layout import Vote
 from .rounds import Replies
 

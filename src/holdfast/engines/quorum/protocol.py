@@ -42,8 +42,6 @@ majority of the other servers. Each token was stored on a majority too, so at le
 ``tests/engines/quorum/test_protocol.py`` runs this code under all orders of events, and shows that each rule is needed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Protocol

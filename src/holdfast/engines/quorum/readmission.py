@@ -4,8 +4,6 @@ Such a node sits out until every lease that it may have forgotten has expired. A
 the highest token so far, so that its next tokens are higher. `protocol` says why both rules are needed.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol

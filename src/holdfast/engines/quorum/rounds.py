@@ -7,19 +7,15 @@ A node that has lost its data *sits out*: it has no vote until every lease that 
 answers `SITTING_OUT` meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ...contract import EXCLUDED, UnfitServer
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from ...model import NEVER_S
 from .node_layout import QuorumReply
 
-T = TypeVar("T")
-
-Replies = Sequence[Any]
+type Replies = Sequence[Any]
 
 SITTING_OUT = QuorumReply.SITTING_OUT
 
@@ -36,7 +32,7 @@ class QuorumRound(NamedTuple):
     within_s: float = NEVER_S
 
 
-Operation = Generator[QuorumRound, Replies, T]
+type Operation[T] = Generator[QuorumRound, Replies, T]
 
 
 def at_once(replies: Replies) -> bool:

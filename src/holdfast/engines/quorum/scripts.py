@@ -3,8 +3,6 @@
 `node_layout` and `lock_layout` describe their keys, arguments and replies.
 """
 
-from __future__ import annotations
-
 from ..._transport.redis.script import Script
 from ..._util.lua_files import read_lua
 from .lock_layout import LOCK_TABLES

@@ -4,10 +4,8 @@ On a release, each node signals its first waiter. A single node may not know the
 only once a majority has signalled it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
-from typing import Any
+from typing import Any, override
 
 from ... import model
 from ..._transport.operations import unwrap
@@ -76,17 +74,20 @@ class QuorumSubscription(NodeSubscription[int]):
         has_begun, self._has_begun = self._has_begun, True
         return not has_begun
 
+    @override
     def subscribe(self) -> Generator[Sequence[bytes], list[Any]]:
         # The trial PUBLISH shows a missing permission, which the scripts would hide.
         for command in (pack("PUBLISH", self._channel, ""), pack("SUBSCRIBE", self._channel)):
             unwrap(reply_or_error((yield (command,))[0]))
 
+    @override
     def started(self, node: int) -> None:
         self._subscribed.add(node)
         self._may_confirm.add(node)
         self._on_change()
         self.resync()
 
+    @override
     def stopped(self, node: int, error: Exception) -> None:
         if isinstance(error, Misuse):
             self.refusal = error
@@ -98,6 +99,7 @@ class QuorumSubscription(NodeSubscription[int]):
             if len(self._may_confirm) < self._majority:
                 self._on_change()
 
+    @override
     def receive(self, node: int, message: Any) -> None:
         for signal in parse_signals(message[2], ""):
             self.votes.receive(node, signal)

@@ -17,8 +17,6 @@ Only claims with a mark in their id are cut. A client that receives the signal A
 It renews, and marks no further ids.
 """
 
-from __future__ import annotations
-
 from ..._transport.redis.protocol import CHANNELS
 
 

@@ -1,9 +1,7 @@
 """Sending requests to one Redis server from coroutines. The clock and the connections come from outside."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ..._transport.operations import ParallelOperations, as_operation, run_async
 from ..._transport.redis.protocol import MAX_RESENDS, Command, pack_body, to_resend
@@ -12,8 +10,6 @@ from ...contract import Request
 from ...errors import HoldfastError
 from .links import RedisLinkBase, commands_of
 from .queries import RedisBody, Steps
-
-T = TypeVar("T")
 
 
 class Connection(Protocol):
@@ -27,10 +23,7 @@ class Connection(Protocol):
     def exchange(self, payload: bytes, count: int, timeout_s: float) -> Awaitable[list[Any]]: ...
 
 
-C = TypeVar("C", bound=Connection)
-
-
-class AsyncRedisCalls(RedisLinkBase, Generic[C]):
+class AsyncRedisCalls[C: Connection](RedisLinkBase):
     """The part of a link that sends requests, and sends them again if the server asks for another form."""
 
     def __init__(self, now: Callable[[], float]) -> None:
@@ -41,7 +34,7 @@ class AsyncRedisCalls(RedisLinkBase, Generic[C]):
         """Open the connection for requests, and keep it in ``_connection``."""
         raise NotImplementedError
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         body: RedisBody = request.body  # type: ignore[assignment]
         if callable(body):
             return request.parse(await self._run(body(), timeout_s))
@@ -65,7 +58,7 @@ class AsyncRedisCalls(RedisLinkBase, Generic[C]):
         (reply,) = await self._resend(connection, [body], [reply], timeout_s)
         return self._result(request, reply)
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not any(callable(request.body) for request in requests):
             return self._results(requests, await self.exchange(commands_of(requests), timeout_s))
         until = self._now() + timeout_s

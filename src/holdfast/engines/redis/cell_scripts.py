@@ -9,8 +9,6 @@ Until the cell is dropped, every script keeps these invariants:
 * Each such put and each rise of the fence adds 1 to the version. So no put is applied twice.
 """
 
-from __future__ import annotations
-
 from ... import contract
 from ..._transport.redis.script import Script
 from ..._util.lua_files import LuaArgument, LuaKey, read_lua

@@ -7,12 +7,10 @@ nodes do not set TCP_NODELAY. So a client also subscribes on each node that it s
 Changes of a turnstile use sharded Pub/Sub if the servers support it (Redis 7).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, override
 
 from ..._transport.operations import run
 from ..._transport.redis.connections import RedisConnection
@@ -25,14 +23,16 @@ from ...contract import LISTEN_S, Deliver
 from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...model import Signal, Turnstile
 from .deployments import Address, ClusterAddresses
-from .links import L, RedisLink, S, ServerLink
+from .links import RedisLink, ServerLink
 from .marker import Markers
 from .queries import Query
 from .signals import Channels, Deduplicator
 from .slots import CLUSTER_SLOTS, NodeBatch, RoutedBody, SlotMap, load_slots, route, slot_of_channel
 from .witness import Group, Replaced, Witness
 
-T = TypeVar("T")
+if TYPE_CHECKING:
+    from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
+
 
 SILENT_S = 2.0
 """For this long, a replica that did not answer is not asked whether it has taken over."""
@@ -47,9 +47,11 @@ class NodeWitness(Witness):
         self._silent_until: dict[Address, float] = {}
         super().__init__(markers, self if confirms else None)
 
+    @override
     def slots(self) -> frozenset[int]:
         return self._map.slots_of(self._node)
 
+    @override
     def slots_have_moved(self) -> None:
         self._map.stale = True
 
@@ -115,7 +117,7 @@ class NodeWitness(Witness):
         return Group([at(*node) for node in replicas], strangers=[at(*node) for node in strangers])
 
 
-class ClusterNodes(ServerLink[L, S]):
+class ClusterNodes[L: ServerLink[Any, Any], S: Subscriber[str] | AsyncSubscriber[str]](ServerLink[L, S]):
     """The links and the subscribers of one client at the nodes of a cluster, for threads or for asyncio."""
 
     _link_type: type[L]
@@ -130,6 +132,7 @@ class ClusterNodes(ServerLink[L, S]):
         # Only the nodes' witnesses check. This one stays due, so `call` leaves every request to `exchange`.
         super().__init__(replace(cluster.node, where=cluster.where), channel_of, Witness(markers))
 
+    @override
     def _start(self) -> None:
         super()._start()
         self._slots = SlotMap(self._cluster, self._markers.continuity)
@@ -191,10 +194,11 @@ class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
     _link_type = RedisLink
     _subscriber_type = Subscriber[str]
 
+    @override
     def exchange(self, bodies: Sequence[RoutedBody], timeout_s: float, *, waits: bool = True) -> list[Any]:
         return self._run_on_nodes(route(self._slots, bodies), timeout_s, waits)
 
-    def _run_on_nodes(
+    def _run_on_nodes[T](
         self, operation: Generator[list[NodeBatch], list[list[Any]], T], timeout_s: float, waits: bool = True
     ) -> T:
         until = monotonic() + timeout_s
@@ -228,9 +232,11 @@ class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
             done.wait(until - monotonic())
         return replies.copy()  # a late thread must not change what the caller reads
 
+    @override
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         return super().listen(Deduplicator(deliver), resync, timeout_s)
 
+    @override
     def _open_connection(self, timeout_s: float) -> RedisConnection:
         """Connect to any reachable node, for signals."""
         until = monotonic() + timeout_s
@@ -245,10 +251,12 @@ class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
                 self._slots.stale = True
         raise Unavailable(f"no node of {self._cluster.where} can be reached") from error
 
+    @override
     def _reach_owner(self, slot: int, timeout_s: float) -> RedisConnection:
         self._run_on_nodes(load_slots(self._slots), timeout_s / 2)
         return self._dial(self._cluster.node.at(*self._slots.owner(slot)), timeout_s / 2)
 
+    @override
     def _watch(self, turnstile: Turnstile, timeout_s: float) -> None:
         with self._subscriber_lock:
             self._listening()
@@ -258,6 +266,7 @@ class ClusterLink(ClusterNodes[RedisLink, Subscriber[str]], RedisLink):
                 self._more_subscribers[channel] = watcher
                 watcher.start()
 
+    @override
     def unwatch(self, turnstile: Turnstile) -> None:
         if watcher := self._more_subscribers.pop(self._channel_of(turnstile), None):
             watcher.stop()

@@ -1,7 +1,5 @@
 """Asking the primaries whether they evict keys. INFO tells that also on managed services, which forbid CONFIG."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ..._transport.operations import as_operation

@@ -8,8 +8,6 @@ So each attachment stands for one more replica, until the overseer is asked agai
 always 0.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ ACL DRYRUN, CLUSTER INFO, CLUSTER NODES, SENTINEL MASTER, and HMGET for the mark
 script is called with EVALSHA. It is never uploaded, so a server that lacks it just replies NOSCRIPT.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
@@ -52,7 +50,7 @@ CONFIG = (
     "repl-diskless-sync", "repl-diskless-sync-delay",
 )  # fmt: skip
 
-Commands = Sequence[tuple[str, ...]]
+type Commands = Sequence[tuple[str, ...]]
 """Commands, each as its words."""
 
 NEEDS_IN_CLUSTER = (("CLUSTER", "SLOTS"), ("ASKING",), ("SPUBLISH", CHANNEL, ""), ("SSUBSCRIBE", CHANNEL))

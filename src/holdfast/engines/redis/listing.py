@@ -1,7 +1,5 @@
 """Listing the turnstiles and cells on a Redis server by scanning its keys, page by page."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 from ..._transport.operations import as_operation

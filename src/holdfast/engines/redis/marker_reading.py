@@ -1,7 +1,5 @@
 """Reads the recovery delay from a server's marker, for `holdfast doctor`. A client's check would write the marker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

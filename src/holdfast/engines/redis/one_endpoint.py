@@ -5,10 +5,8 @@ are in different hash slots. After the first refusal, the client uses the key na
 request for each slot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from ..._transport.operations import unwrap
 from ..._transport.redis.protocol import CrossSlot, pack
@@ -16,14 +14,13 @@ from ...contract import Request
 from .keys import RedisKeys
 from .slots import SLOTS
 
-T = TypeVar("T")
-Operation = Generator[Sequence[Request[Any]], Sequence[Any], T]
+type Operation[T] = Generator[Sequence[Request[Any]], Sequence[Any], T]
 
 PROBES = 16
 """How many evenly spread hash slots are probed. If the address leads to just one node, some probe fails."""
 
 
-def adapt_keys(keys: RedisKeys, start: Callable[[], Operation[T]]) -> Operation[T]:
+def adapt_keys[T](keys: RedisKeys, start: Callable[[], Operation[T]]) -> Operation[T]:
     """Run ``start()``. If it fails with CROSSSLOT, separate the slots of ``keys`` and run it again.
 
     Raises `Unsupported` if the server serves only some of the hash slots.
@@ -45,6 +42,6 @@ def _check_all_slots(keys: RedisKeys) -> Operation[None]:
     yield from all_results([Request("enter", pack("EXISTS", name)) for name in names])
 
 
-def all_results(requests: Sequence[Request[T]]) -> Operation[Sequence[T]]:
+def all_results[T](requests: Sequence[Request[T]]) -> Operation[Sequence[T]]:
     """Send requests together, and return their results. Raises the first error among them."""
     return [unwrap(result) for result in (yield requests)]

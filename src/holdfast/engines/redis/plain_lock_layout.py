@@ -20,8 +20,6 @@ Once a waiter has seen a foreign holder, the lock is *mixed* for a while: there 
 the same chances. Turns, gaps and mixing affect only the order of holders.
 """
 
-from __future__ import annotations
-
 from ..._transport.redis.protocol import LockSignal
 from ..._util.lua_files import LuaKey
 

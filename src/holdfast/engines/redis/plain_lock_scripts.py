@@ -1,7 +1,5 @@
 """The Lua scripts for plain locks, which `plain_lock_layout` describes. Begin with ``lua/plain_lock/acquire.lua``."""
 
-from __future__ import annotations
-
 from ..._transport.redis.script import Script
 from ..._util.lua_files import read_lua
 from .plain_lock_layout import PlainEngineKey, PlainField, PlainKey, PlainMs, PlainReply, PlainText

@@ -3,8 +3,6 @@
 `plain_lock_layout` says what a plain lock is. Programs take one through `holdfast.compat.RedisLock`.
 """
 
-from __future__ import annotations
-
 from binascii import crc_hqx
 from dataclasses import replace
 from functools import lru_cache, partial

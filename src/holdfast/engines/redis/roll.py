@@ -8,8 +8,6 @@ That proof needs two things to hold before the failover, and `RollKeeper` sees t
   but a note that stays on the primary dies with it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Generator, Mapping, Sequence
 from typing import Any, NamedTuple, cast
@@ -44,7 +42,7 @@ class ListedServer(NamedTuple):
     is_known_to_majority: bool
 
 
-Listing = Mapping[str, ListedServer]
+type Listing = Mapping[str, ListedServer]
 """The servers beside the primary, by address, also those that are down. A majority of the Sentinels has answered."""
 
 

@@ -4,11 +4,9 @@ In a Redis 7 cluster, a turnstile's changes are published within one shard (SPUB
 ``sharded=True`` needs the node of the channel's hash slot, and ends its connection if that slot moves.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Generator, Sequence
-from typing import Any
+from typing import Any, override
 
 from ..._transport.operations import unwrap
 from ..._transport.redis.nodes.subscribers import NodeSubscription
@@ -61,6 +59,7 @@ class Channels(NodeSubscription[str]):
         # A signal handler that ran here with the mutex would keep the subscriber from delivering its signals.
         self._addresses.pop(channel, None)
 
+    @override
     def subscribe(self) -> Generator[Sequence[bytes], list[Any]]:
         if not self._may_publish:
             # The scripts would hide a missing permission. This is tried first, since a subscriber cannot publish.
@@ -73,6 +72,7 @@ class Channels(NodeSubscription[str]):
         self._requested = set()
         self.confirmed = set()
 
+    @override
     def changes(self) -> bytes:
         if self._requested == self._addresses.keys():
             return b""
@@ -84,6 +84,7 @@ class Channels(NodeSubscription[str]):
         subscribe = pack(self._prefix + b"SUBSCRIBE", *new) if new else b""
         return subscribe + (pack("UNSUBSCRIBE", *old) if old else b"")
 
+    @override
     def notice(self, reply: Any) -> None:
         _raise_if_error(reply)
         if reply[0] in (b"subscribe", b"ssubscribe") and reply[1] in self._requested:
@@ -91,15 +92,19 @@ class Channels(NodeSubscription[str]):
         elif reply[0] == b"sunsubscribe":
             raise Unavailable("the Redis cluster ended a subscription, because its hash slot moved to another node")
 
+    @override
     def is_confirmed(self) -> bool:
         return self.confirmed >= self._requested
 
+    @override
     def started(self, node: str) -> None:
         self.resync()
 
+    @override
     def stopped(self, node: str, error: Exception) -> None:
         self.deliver(Signal(UNSUBSCRIBED))
 
+    @override
     def receive(self, node: str, message: Any) -> None:
         if message[1] == REPLACED_CHANNEL:
             # The waiters then ask, which leads the link to the successor. A mere reconnect could lead back here, since

@@ -3,14 +3,12 @@
 `route` and `load_slots` do no I/O: they yield batches of requests, and receive the replies.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import itertools
 from binascii import crc_hqx
 from collections.abc import Generator, Iterator, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from ..._transport.redis.protocol import (
     ASKING,
@@ -69,7 +67,7 @@ class MapQuestion(enum.Enum):
 FIRST_SLOTS: Final = MapQuestion.FIRST_SLOTS
 PRIMARIES: Final = MapQuestion.PRIMARIES
 
-RoutedBody: TypeAlias = Command | NodeCommand | MapQuestion
+type RoutedBody = Command | NodeCommand | MapQuestion
 
 
 def slot_of(body: ScriptCall) -> int:
@@ -254,7 +252,7 @@ def route(slots: SlotMap, bodies: Sequence[RoutedBody]) -> Generator[list[NodeBa
     return [_explain(routing.bodies[index], reply) for index, reply in enumerate(routing.replies)]
 
 
-_Group: TypeAlias = tuple[list[Command], list[tuple[int, int]]]
+type _Group = tuple[list[Command], list[tuple[int, int]]]
 """The commands for one node; and for each request among them, its index and the position of its reply."""
 
 

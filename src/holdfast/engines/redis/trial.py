@@ -4,8 +4,6 @@ ACL DRYRUN knows neither of a proxy, nor of what a service forbids to scripts al
 in a form that changes no data, on a key that never exists.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, NamedTuple

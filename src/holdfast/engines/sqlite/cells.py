@@ -4,8 +4,6 @@ The table ``cell`` has each cell's fence and version. The table ``entry`` has a 
 entry.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 

@@ -7,8 +7,6 @@ Each token is above the file's ``last_token``, and replaces it. So the numbers b
 They are the *spare tokens* of a shared claim, and are not stored.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
@@ -30,7 +28,7 @@ ATTACHED = "attached"
 process, which the receiver should watch. The key is that process's inbox, a space, and the turnstile's address.
 """
 
-Row = tuple[int, int]
+type Row = tuple[int, int]
 """The token and the weight of a claim."""
 
 _STORED = """

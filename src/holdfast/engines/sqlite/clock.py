@@ -7,8 +7,6 @@ A container with its own time namespace has a different clock. Such containers a
 file with other containers.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Making the embedded engine's file smaller after much of it was deleted."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from pathlib import Path

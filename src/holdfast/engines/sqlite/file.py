@@ -1,7 +1,5 @@
 """Opens the SQLite file, checks its location and owner, and creates it and its tables if they are missing."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -7,8 +7,6 @@ locks that belong to one descriptor (OFD locks). They conflict with POSIX locks,
 Elsewhere, all of this does nothing. Windows does not need it, since its locks belong to a handle.
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import os
@@ -18,7 +16,6 @@ import time
 import weakref
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from ..._util import forks
 from ..._util.chance import chance
@@ -30,7 +27,6 @@ from .liveness import OpenFile
 if sys.platform == "linux":
     import fcntl
 
-T = TypeVar("T")
 
 # The first two bytes are part of SQLite's file formats: https://sqlite.org/walformat.html#locking_matrix
 FILE_IN_USE = 0x4000_0002
@@ -53,7 +49,7 @@ class FileBusy(Unavailable):
     """Raised if another transaction on the SQLite file did not end in time."""
 
 
-def while_busy(attempt: Callable[[float], T], timeout_s: float) -> T:
+def while_busy[T](attempt: Callable[[float], T], timeout_s: float) -> T:
     """Call ``attempt`` with the seconds that are left, and again while it raises `FileBusy` and some are left."""
     until = monotonic() + timeout_s
     left_s = timeout_s

@@ -5,8 +5,6 @@ new connection would rely on it, and could corrupt the file. So the child must h
 a file before it opens one. Where it is possible, the parent closes them before the fork.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

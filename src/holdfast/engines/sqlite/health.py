@@ -4,8 +4,6 @@ The file is neither changed nor created. It is read without locking, so that no 
 does not see changes that are still in SQLite's write-ahead log.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Keys and values in a SQLite file, as a node of the replicated store. The file has no turnstiles or cells."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Generator, Iterable

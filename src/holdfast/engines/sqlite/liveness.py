@@ -8,8 +8,6 @@ keeps the file locked. A forked child closes its copy as soon as it notices the 
 flock, and its own locks take the place of flock.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

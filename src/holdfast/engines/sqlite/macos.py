@@ -3,8 +3,6 @@
 This file is imported with the engine, since a first lock may be taken in a signal handler, where an import can fail.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -4,8 +4,6 @@ Sending never blocks. If the receiver's queue is full, the signal is lost. The r
 and then looks up the state of all its claims.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import importlib
@@ -16,6 +14,7 @@ import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import override
 
 from ..._util import descriptors, forks
 from ..._util.private_files import give_to_owner
@@ -141,6 +140,7 @@ class SignalSocket(SignalPort):
         descriptors.watch_socket(made)
         return made
 
+    @override
     def bind(self) -> socket.socket:
         receiver = self._socket()
         try:
@@ -169,9 +169,11 @@ class SignalSocket(SignalPort):
             new.replace(path)
 
     @property
+    @override
     def exists(self) -> bool:
         return (self._folder / (self._inbox + SUFFIX)).exists()
 
+    @override
     def _send(self, inbox: str, data: bytes) -> None:
         if self._sender is not None:
             address = (self._folder / (inbox + SUFFIX)).read_bytes()
@@ -213,6 +215,7 @@ class SignalSocket(SignalPort):
         if peer is not None:
             peer.close()
 
+    @override
     def close(self) -> None:
         self._closed = True
         if self._sender is not None:

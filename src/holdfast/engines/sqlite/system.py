@@ -4,12 +4,9 @@
 runs the engine's decisions unchanged.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 from ..common.own_thread import in_own_thread
 from . import clock, liveness, signals
@@ -17,8 +14,6 @@ from .database import SqliteFile
 from .file import file_mode, live_folder
 from .liveness import LivenessChecks, LivenessLock
 from .signals import SignalPort, SignalSocket
-
-T = TypeVar("T")
 
 
 class OperatingSystem:
@@ -73,6 +68,6 @@ class OperatingSystem:
         """Delete the socket of a client that has ended."""
         signals.remove(self.folder, inbox)
 
-    def uninterrupted(self, function: Callable[[], T]) -> T:
+    def uninterrupted[T](self, function: Callable[[], T]) -> T:
         """Call ``function`` where no signal handler can interrupt it."""
         return in_own_thread(function)

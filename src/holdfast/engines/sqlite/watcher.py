@@ -3,8 +3,6 @@
 The checks do not use the SQLite file. Only a death leads to a transaction.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 

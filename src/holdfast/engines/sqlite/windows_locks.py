@@ -1,7 +1,5 @@
 """Shared and exclusive locks on a file's first byte, on Windows. The module `msvcrt` has only exclusive ones."""
 
-from __future__ import annotations
-
 import sys
 
 if sys.platform == "win32":

@@ -1,12 +1,10 @@
 """The link to ZooKeeper for asyncio. What it shares with the blocking one is in `links`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, TypeVar
+from typing import Any, override
 
 from ..._runtime.threads import refuse_subinterpreter
 from ..._transport.off_loop import off_loop
@@ -18,8 +16,6 @@ from ...model import Turnstile
 from .history import SeenWrites
 from .links import ZooKeeperLinkBase
 from .target import ZooKeeperTarget
-
-T = TypeVar("T")
 
 
 class AsyncZooKeeperLink(ZooKeeperLinkBase):
@@ -34,15 +30,17 @@ class AsyncZooKeeperLink(ZooKeeperLinkBase):
         with contextlib.suppress(RuntimeError):  # the event loop may be closed
             self._loop.call_soon_threadsafe(callback, *args)
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         return await self._link_for(request)._call(request, timeout_s)
 
-    async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         return await self._call_many(requests, timeout_s)
 
+    @override
     async def _side_by_side(self, calls: Sequence[Coroutine[Any, Any, None]]) -> None:
         await asyncio.gather(*calls)
 
+    @override
     async def _exchange(self, requests: Sequence[Any], until: float) -> list[Any] | None:
         received: asyncio.Future[list[Any] | None] = self._loop.create_future()
         self.session.exchange(requests, functools.partial(self._on_loop, _set_result, received))
@@ -52,6 +50,7 @@ class AsyncZooKeeperLink(ZooKeeperLinkBase):
         finally:
             timer.cancel()
 
+    @override
     async def _open_session(self, timeout_s: float) -> None:
         finished = asyncio.Event()
         on_finished = functools.partial(self._on_loop, finished.set)

@@ -5,8 +5,6 @@ value and each entry are child znodes. Every write is one transaction, which suc
 since it was read.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from itertools import chain

@@ -4,8 +4,6 @@ kazoo's own client passes each reply through two more threads, and polls the soc
 holdfast does with replies and events never blocks, so the connection's thread can do it at once.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import select
@@ -14,7 +12,7 @@ import ssl
 import threading
 from collections.abc import Callable, Sequence
 from importlib import import_module
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 
 from ..._transport import dialing
 from ..._transport.opener import LONGEST_S
@@ -147,6 +145,7 @@ class _LogFilter(logging.Filter):
 
     secret = (_serialization.Auth, _serialization.SASL, _serialization.Connect)
 
+    @override
     def filter(self, record: logging.LogRecord) -> bool:
         if record.levelno == logging.WARNING:  # kazoo logs a warning at each attempt to connect
             record.levelno = logging.INFO

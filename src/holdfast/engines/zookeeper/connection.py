@@ -9,8 +9,6 @@ create container znodes, list a session's znodes, or tell the granted session ti
 hangs or runs alone without ending the session, or connect to an ensemble that has lost its latest transactions.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import socket

@@ -5,15 +5,13 @@ a transaction that is too large: an ensemble loses its quorum, and a server that
 (ZOOKEEPER-4306). The server checks nothing beforehand, so the client has to.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 
 MAX_BYTES = 2_080_000
 """How much a session may keep. A stock server reads 2,097,102 bytes of paths: nearly twice its jute.maxbuffer."""
 
-ClaimKey = tuple[str, str]
+type ClaimKey = tuple[str, str]
 """A turnstile's address and a claim's id. The path of a claim is unknown until the server has numbered it."""
 
 

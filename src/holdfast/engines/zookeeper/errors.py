@@ -1,7 +1,5 @@
 """The errors that requests to ZooKeeper end with."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

@@ -5,14 +5,12 @@ for example because they are disabled, is read from its HTTP admin server. An or
 closed. No znode is created.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import re
 from contextlib import closing
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 from ..._transport import dialing, http_dialing
 from ...contract import Request
@@ -42,6 +40,7 @@ MNTR = (
 class _ObserverSession(ZooKeeperSession):
     """The session of ``holdfast doctor``. It accepts any session timeout that is granted, and creates no znodes."""
 
+    @override
     def _prepare(self) -> None:
         self._become_ready()
 

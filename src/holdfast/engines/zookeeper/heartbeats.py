@@ -5,8 +5,6 @@ it. A follower reports its heartbeats later, even that of a write which the lead
 Only a new connection reaches the leader's timer at once.
 """
 
-from __future__ import annotations
-
 REPORT_S = 1.0
 """How long a follower may keep a heartbeat to itself: half of the stock tickTime."""
 

@@ -9,8 +9,6 @@ A restored ensemble can repeat the number of a lost epoch. The witness then has 
 has that znode from a much earlier epoch. In that case the loss shows only until the zxids have caught up.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

@@ -7,14 +7,12 @@ All claims of a session expire together, so each TTL needs its own session. The 
 and opens a further link for every other TTL.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import threading
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
-from typing import Any, Self, TypeVar
+from typing import Any, Self, override
 
 from ..._insides.interruptions import raise_interruption
 from ..._runtime.threads import drive
@@ -36,8 +34,6 @@ from .state import Operation
 from .target import ZooKeeperTarget
 from .turnstile import TurnstileOperations
 from .watcher import ClaimWatcher
-
-T = TypeVar("T")
 
 REFUSAL_S = 0.125
 """How long an attempt with ``timeout_s=0`` waits for servers that refuse connections."""
@@ -70,6 +66,7 @@ class ZooKeeperOperations(ParallelOperations):
             self._operations[index].close()
         self.requests = []
 
+    @override
     def _add(self, index: int, requests: Sequence[Any]) -> None:
         super()._add(index, requests)
         self._wrote[index] = self._wrote[index] or writes(requests)
@@ -130,7 +127,7 @@ class ZooKeeperLinkBase:
                     link._listen(self.state.deliver, self.watcher.resync)
             return link
 
-    async def _call(self, request: Request[T], timeout_s: float) -> T:
+    async def _call[T](self, request: Request[T], timeout_s: float) -> T:
         until = monotonic() + timeout_s
         wrote = False
         if not self.session.is_usable():
@@ -150,7 +147,7 @@ class ZooKeeperLinkBase:
 
         return await run_async(operation_on(self, request), exchange)
 
-    async def _call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def _call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         links: dict[ZooKeeperLinkBase, list[int]] = {}
         for position, request in enumerate(requests):
             links.setdefault(self._link_for(request), []).append(position)
@@ -168,7 +165,7 @@ class ZooKeeperLinkBase:
         await (calls[0] if len(calls) == 1 else self._side_by_side(calls))
         return results
 
-    async def _call_together(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    async def _call_together[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         until = monotonic() + timeout_s
         try:
             if not self.session.is_usable():
@@ -259,7 +256,7 @@ class ZooKeeperLinkBase:
 class ZooKeeperLink(ZooKeeperLinkBase):
     """The connections of one client to a ZooKeeper ensemble, shared by all threads."""
 
-    def call(self, request: Request[T], timeout_s: float) -> T:
+    def call[T](self, request: Request[T], timeout_s: float) -> T:
         link = self._link_for(request)
         if link.session.is_read_by(threading.current_thread()):
             raise Misuse(
@@ -269,9 +266,10 @@ class ZooKeeperLink(ZooKeeperLinkBase):
             )
         return drive(link._call(request, timeout_s))
 
-    def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         return drive(self._call_many(requests, timeout_s))
 
+    @override
     async def _side_by_side(self, calls: Sequence[Coroutine[Any, Any, None]]) -> None:
         run_side_by_side([functools.partial(drive, call) for call in calls], "holdfast-call")
 
@@ -282,6 +280,7 @@ class ZooKeeperLink(ZooKeeperLinkBase):
         thread = threading.current_thread()
         return self.session.is_read_by(thread) or any(link.receives_replies() for link in list(self._others.values()))
 
+    @override
     async def _exchange(self, requests: Sequence[Any], until: float) -> list[Any] | None:
         arrived = threading.Lock()
         arrived.acquire()
@@ -294,6 +293,7 @@ class ZooKeeperLink(ZooKeeperLinkBase):
         self.session.exchange(requests, done)
         return received[0] if arrived.acquire(timeout=max(SHORTEST_TIMEOUT_S, until - monotonic())) else None
 
+    @override
     async def _open_session(self, timeout_s: float) -> None:
         finished = threading.Event()
         in_own_thread(functools.partial(self.session.connect, finished.set))

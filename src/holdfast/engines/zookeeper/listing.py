@@ -1,7 +1,5 @@
 """Lists the turnstiles that are in use on ZooKeeper, and reads their claims."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Sequence

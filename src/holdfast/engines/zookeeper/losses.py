@@ -9,8 +9,6 @@ A claim ends with its session here, so the marks of `core.recovery` cannot be us
 Their times are their ``mtime``, so that no client's clock matters.
 """
 
-from __future__ import annotations
-
 import math
 import zlib
 from collections.abc import Callable

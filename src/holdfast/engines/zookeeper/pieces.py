@@ -4,8 +4,6 @@ ZooKeeper answers the requests of a session in order, so a renewal waits for all
 also blocks an event loop, and a connection that completes no batch for long is taken for dead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 from typing import Any, cast

@@ -1,10 +1,10 @@
 """The links that send each request either to a session's claims or to the `records`, which are loaded on demand."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, override
 
 from ..._insides.interruptions import raise_interruption
 from ..._runtime.threads import drive
@@ -20,7 +20,6 @@ from .state import Operation
 if TYPE_CHECKING:
     from ..document.engine import DocumentEngine
 
-T = TypeVar("T")
 
 AT_ONCE = 8
 """How many requests of one batch go to the records in parallel."""
@@ -60,7 +59,8 @@ class _WithRecords(ZooKeeperLinkBase):
 
     _records: _Records | None = None
 
-    async def _call(self, request: Request[T], timeout_s: float) -> T:
+    @override
+    async def _call[T](self, request: Request[T], timeout_s: float) -> T:
         body = request.body
         if not isinstance(body, OnRecords):
             return await super()._call(request, timeout_s)
@@ -108,10 +108,11 @@ class _WithRecords(ZooKeeperLinkBase):
                 self._records = self._records or new
         return self._records
 
-    async def _call_records(self, records: _Records, request: Request[T], timeout_s: float) -> T:
+    async def _call_records[T](self, records: _Records, request: Request[T], timeout_s: float) -> T:
         raise NotImplementedError
 
-    async def _call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    @override
+    async def _call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         unsent = {at: request for at, request in enumerate(requests) if isinstance(request.body, OnRecords)}
         call_sessions = super()._call_many
         if not unsent:
@@ -135,6 +136,7 @@ class _WithRecords(ZooKeeperLinkBase):
         await self._side_by_side([send_others(), *(send_records() for _ in range(min(AT_ONCE, len(unsent))))])
         return [results[at] for at in range(len(requests))]
 
+    @override
     def _end_sessions(self) -> None:
         try:
             if self._records is not None:
@@ -143,6 +145,7 @@ class _WithRecords(ZooKeeperLinkBase):
         finally:
             super()._end_sessions()
 
+    @override
     def abandon(self) -> None:
         self._records = None
         super().abandon()
@@ -151,28 +154,32 @@ class _WithRecords(ZooKeeperLinkBase):
 class LinkWithRecords(_WithRecords, ZooKeeperLink):
     """The engine's link for threads."""
 
-    def call(self, request: Request[T], timeout_s: float) -> T:
+    @override
+    def call[T](self, request: Request[T], timeout_s: float) -> T:
         try:
             return super().call(request, timeout_s)
         except Full:
             drive(self._make_room(timeout_s))
             raise
 
-    async def _call_records(self, records: _Records, request: Request[T], timeout_s: float) -> T:
+    @override
+    async def _call_records[T](self, records: _Records, request: Request[T], timeout_s: float) -> T:
         return records.for_threads.call(request, timeout_s)
 
 
 class AsyncLinkWithRecords(_WithRecords, AsyncZooKeeperLink):
     """The engine's link for asyncio."""
 
-    async def call(self, request: Request[T], timeout_s: float) -> T:
+    @override
+    async def call[T](self, request: Request[T], timeout_s: float) -> T:
         try:
             return await super().call(request, timeout_s)
         except Full:
             await self._make_room(timeout_s)
             raise
 
-    async def _call_records(self, records: _Records, request: Request[T], timeout_s: float) -> T:
+    @override
+    async def _call_records[T](self, records: _Records, request: Request[T], timeout_s: float) -> T:
         return await records.for_tasks.call(request, timeout_s)
 
     def close_without_loop(self) -> None:

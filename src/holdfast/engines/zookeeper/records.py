@@ -11,13 +11,11 @@ ZooKeeper lists all children of a znode in one reply, and its own tools refuse a
 over 1024 folders, and so are the other documents. ZooKeeper deletes the folders that become empty.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import zlib
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast, override
 
 from ..._util import clock
 from ...contract import Request
@@ -49,8 +47,6 @@ from .requests import (
 )
 from .session import ZooKeeperSession
 from .state import Operation, SessionState
-
-T = TypeVar("T")
 
 FOLDERS = 1024
 FOLDERS_AT_ONCE = 8
@@ -88,16 +84,18 @@ class RecordStore(DocumentStore):
         # This limits the text. A small buffer limits only the compressed text, which `write` checks.
         self.most_bytes = session.target.raised(DocumentStore.most_bytes)
 
-    def _run(self, operation: Operation[T], timeout_s: float) -> T:
+    def _run[T](self, operation: Operation[T], timeout_s: float) -> T:
         def start(link: object) -> Operation[T]:
             return operation
 
         request: Request[T] = Request("record", start)
         return self._link.call(request, timeout_s)
 
+    @override
     def read(self, key: str, timeout_s: float) -> Document | None:
         return self._run(_read(self._state, key), timeout_s)
 
+    @override
     def write(self, key: str, text: str, version: str | None, timeout_s: float) -> str | None:
         state = self._state
         path = _path(state, key)
@@ -113,10 +111,12 @@ class RecordStore(DocumentStore):
             operation = _change(state, [Delete(f"{path}/{version}", -1), SetData(path, data, -1), add_version])
         return new_version if self._run(operation, timeout_s) else None
 
+    @override
     def delete(self, key: str, version: str, timeout_s: float) -> bool:
         path = _path(self._state, key)
         return self._run(_change(self._state, [Delete(f"{path}/{version}", -1), Delete(path, -1)]), timeout_s)
 
+    @override
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         """Return the keys in the folders after that of ``after``. Only sweeps ask, and they need no ascending order.
 
@@ -131,6 +131,7 @@ class RecordStore(DocumentStore):
         folders.sort(key=rank)
         return self._run(_first_keys(self._state, folders, lambda key: key.startswith(prefix)), timeout_s)
 
+    @override
     def time(self, timeout_s: float) -> float | None:
         return self._run(_read_clock(self._state), timeout_s)
 

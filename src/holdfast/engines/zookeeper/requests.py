@@ -1,7 +1,5 @@
 """Sends batches of requests to ZooKeeper and collects the replies. A batch is a pipeline, not a transaction."""
 
-from __future__ import annotations
-
 import itertools
 import struct
 from collections.abc import Callable, Sequence

@@ -8,8 +8,6 @@ blanks, and still bounds the earlier tokens at the creation if no other child wa
 sequence number tells that, since it counts the children that the queue has ever had.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ...model import SharedClaim

@@ -1,7 +1,5 @@
 """The addresses, login, TLS settings and session length of a ZooKeeper ensemble, read from a URL or a KazooClient."""
 
-from __future__ import annotations
-
 import math
 import platform
 from dataclasses import dataclass, field, replace

@@ -5,8 +5,6 @@ cannot delete it: the holder may crash or be evicted, and would need another req
 So the client that left the note watches a holder's znode. No caller waits for any of this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -4,8 +4,6 @@ This code runs in the connection's I/O thread, which must never block. A watch f
 its own znode and those that block it, so a release wakes nobody needlessly.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence
 from typing import Any

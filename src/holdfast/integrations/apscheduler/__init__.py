@@ -1,7 +1,5 @@
 """APScheduler 3 on several machines, one of which runs the jobs."""
 
-from __future__ import annotations
-
 from .scheduler import LeaderOnly
 
 __all__ = ["LeaderOnly"]

@@ -5,12 +5,10 @@ this scheduler may lose the leadership, or another process may change a job. Aft
 copy of the job, which would undo such a change. The wrappers save only the next run time.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from datetime import datetime
-from typing import Any
+from typing import Any, override
 
 from .modules import REDIS, is_private, module_of
 from .rescheduling import StartedRun, reschedule
@@ -33,6 +31,7 @@ class JobStores(dict[str, Any]):
         self.started: StartedRun | None = None
         """The run of a shared job that APScheduler has just started. Its next write to the job store is for that."""
 
+    @override
     def items(self) -> Any:
         if not self._is_processing():
             return super().items()

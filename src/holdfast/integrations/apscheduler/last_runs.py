@@ -1,7 +1,5 @@
 """The last run of each in-memory job, which the leader saves in a cell for the next leader."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """The modules of APScheduler 3 that this integration uses."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

@@ -2,8 +2,6 @@
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnknownArgumentType=false
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from datetime import datetime, timedelta
@@ -25,7 +23,7 @@ from .triggers import is_same_trigger
 ASK_S = 5.0
 """How long it is remembered whether another scheduler leads. This saves requests when many jobs are added."""
 
-Run = tuple[str, str, datetime]
+type Run = tuple[str, str, datetime]
 """The job store, the job's id, and the time for which the run was scheduled."""
 
 for _name in ("_process_jobs", "_lookup_executor", "_real_add_job"):

@@ -1,7 +1,5 @@
 """Tells whether a new job has the same schedule as the stored one that it replaces."""
 
-from __future__ import annotations
-
 from typing import Any
 
 OPTIONS = ("timezone", "start_date", "end_date", "jitter")

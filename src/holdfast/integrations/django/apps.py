@@ -1,7 +1,5 @@
 """The Django application, which checks the setting ``HOLDFAST`` when Django starts, adds checks, and marks requests."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from importlib import import_module
 from typing import Any

@@ -4,8 +4,6 @@ They report locks that do not work across machines, and caches whose ``add`` and
 """
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
-from __future__ import annotations
-
 from collections.abc import Iterator
 from importlib import import_module
 from typing import Any

@@ -4,8 +4,6 @@ Each such location is backed by a temporary SQLite file, in /dev/shm where possi
 and is deleted when that process exits.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The cache's option ``IGNORE_EXCEPTIONS``, which turns an outage into a logged miss."""
 
-from __future__ import annotations
-
 import math
 
 from ..._util.clock import monotonic

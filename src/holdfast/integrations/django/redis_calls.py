@@ -1,7 +1,5 @@
 """The calls of django-redis that `ShardedCache` cannot serve, and errors that say what to use instead."""
 
-from __future__ import annotations
-
 from ...errors import Misuse
 
 _OWN_CLIENT = (

@@ -11,8 +11,6 @@
 Use the mixin `Fenced` for ORM objects, and `execute_fenced` for UPDATE and DELETE statements.
 """
 
-from __future__ import annotations
-
 import sqlalchemy
 
 from ...errors import Unsupported

@@ -4,8 +4,6 @@ The attribute ``fence`` cannot keep it, since each reload replaces it with the t
 object remembers the token, for when it moves to another session. The session does too, since it drops unused objects.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Any
 from weakref import WeakKeyDictionary

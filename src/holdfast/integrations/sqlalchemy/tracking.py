@@ -1,7 +1,5 @@
 """Follows a writer's token: onto a `Fenced` object, into a session, and onto the copy that ``merge`` makes."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager

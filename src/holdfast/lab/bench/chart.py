@@ -1,7 +1,5 @@
 """Draw the costs of waiting: one panel for each measure, and one line for each strategy, by the number of waiters."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -29,7 +27,7 @@ STYLE = """\
 
 _BLUE, _ORANGE, _GREEN, _PINK, _, _RED, _ = PALETTE[:7]
 PAINTS = {"Spin": _RED, "Poll": _PINK, "Backoff": _ORANGE, "Adaptive": _GREEN, "Queue": _BLUE}
-Point = tuple[float, float]
+type Point = tuple[float, float]
 SHAPES: dict[str, list[Point]] = {
     "Spin": [(-4, -4), (4, -4), (4, 4), (-4, 4)],
     "Poll": [(0, -5.5), (5.5, 0), (0, 5.5), (-5.5, 0)],

@@ -3,17 +3,13 @@
 A lock is used as a context manager. holdfast's implementation also counts the requests that it sends to the server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from ...contract import BlockingLink, Engine, Request
 from ...core.locks.waiting import Strategy
 from ...engines import resolve
 from ...sync import Client
-
-T = TypeVar("T")
 
 
 class Contender(Protocol):
@@ -33,7 +29,7 @@ class Contender(Protocol):
         ...
 
 
-Make = Callable[[], Contender]
+type Make = Callable[[], Contender]
 """A factory that each benchmark process calls to create its lock object.
 
 It is pickled to reach those processes, so it must be a module-level function or class, or a `partial`.
@@ -64,11 +60,11 @@ class _CountedLink:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._link, name)
 
-    def call(self, request: Request[T], timeout_s: float) -> T:
+    def call[T](self, request: Request[T], timeout_s: float) -> T:
         self._counted.calls += 1
         return self._link.call(request, timeout_s)
 
-    def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
+    def call_many[T](self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         self._counted.calls += len(requests)
         return self._link.call_many(requests, timeout_s)
 

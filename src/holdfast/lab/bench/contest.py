@@ -3,8 +3,6 @@
 They cover waiting times, fairness, and the CPU time and server requests needed to pass the lock to the next process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Worker processes that compete for one lock. They end with the process that started them."""
 
-from __future__ import annotations
-
 import contextlib
 import multiprocessing
 import os

@@ -1,7 +1,5 @@
 """Measure the waiting strategies: one lock, one holder, and a growing number of processes that wait."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import os

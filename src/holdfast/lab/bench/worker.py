@@ -1,7 +1,5 @@
 """A worker process of a benchmark. It obeys commands from a pipe until the pipe is closed."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import multiprocessing

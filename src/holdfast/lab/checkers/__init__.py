@@ -20,8 +20,6 @@ In these cases a checker accepts what it would otherwise report. The reason is i
   for a while (no reply came, or none to the first attempt).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Sequence
 

@@ -3,8 +3,6 @@
 Exit code 0: no violation; 1: something was violated; 2: the history cannot be read; 3: a check could not be completed.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

@@ -14,8 +14,6 @@ short overlap can be missed, since the real periods are a little longer than the
 Each event takes O(1) time. Reporting a violation takes O(holders of the lock).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ..history import Event

@@ -17,8 +17,6 @@ At any time, also during faults, `acquire()` must not return a lease that has en
 program must be told when its lease ends: see `told`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -8,8 +8,6 @@ look. So an ``ended`` event is excused in two cases:
 * The test removed the claim: it evicted it, or emptied the server during the call.
 """
 
-from __future__ import annotations
-
 from ..history import Event
 from .holders import text
 from .standstills import Standstills

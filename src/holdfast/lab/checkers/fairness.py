@@ -18,8 +18,6 @@ have held a lock for the whole time that it recorded; see the module `admission`
 Checking one acquisition takes O(waiters × holders) time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Track which process holds what, event by event. Several checkers use this state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

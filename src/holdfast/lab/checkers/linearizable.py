@@ -15,8 +15,6 @@ opens the value. A retries and is refused, although it was the writer until B ca
 The search for one key gives up without a decision after `MOST_STEPS` steps, which takes some seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from ..history import OUTCOMES, Event

@@ -9,12 +9,10 @@
   write`` and ``fenced read``.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, override
 
 from ..history import Event
 
@@ -60,7 +58,7 @@ class ModelFence(NamedTuple):
 
 
 NO_FENCE = ModelFence(0, "", 0)
-State = tuple[Any, ...]
+type State = tuple[Any, ...]
 
 
 class Model(Protocol):
@@ -147,9 +145,11 @@ class FencedRegisterModel(RegisterModel):
 
     ops = RegisterModel.ops | {"fenced write", "fenced read"}
 
+    @override
     def initial(self) -> State:
         return (None, 0)
 
+    @override
     def step(self, state: State, operation: HistoryOperation) -> State | None:
         value, token = state
         if operation.op not in ("fenced write", "fenced read"):
@@ -162,6 +162,7 @@ class FencedRegisterModel(RegisterModel):
             return None
         return (operation.value if operation.op == "fenced write" else value, own)
 
+    @override
     def describe(self, state: State) -> str:
         return f"{super().describe(state)}, token {state[1]}"
 

@@ -23,8 +23,6 @@ including distinct ones of unknown outcome. The search is much faster if the res
 those reveal most of the order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass
 
@@ -87,7 +85,7 @@ def _moments(operations: Sequence[HistoryOperation]) -> list[tuple[HistoryOperat
     return [(operation, ends) for _, ends, _, operation in sorted(moments, key=lambda moment: moment[:3])]
 
 
-Configuration = tuple[State, int]
+type Configuration = tuple[State, int]
 """The state of the key, and a mask of the pending operations that have taken effect."""
 
 

@@ -8,8 +8,6 @@ Entries of a killed process count as orphans, so the test must read the queues a
 The check takes constant time per event.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any

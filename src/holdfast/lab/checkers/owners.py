@@ -12,8 +12,6 @@ It ends when the next owner learns that it is the owner. So gaps are never under
 first owner is not counted.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -15,8 +15,6 @@ hold the lock for 2 s need at least 20 s.
 Each event takes O(1) time, except that a kill or the end of a fault-free period takes O(pending requests).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from .. import history

@@ -1,7 +1,5 @@
 """Tracks when each process of a history stood still: it was paused, or it recorded that it had ``stalled``."""
 
-from __future__ import annotations
-
 import math
 
 from ..history import Event

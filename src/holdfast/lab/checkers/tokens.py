@@ -15,8 +15,6 @@ The checker keeps every acquisition in memory. Its running time per event grows 
 counts that requests ask for.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ..history import Event

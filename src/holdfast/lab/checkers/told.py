@@ -5,8 +5,6 @@ until it is told. So its ``told`` must follow the lease's end within ``tell_s`` 
 network and the engine do. Only the time in which the process was paused, or had ``stalled``, does not count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ..history import Event

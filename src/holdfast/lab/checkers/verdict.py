@@ -1,10 +1,8 @@
 """The result of a checker."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import asdict, dataclass, field
-from typing import Any
+from typing import Any, override
 
 from ..history import Event
 
@@ -73,6 +71,7 @@ class Verdict:
             "first": [asdict(violation) for violation in self.violations[:WRITTEN]],
         }
 
+    @override
     def __str__(self) -> str:
         if self.counts:
             found = ", ".join(f"{count} × {kind}" for kind, count in self.counts.most_common())

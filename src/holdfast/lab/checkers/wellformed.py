@@ -7,8 +7,6 @@ A violation here is a bug in the program that recorded the events, not in the lo
 on in that case. The check takes constant time per event.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ..history import ENDS, Event

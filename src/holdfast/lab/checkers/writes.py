@@ -20,8 +20,6 @@ must differ. An operation ``read`` returns all elements as a list. So does the `
 Each event takes O(1) time, except that a read takes O(size of the set).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any

@@ -10,8 +10,6 @@ With ``wait_replicas=strict``, there is no recovery delay where the replicas can
 cannot, the delay is required: one run seldom shows the second holder that a false proof allows.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from .asking import DEFAULT_TTL_S

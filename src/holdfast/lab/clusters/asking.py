@@ -1,7 +1,5 @@
 """What all clients of a scenario do, whichever process they run in: ask for locks, and record what they get."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

@@ -12,8 +12,6 @@
 - ``postgres-async``: the same with an asynchronous standby.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from importlib import import_module
 from typing import Any, NamedTuple

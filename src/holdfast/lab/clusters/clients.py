@@ -10,8 +10,6 @@ race. One more client of each process keeps a lease of an hour, and does nothing
 for a free lock with such a lease every second. Leases are looked at ten times a second, until the scenario ends.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

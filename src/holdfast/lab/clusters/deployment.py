@@ -1,7 +1,5 @@
 """What an event needs from a deployment: to find its primary, and to do what its operator would do."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import signal
@@ -9,13 +7,10 @@ import subprocess
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ..servers import ServerProcess
 from .network import Switchboard
-
-S = TypeVar("S", bound=ServerProcess)
-T = TypeVar("T")
 
 DETECT_S = 3.0
 """How long a member may be silent before the others replace it, where that is set."""
@@ -48,7 +43,7 @@ class Ground(NamedTuple):
     """Whether the members must sync their writes. Otherwise most do not, which only a power failure could show."""
 
 
-class StormCluster(Generic[S]):
+class StormCluster[S: ServerProcess]:
     """The running servers of one scenario. ``members`` are those that keep data."""
 
     stop_signal = signal.SIGTERM
@@ -168,7 +163,7 @@ class StormCluster(Generic[S]):
             self.ground.check()
             time.sleep(min(left_s, 0.1))
 
-    def wait(self, what: str, attempt: Callable[[], T | None], timeout_s: float = SETTLE_S) -> T:
+    def wait[T](self, what: str, attempt: Callable[[], T | None], timeout_s: float = SETTLE_S) -> T:
         """Repeat ``attempt`` until it returns something true, and return that. Raises `Stuck` if it never does."""
         until = time.monotonic() + timeout_s
         last = ""

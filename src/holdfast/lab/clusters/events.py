@@ -31,8 +31,6 @@
   ``move-recovery`` has ``recovery_s=15`` in the URL.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The figures of one scenario, and how they follow from its history."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -14,7 +12,7 @@ from .clients import CLIENTS, SIDES, TURN
 OUTAGE_S = 1.0
 """A deployment that confirms no write for this long counts as away. The probes try five times as often."""
 
-Span = tuple[float, float]
+type Span = tuple[float, float]
 
 
 @dataclass(slots=True)

@@ -4,8 +4,6 @@ Sentinel, Redis Cluster and MongoDB tell their clients and each other where the 
 one address. That is a relay's. The relay learns a connection's side from the process that opened it.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

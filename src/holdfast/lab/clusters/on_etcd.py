@@ -1,12 +1,10 @@
 """Three etcd members, with etcd's default timeouts."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import secrets
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from ..servers import ServerProcess
 from ..servers.etcd import EtcdServer
@@ -22,6 +20,7 @@ class _AdvertisingEtcd(EtcdServer):
     """Where the other members reach this one."""
     syncs = False
 
+    @override
     def argv(self) -> list[str]:
         words = super().argv()
         words[words.index("--initial-advertise-peer-urls") + 1] = self.peer_url
@@ -49,44 +48,55 @@ class EtcdMembers(StormCluster[_AdvertisingEtcd]):
         for member in self.members:
             member.members = ",".join(f"{peer.name}={peer.peer_url}" for peer in self.members)
 
+    @override
     def start(self) -> None:
         super().start()
         self._version = str(self.members[0].status()["version"])
         if self._password:
             self.primary().require_login(USER, self._password)
 
+    @override
     def url(self, turn: int) -> str:
         login = f"{USER}:{self._password}@" if self._password else ""
         return f"etcd://{login}{self.addresses(self.members, turn)}"
 
+    @override
     def version(self) -> str:
         return self._version
 
+    @override
     def ports(self, server: ServerProcess) -> list[int]:
         assert isinstance(server, EtcdServer)
         return [server.port, server.peer_port]
 
+    @override
     def leads(self, member: _AdvertisingEtcd) -> bool:
         return member.leads()
 
+    @override
     def is_whole(self) -> bool:
         return all(member.answers() for member in self.members)
 
+    @override
     def data(self, member: _AdvertisingEtcd) -> list[Path]:
         return [member.folder / "data"]
 
+    @override
     def direct_write(self, member: _AdvertisingEtcd) -> Write:
         return _HttpWriter([member.port], 1.0, self._password)
 
+    @override
     def client_write(self) -> Write:
         return _HttpWriter([self.front(member.port) for member in self.members], CLIENT_TIMEOUT_S, self._password)
 
+    @override
     def hand_over(self) -> None:
         old = self.primary()
         heir = self.followers()[0]
         old.request("maintenance/transfer-leadership", {"targetID": heir.status()["header"]["member_id"]})
         self.primary(other_than=old)
 
+    @override
     def replace(self, member: _AdvertisingEtcd) -> None:
         leader = self.primary()
         listed = leader.request("cluster/member/list")["members"]

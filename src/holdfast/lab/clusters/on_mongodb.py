@@ -1,9 +1,7 @@
 """A MongoDB replica set of three members."""
 
-from __future__ import annotations
-
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import pymongo
 
@@ -33,6 +31,7 @@ class ReplicaSet(StormCluster[MongoServer]):
         told = self._direct[member].admin.command("isMaster")
         return "primary" if told["ismaster"] else "secondary" if told["secondary"] else ""
 
+    @override
     def form(self) -> None:
         self.wait("the members to start", lambda: [self._role(member) for member in self.members])
         hosts = self.addresses(self.members, 0).split(",")
@@ -40,28 +39,36 @@ class ReplicaSet(StormCluster[MongoServer]):
         settings = {"electionTimeoutMillis": round(1000 * DETECT_S), "heartbeatIntervalMillis": 500}
         self._command(self.members[0], "replSetInitiate", {"_id": "rs0", "members": members, "settings": settings})
 
+    @override
     def url(self, turn: int) -> str:
         return f"mongodb://{self.addresses(self.members, turn)}/test?replicaSet=rs0"
 
+    @override
     def version(self) -> str:
         return str(self._command(self.members[0], "buildInfo")["version"])
 
+    @override
     def leads(self, member: MongoServer) -> bool:
         return self._role(member) == "primary"
 
+    @override
     def is_whole(self) -> bool:
         return sorted(map(self._role, self.members)) == ["primary", "secondary", "secondary"]
 
+    @override
     def data(self, member: MongoServer) -> list[Path]:
         return [member.folder / "data"]
 
+    @override
     def direct_write(self, member: MongoServer) -> Write:
         return lambda: self._direct[member].test.probe.insert_one({})
 
+    @override
     def client_write(self) -> Write:
         client = self._client(self.url(0), CLIENT_TIMEOUT_S)
         return lambda: client.test.probe.insert_one({})
 
+    @override
     def hand_over(self) -> None:
         old = self.primary()
         self.wait("the primary to step down", lambda: not self.leads(old) or self._command(old, "replSetStepDown", 15))

@@ -1,10 +1,9 @@
 """PostgreSQL with a standby. The storm does what a failover manager would do."""
 
-from __future__ import annotations
-
 import select
 import signal
 from pathlib import Path
+from typing import override
 
 import psycopg
 from psycopg.pq import ExecStatus
@@ -28,11 +27,13 @@ class PostgresPair(StormCluster[PostgresServer]):
             self.members.append(self.own(PostgresServer(self.new_folder(name), *settings, fsync=ground.needs_sync)))
         self._primary, self._standby = self.members
 
+    @override
     def start(self) -> None:
         self._primary.launch()
         self.form()
         self.settle()
 
+    @override
     def form(self) -> None:
         self.wait("the primary to start", self._primary.answers)
         self._primary.sql("CREATE TABLE probe ()")
@@ -40,10 +41,12 @@ class PostgresPair(StormCluster[PostgresServer]):
             self._set(self._primary, "synchronous_standby_names", "*")
         self.replace(self._standby)
 
+    @override
     def start_empty(self) -> None:
         self._primary.new_data()
         self.start()
 
+    @override
     def replace(self, member: PostgresServer) -> None:
         self.wipe(member)
         source = self._source(self._primary)
@@ -57,25 +60,32 @@ class PostgresPair(StormCluster[PostgresServer]):
         member.sql(f"ALTER SYSTEM SET {name} = '{value}'")
         member.sql("SELECT pg_reload_conf()")
 
+    @override
     def url(self, turn: int) -> str:
         return f"postgresql://postgres@{self.addresses(self.members, turn)}/postgres"
 
+    @override
     def version(self) -> str:
         return str(self._primary.sql("SHOW server_version")[0][0]).split()[0]
 
+    @override
     def leads(self, member: PostgresServer) -> bool:
         return member is self._primary
 
+    @override
     def is_whole(self) -> bool:
         following = "SELECT 1 FROM pg_stat_replication WHERE sync_state = %s AND state = 'streaming'"
         return bool(self._primary.sql(following, self.sync_state)) and self._standby.answers()
 
+    @override
     def data(self, member: PostgresServer) -> list[Path]:
         return [member.data]
 
+    @override
     def direct_write(self, member: PostgresServer) -> Write:
         return self._writer(member.url)
 
+    @override
     def client_write(self) -> Write:
         return self._writer(f"{self.url(0)}?target_session_attrs=read-write")
 
@@ -88,6 +98,7 @@ class PostgresPair(StormCluster[PostgresServer]):
         self._standby.sql("SELECT pg_promote()")
         self._primary, self._standby = self._standby, self._primary
 
+    @override
     def hand_over(self) -> None:
         old = self._primary
         # A clean shutdown sends the standby everything, so the former primary can follow it without being rewound.
@@ -98,15 +109,18 @@ class PostgresPair(StormCluster[PostgresServer]):
         old.launch()
         self.settle()
 
+    @override
     def take_over(self, old: PostgresServer) -> None:
         self.sleep(DETECT_S)
         self._promote()
         self._set(self._primary, "synchronous_standby_names", "")
 
+    @override
     def go_on_without(self, follower: PostgresServer) -> None:
         self.sleep(DETECT_S)
         self._set(self._primary, "synchronous_standby_names", "")
 
+    @override
     def retire_former_primaries(self) -> None:
         self._standby.kill()
 

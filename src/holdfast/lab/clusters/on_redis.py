@@ -1,11 +1,9 @@
 """Redis alone, under Sentinel, as a cluster, and as a quorum. All servers sync every write."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Generator, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, override
 
 import redis
 from redis.backoff import NoBackoff
@@ -18,20 +16,21 @@ from ..servers.redis import RedisServer
 from ..servers.redis_deployments import BUS_ABOVE, SERVICE, ClusterNode, Sentinel, ask, info
 from .deployment import CLIENT_TIMEOUT_S, DETECT_S, Ground, StormCluster, Stuck, Write
 
-R = TypeVar("R", bound=RedisServer)
-
 library: Any = redis
 TIMEOUTS = {"socket_timeout": CLIENT_TIMEOUT_S, "socket_connect_timeout": CLIENT_TIMEOUT_S}
 
 
-class _OnRedis(StormCluster[R]):
+class _OnRedis[R: RedisServer](StormCluster[R]):
+    @override
     def version(self) -> str:
         found = info(self.members[0].port, "INFO SERVER")
         return f"Valkey {found['valkey_version']}" if "valkey_version" in found else found["redis_version"]
 
+    @override
     def data(self, member: R) -> list[Path]:
         return [*member.folder.glob("appendonly*"), *member.folder.glob("*.rdb")]
 
+    @override
     def shut_down(self, server: ServerProcess) -> None:
         # A replica that has just synchronized writes a new log, and meanwhile refuses to shut down.
         def is_idle() -> bool:
@@ -41,6 +40,7 @@ class _OnRedis(StormCluster[R]):
         self.wait("a member to write its log", is_idle)
         super().shut_down(server)
 
+    @override
     def direct_write(self, member: R) -> Write:
         client = self._client(member.port, 1.0)
         return lambda: self._write(client)
@@ -68,26 +68,33 @@ class SingleRedis(_OnRedis[RedisServer]):
         self._spare = self.own(RedisServer(self.new_folder("spare"), *SYNCED))
         self._proxy = ground.stack.enter_context(contextlib.closing(TcpProxy(self.members[0].port)))
 
+    @override
     def start(self) -> None:
         self._spare.start()
         super().start()
 
+    @override
     def url(self, turn: int) -> str:
         return self._proxy.url
 
+    @override
     def leads(self, member: RedisServer) -> bool:
         return member.answers()
 
+    @override
     def is_whole(self) -> bool:
         return self.members[0].answers()
 
+    @override
     def direct_write(self, member: RedisServer) -> Write:
         return self.client_write()  # The address is the deployment, whichever server is behind it.
 
+    @override
     def client_write(self) -> Write:
         client = self._client(self._proxy.port, CLIENT_TIMEOUT_S)
         return lambda: self._write(client)
 
+    @override
     def move_address(self) -> None:
         def is_old() -> bool:
             return int(info(self._spare.port, "INFO SERVER")["uptime_in_seconds"]) > self.ground.ttl_s + 2
@@ -102,6 +109,7 @@ class SingleRedis(_OnRedis[RedisServer]):
 class _RememberingRedis(RedisServer):
     """A server with a configuration file, in which the sentinels record its role."""
 
+    @override
     def argv(self) -> list[str]:
         program, *arguments = super().argv()
         (self.folder / "redis.conf").touch()
@@ -127,6 +135,7 @@ class Sentinels(_OnRedis[RedisServer]):
                 settings.write(f"sentinel announce-port {self.front(sentinel.port)}\n")
             self.sentinels.append(self.own(sentinel))
 
+    @override
     def start(self) -> None:
         first, *replicas = self.members
         for replica in replicas:
@@ -139,13 +148,16 @@ class Sentinels(_OnRedis[RedisServer]):
             sentinel.launch()
         self.settle()
 
+    @override
     def url(self, turn: int) -> str:
         return f"redis+sentinel://{self.addresses(self.sentinels, turn)}/{SERVICE}{self.options}"
 
+    @override
     def leads(self, member: RedisServer) -> bool:
         named = [ask(sentinel.port, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", SERVICE)[1] for sentinel in self.sentinels]
         return named.count(b"%d" % self.front(member.port)) >= 2 and ask(member.port, "ROLE")[0] == b"master"
 
+    @override
     def is_whole(self) -> bool:
         followers = len(self.members) - 1
 
@@ -158,6 +170,7 @@ class Sentinels(_OnRedis[RedisServer]):
         roles = sorted((self.leads(member), self._follows(member)) for member in self.members)
         return roles == [*[(False, True)] * followers, (True, False)] and all(map(knows_all, self.sentinels))
 
+    @override
     def client_write(self) -> Write:
         addresses = [("127.0.0.1", self.front(sentinel.port)) for sentinel in self.sentinels]
         sentinels = library.Sentinel(addresses, **TIMEOUTS)
@@ -166,6 +179,7 @@ class Sentinels(_OnRedis[RedisServer]):
             self.ground.stack.callback(connected.connection_pool.disconnect)
         return lambda: self._write(client)
 
+    @override
     def hand_over(self) -> None:
         old = self.primary()
         replicas = self.followers()
@@ -181,11 +195,13 @@ class Sentinels(_OnRedis[RedisServer]):
         self.primary(other_than=old)
         self.settle()
 
+    @override
     def roll(self) -> None:
         for sentinel in self.sentinels:
             self.restart(sentinel)
         super().roll()
 
+    @override
     def beside(self, primary: RedisServer) -> Sequence[ServerProcess]:
         return [primary, self.sentinels[0]]
 
@@ -195,6 +211,7 @@ class WaitingSentinels(Sentinels):
 
     options = "?wait_replicas=1"
 
+    @override
     def _write(self, client: Any) -> None:
         if not client.pipeline(transaction=False).set("probe", "1").wait(1, 500).execute()[1]:
             raise TimeoutError("the replica did not confirm the write")
@@ -206,10 +223,12 @@ class StrictSentinels(WaitingSentinels):
     options = "?wait_replicas=strict"
     names = ("first", "second", "third")
 
+    @override
     def prefer(self, follower: RedisServer) -> None:
         ask(follower.port, "CONFIG", "SET", "replica-priority", 1)
 
     @contextlib.contextmanager
+    @override
     def holding_back(self, followers: Sequence[RedisServer]) -> Generator[None]:
         # A replica whose login fails keeps its data and its place in the primary's history, and tries again.
         for follower in followers:
@@ -219,11 +238,13 @@ class StrictSentinels(WaitingSentinels):
         for follower in followers:
             ask(follower.port, "CONFIG", "SET", "masterauth", "")
 
+    @override
     def take_snapshot(self, follower: RedisServer) -> None:
         self.wait("a replica to save its data", lambda: ask(follower.port, "SAVE"))
         # A replica that starts from a snapshot, unlike one with a log, can go on by a partial resynchronization.
         follower.arguments += ("--appendonly", "no")
 
+    @override
     def default_url(self) -> str:
         return self.url(0).removesuffix(self.options)
 
@@ -243,6 +264,7 @@ class RedisShards(_OnRedis[ClusterNode]):
             node.arguments += ("--cluster-announce-port", port, "--cluster-announce-bus-port", bus)
             self.members.append(self.own(node))
 
+    @override
     def start(self) -> None:
         first, replica, second, third = self.members
         for node in self.members:
@@ -265,20 +287,25 @@ class RedisShards(_OnRedis[ClusterNode]):
                 self._meet(replica, node)
         self.wait("the replica to meet its primary", lambda: replica.ask("CLUSTER", "REPLICATE", primary.id))
 
+    @override
     def url(self, turn: int) -> str:
         return f"redis+cluster://{self.addresses(self.members, turn)}"
 
+    @override
     def ports(self, server: ServerProcess) -> list[int]:
         return [server.port, server.port + BUS_ABOVE]
 
+    @override
     def leads(self, member: ClusterNode) -> bool:
         own = next(fields for fields in member.lines if "myself" in fields[2])
         return "master" in own[2] and any(slots.startswith("0-") for slots in own[8:])
 
+    @override
     def followers(self) -> list[ClusterNode]:
         # The replica comes first, for the events that want one follower.
         return sorted(super().followers(), key=lambda node: not self._follows(node))
 
+    @override
     def is_whole(self) -> bool:
         def agrees(node: ClusterNode) -> bool:
             flags = sorted(fields[2].removeprefix("myself,") for fields in node.lines)
@@ -287,12 +314,14 @@ class RedisShards(_OnRedis[ClusterNode]):
 
         return all(map(agrees, self.members)) and any(map(self._follows, self.members))
 
+    @override
     def client_write(self) -> Write:
         nodes = [library.cluster.ClusterNode("127.0.0.1", self.front(node.port)) for node in self.members]
         client = library.RedisCluster(startup_nodes=nodes, **TIMEOUTS)
         self.ground.stack.callback(client.disconnect_connection_pools)
         return lambda: self._write(client)
 
+    @override
     def hand_over(self) -> None:
         old = self.primary()
         replica = self.followers()[0]
@@ -300,6 +329,7 @@ class RedisShards(_OnRedis[ClusterNode]):
         self.primary(other_than=old)
         self.settle()
 
+    @override
     def replace(self, member: ClusterNode) -> None:
         primary = self.primary()
         lines = (member.folder / "nodes.conf").read_text().splitlines()
@@ -312,6 +342,7 @@ class RedisShards(_OnRedis[ClusterNode]):
         self.wait("the new node to start", member.answers)
         self._join(member, primary)
 
+    @override
     def reshard(self) -> None:
         source = self.primary()
         target = self.members[2]
@@ -337,21 +368,26 @@ class IndependentRedis(_OnRedis[RedisServer]):
         super().__init__(ground)
         self.members = [self.own(RedisServer(self.new_folder(str(number)), *SYNCED)) for number in range(3)]
 
+    @override
     def url(self, turn: int) -> str:
         return f"redis+quorum://{self.addresses(self.members, turn)}"
 
+    @override
     def leads(self, member: RedisServer) -> bool:
         return member.answers()
 
+    @override
     def is_whole(self) -> bool:
         return all(member.answers() for member in self.members)
 
+    @override
     def direct_write(self, member: RedisServer) -> Write:
         # Any two of three are neighbours, so some member's write succeeds exactly while a majority is there.
         neighbour = self.members[self.members.index(member) - 1]
         clients = [self._client(node.port, 1.0) for node in (member, neighbour)]
         return lambda: [client.set("probe", "1") for client in clients]
 
+    @override
     def client_write(self) -> Write:
         # Redlock asks the servers in turn, with a timeout that is short beside the lease.
         clients = [self._client(self.front(member.port), 0.5) for member in self.members]

@@ -1,9 +1,8 @@
 """Three ZooKeeper members."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
+from typing import override
 
 from ..servers import ServerProcess, free_port
 from ..servers.zookeeper import TICK_MS, ZooKeeperServer, kazoo
@@ -35,31 +34,39 @@ class ZooKeeperMembers(StormCluster[ZooKeeperServer]):
             if ground.needs_sync:
                 member.options += ("-Dzookeeper.forceSync=yes",)
 
+    @override
     def url(self, turn: int) -> str:
         return f"zookeeper://{self.addresses(self.members, turn)}?ttl_s={self.ground.ttl_s:g}"
 
+    @override
     def version(self) -> str:
         return self._told(self.members[0], r"version: ([\d.]+)")
 
     def _told(self, member: ZooKeeperServer, pattern: str) -> str:
         return str(re.findall(pattern, member.command("srvr").decode())[0])
 
+    @override
     def ports(self, server: ServerProcess) -> list[int]:
         return [server.port, *self._peer_ports[server]]
 
+    @override
     def leads(self, member: ZooKeeperServer) -> bool:
         return member.leads()
 
+    @override
     def followers(self) -> list[ZooKeeperServer]:
         # Clients choose their member at random. The one with the most comes first, so that an event hits some.
         return sorted(super().followers(), key=lambda member: -int(self._told(member, r"Connections: (\d+)")))
 
+    @override
     def is_whole(self) -> bool:
         return all(member.answers() for member in self.members)
 
+    @override
     def data(self, member: ZooKeeperServer) -> list[Path]:
         return [member.folder / "version-2"]
 
+    @override
     def direct_write(self, member: ZooKeeperServer) -> Write:
         # A write would need a session, and so would measure a client. A leader serves only once a majority follows it.
         def ask() -> None:
@@ -68,6 +75,7 @@ class ZooKeeperMembers(StormCluster[ZooKeeperServer]):
 
         return ask
 
+    @override
     def client_write(self) -> Write:
         client = kazoo.KazooClient(self.addresses(self.members, 0))
         self.ground.stack.callback(client.close)

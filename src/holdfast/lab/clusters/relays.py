@@ -3,8 +3,6 @@
 As a thread beside busy clients, the relays would wait for the GIL until the majority falls apart too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Runs scenarios, and writes their results."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json

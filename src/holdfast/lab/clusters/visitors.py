@@ -10,8 +10,6 @@ unless the last one still runs. A visitor tries the locks that others keep, join
 Long after the event, one more child of each kind comes late, and then the idle parent itself.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json
@@ -29,7 +27,7 @@ KINDS = (FORKED, "command")
 
 VISIT_S = 2.0
 
-Visit = Callable[[Asker, str, Client], None]
+type Visit = Callable[[Asker, str, Client], None]
 """What a client does, under the given name."""
 
 

@@ -3,8 +3,6 @@
 The report needs no other files and no scripts, and has both a light and a dark theme.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections import Counter

@@ -2,8 +2,6 @@
 and writes FOLDER/report.html.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from pathlib import Path

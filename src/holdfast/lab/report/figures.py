@@ -1,7 +1,5 @@
 """Computes the figures of a storm's report from its history: successes, faults and waits."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

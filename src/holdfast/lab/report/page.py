@@ -1,7 +1,5 @@
 """Build the HTML page of the report. It explains everything that it shows, and needs no other files."""
 
-from __future__ import annotations
-
 import math
 import platform
 import re

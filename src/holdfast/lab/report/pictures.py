@@ -1,7 +1,5 @@
 """Draw the report's pictures as inline SVG. Their colours come from the page's style, for light and dark screens."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 from html import escape
@@ -22,7 +20,7 @@ BINS = [10 ** (power / 4) for power in range(-20, 13)]
 """The upper limits of a histogram's bins, from 10 µs to 1,000 s."""
 MOST_ROWS = 12
 
-_Span = FaultSpan | HeldSpan | WaitSpan
+type _Span = FaultSpan | HeldSpan | WaitSpan
 
 
 def svg(height: float, label: str, parts: Iterable[str]) -> str:

@@ -2,8 +2,6 @@
 who are new to such tests.
 """
 
-from __future__ import annotations
-
 from ..storm import plan
 
 PROMISES = {

@@ -2,8 +2,6 @@
 lock, so that the results can be compared.
 """
 
-from __future__ import annotations
-
 from .base import AdapterOptions as AdapterOptions
 from .base import Rival, RivalLock
 from .on_postgres import AdvisoryRival

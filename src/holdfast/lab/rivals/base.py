@@ -1,7 +1,5 @@
 """The interface through which a fault-injection test uses the lock of another library."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol

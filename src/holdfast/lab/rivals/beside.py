@@ -3,8 +3,6 @@
 Every lock gets the same random seeds, faults, workload and kind of servers.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections.abc import Callable, Sequence

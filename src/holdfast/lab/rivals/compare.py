@@ -2,8 +2,6 @@
 test. There is no I/O here.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field

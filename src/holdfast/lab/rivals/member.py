@@ -3,11 +3,9 @@
 They record when they acquire and lose the lock, as far as that library tells them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
-from typing import Any
+from typing import Any, override
 
 from ..storm.member import StormMember
 from ..storm.workloads import Workload
@@ -25,9 +23,11 @@ class RivalMember(StormMember):
     the process's threads share.
     """
 
+    @override
     def connect(self) -> None:
         """Do nothing. Each thread opens its own connection when it first needs one."""
 
+    @override
     def disconnect(self) -> None:
         """Do nothing. This worker process has no shared connection to close, because each of
         its threads closes its own.
@@ -51,6 +51,7 @@ class RivalCounter(Workload):
         self.lock: RivalLock | None = None
         self._numbers = itertools.count(1)
 
+    @override
     def turn(self) -> None:
         id = self._new_id()
         self.member.write("ask", key=KEY, id=id)
@@ -116,5 +117,6 @@ class RivalCounter(Workload):
     def _new_id(self) -> str:
         return f"{self.member.who}.{next(self._numbers)}"
 
+    @override
     def end(self) -> None:
         self._reconnect()

@@ -1,7 +1,5 @@
 """PostgreSQL's advisory lock, used with psycopg. A session holds it until its connection ends."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

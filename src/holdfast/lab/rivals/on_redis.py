@@ -1,10 +1,8 @@
 """The Redis locks of redis-py, python-redis-lock and pottery, used as their documentation says."""
 
-from __future__ import annotations
-
 import math
 from importlib import import_module
-from typing import Any
+from typing import Any, override
 from urllib.parse import urlsplit
 
 from .base import AdapterOptions, RivalAdapter
@@ -34,6 +32,7 @@ class RedisPyRival(RivalAdapter):
         errors: Any = import_module("redis.exceptions")
         super().__init__(client.lock(NAME, timeout=given.ttl_s), client.close, (errors.LockError,))
 
+    @override
     def acquire(self, timeout_s: float) -> bool:
         return bool(self.lock.acquire(blocking_timeout=timeout_s))
 
@@ -50,6 +49,7 @@ class PythonRedisLockRival(RivalAdapter):
         self._client = _client(given.url)
         super().__init__(None, self._client.close, (self._module.NotAcquired,))
 
+    @override
     def acquire(self, timeout_s: float) -> bool:
         self.lock = self._module.Lock(self._client, NAME, expire=math.ceil(self._given.ttl_s), auto_renewal=True)
         return bool(self.lock.acquire(timeout=min(timeout_s, SOCKET_TIMEOUT_S - 1)))
@@ -67,6 +67,7 @@ class PotteryRival(RivalAdapter):
         self._given = given
         super().__init__(None, self._disconnect, (self._pottery.exceptions.ReleaseUnlockedLock,))
 
+    @override
     def acquire(self, timeout_s: float) -> bool:
         self.lock = self._pottery.Redlock(key=NAME, masters=self._masters, auto_release_time=self._given.ttl_s)
         return bool(self.lock.acquire(timeout=timeout_s))

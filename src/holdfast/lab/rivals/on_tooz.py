@@ -3,11 +3,9 @@
 tooz keeps the lock alive by sending heartbeats from its own thread.
 """
 
-from __future__ import annotations
-
 import math
 from importlib import import_module
-from typing import Any
+from typing import Any, override
 
 from .base import AdapterOptions, RivalAdapter, plain_url, session_s
 
@@ -23,6 +21,7 @@ class ToozRival(RivalAdapter):
         coordinator.start(start_heart=True)
         super().__init__(coordinator.get_lock(b"rival"), coordinator.stop, ())
 
+    @override
     def acquire(self, timeout_s: float) -> bool:
         return bool(self.lock.acquire(blocking=timeout_s))
 

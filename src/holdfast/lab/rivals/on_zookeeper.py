@@ -3,10 +3,8 @@
 That lock is an ephemeral ZooKeeper node, so it disappears when the client's session ends.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
-from typing import Any
+from typing import Any, override
 
 from ..._util.clock import now
 from .base import AdapterOptions, RivalAdapter, plain_url, session_s
@@ -33,6 +31,7 @@ class KazooRival(RivalAdapter):
         if state != "CONNECTED" and self._lost_at is None:
             self._lost_at = now()
 
+    @override
     def acquire(self, timeout_s: float) -> bool:
         try:
             taken = bool(self.lock.acquire(timeout=timeout_s))
@@ -41,5 +40,6 @@ class KazooRival(RivalAdapter):
         self._lost_at = None
         return taken
 
+    @override
     def lost_at(self) -> float | None:
         return self._lost_at

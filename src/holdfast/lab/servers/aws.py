@@ -1,7 +1,5 @@
 """Dummy AWS credentials for the local test servers that stand in for DynamoDB and S3."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Generator

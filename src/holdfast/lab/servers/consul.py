@@ -1,12 +1,10 @@
 """Starts a local Consul server for tests."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from .server import ServerProcess, find_program, free_port
 
@@ -32,6 +30,7 @@ class ConsulServer(ServerProcess):
         """Return a URL of this Consul server with a new key prefix, which no earlier URL has used."""
         return f"{self.url}/{next(self._numbers)}"
 
+    @override
     def argv(self) -> list[str]:
         program = find_program("consul", "consul", package="consul of conda-forge")
         settings: dict[str, Any] = {
@@ -44,6 +43,7 @@ class ConsulServer(ServerProcess):
         (self.folder / "settings.json").write_text(json.dumps(settings))
         return [program, "agent", "-config-file", str(self.folder / "settings.json")]
 
+    @override
     def answers(self) -> bool:
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30)
         try:

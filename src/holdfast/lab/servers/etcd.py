@@ -1,13 +1,11 @@
 """etcd: one server, or an ensemble of three."""
 
-from __future__ import annotations
-
 import base64
 import http.client
 import json
 import ssl
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from .server import find_program, free_port
 from .several import Ensemble, EnsembleMember
@@ -36,6 +34,7 @@ class EtcdServer(EnsembleMember):
     def url(self) -> str:
         return f"{'etcds' if self.tls else 'etcd'}://{self.address}"
 
+    @override
     def argv(self) -> list[str]:
         binary = find_program("etcd", "etcd", package="etcd-server")
         client = f"{'https' if self.tls else 'http'}://{self.address}"
@@ -53,6 +52,7 @@ class EtcdServer(EnsembleMember):
         self.tls = ssl.create_default_context(cafile=ca)
         self.options = (*self.options, "--cert-file", cert, "--key-file", key)
 
+    @override
     def answers(self) -> bool:
         try:
             return "header" in self.request("kv/range", {"key": _text("health")}, timeout_s=2)
@@ -85,6 +85,7 @@ class EtcdServer(EnsembleMember):
         """Return etcd's status, which names the current leader."""
         return self.request("maintenance/status", timeout_s=2)
 
+    @override
     def leads(self) -> bool:
         try:
             status = self.status()

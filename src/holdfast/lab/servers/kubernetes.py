@@ -1,13 +1,11 @@
 """Starts a Kubernetes API server and its etcd, without worker nodes."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl
 from pathlib import Path
 from types import TracebackType
-from typing import Any
+from typing import Any, override
 
 from ...engines.document.stores.kubernetes.api import VERBS
 from .etcd import EtcdServer
@@ -40,6 +38,7 @@ class KubernetesServer(ServerProcess):
         """The path of the certificate with which clients verify the Kubernetes API server."""
         return self.folder / "certs" / "apiserver.crt"
 
+    @override
     def argv(self) -> list[str]:
         binary = find_program("kubernetes", "kube-apiserver", package="kubernetes-server of conda-forge")
         key = self.folder / "certs" / "apiserver.key"  # kube-apiserver creates this file on its first start
@@ -53,6 +52,7 @@ class KubernetesServer(ServerProcess):
             "--endpoint-reconciler-type", "none", "--disable-admission-plugins", "ServiceAccount",
         ]  # fmt: skip
 
+    @override
     def start(self) -> None:
         try:
             if self.etcd.process is None:
@@ -64,6 +64,7 @@ class KubernetesServer(ServerProcess):
             self.etcd.kill()
             raise
 
+    @override
     def launch(self) -> None:
         lines = [
             f"{token},{user},{user}{',system:masters' if user == 'admin' else ''}\n"
@@ -84,6 +85,7 @@ class KubernetesServer(ServerProcess):
         self._openssl(f"x509 -req -in {user}.csr -CA clients.crt -CAkey clients.key -CAcreateserial -out {user}.crt")
         return self.folder / f"{user}.crt", self.folder / f"{user}.key"
 
+    @override
     def answers(self) -> bool:
         try:
             # Kubernetes can take seconds to answer /readyz if many clients are waiting.
@@ -91,6 +93,7 @@ class KubernetesServer(ServerProcess):
         except ssl.SSLError, http.client.HTTPException:
             return False
 
+    @override
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:

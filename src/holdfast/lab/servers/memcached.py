@@ -1,11 +1,10 @@
 """memcached: one server, or several independent ones among which a client distributes its keys."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket
 from pathlib import Path
+from typing import override
 
 from .server import NotInstalled, ServerProcess
 from .several import ServerGroup
@@ -18,6 +17,7 @@ class MemcachedServer(ServerProcess):
     def address(self) -> tuple[str, int]:
         return "127.0.0.1", self.port
 
+    @override
     def argv(self) -> list[str]:
         binary = shutil.which("memcached")
         if binary is None:
@@ -25,6 +25,7 @@ class MemcachedServer(ServerProcess):
         user = ["-u", "nobody"] if os.geteuid() == 0 else []  # memcached refuses to run as root
         return [binary, "-l", "127.0.0.1", "-p", str(self.port), "-U", "0", "-t", "1", *user]
 
+    @override
     def answers(self) -> bool:
         with socket.create_connection(self.address, 1) as probe:
             probe.sendall(b"version\r\n")

@@ -1,12 +1,10 @@
 """Starts a local MongoDB server for tests."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 from pathlib import Path
 from types import TracebackType
-from typing import Any
+from typing import Any, override
 
 import pymongo
 from pymongo.errors import OperationFailure, PyMongoError
@@ -39,6 +37,7 @@ class MongoServer(ServerProcess):
         """Return a URL for connecting to this MongoDB test server. Each call names a new, unused MongoDB collection."""
         return f"{self.url}{'&' if self.replica_set else '?'}collection=holdfast-{next(self._numbers)}"
 
+    @override
     def argv(self) -> list[str]:
         program = find_program("mongodb", "mongod", package="mongodb of conda-forge")
         (self.folder / "data").mkdir(exist_ok=True)
@@ -47,6 +46,7 @@ class MongoServer(ServerProcess):
         replicas = ["--replSet", self.replica_set] if self.replica_set else []
         return [program, *options, "--nounixsocket", *small, *replicas]
 
+    @override
     def move(self) -> None:
         """Prepare to try again after this test server failed to start. Delete its data, and choose another port in
         case the old one is taken.
@@ -55,6 +55,7 @@ class MongoServer(ServerProcess):
         shutil.rmtree(self.folder / "data", ignore_errors=True)
         self._forget_client()
 
+    @override
     def answers(self) -> bool:
         if self._client is None:
             self._client = pymongo.MongoClient(
@@ -76,6 +77,7 @@ class MongoServer(ServerProcess):
             self._client.close()
             self._client = None
 
+    @override
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:

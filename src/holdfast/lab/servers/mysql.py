@@ -1,12 +1,11 @@
 """A server of MariaDB or MySQL."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil
 import socket
 from pathlib import Path
+from typing import override
 
 from .server import NotInstalled, ServerProcess, find_program, programs_folder
 
@@ -44,11 +43,13 @@ class MySqlServer(ServerProcess):
     def data(self) -> Path:
         return self.folder / "data"
 
+    @override
     def start(self) -> None:
         if not self.data.exists():
             self._create()
         super().start()
 
+    @override
     def argv(self) -> list[str]:
         # The tests connect over TCP, but the server creates a Unix socket anyway. Give it a short relative path,
         # because a path in the test's folder could exceed the length limit for sockets.
@@ -87,6 +88,7 @@ class MySqlServer(ServerProcess):
         base = Path(program).resolve().parent.parent
         return os.pathsep.join([str(base / "bin"), str(base / "scripts"), os.environ.get("PATH", "")])
 
+    @override
     def answers(self) -> bool:
         with socket.create_connection(("127.0.0.1", self.port), 1) as probe:
             return len(probe.recv(64)) > 5

@@ -1,7 +1,5 @@
 """PostgreSQL servers, and the connection pooler PgBouncer."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import functools
@@ -13,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 from types import TracebackType
-from typing import Any
+from typing import Any, override
 from urllib.parse import quote
 
 import psycopg
@@ -99,6 +97,7 @@ class Unprivileged(ServerProcess):
         # A temporary working directory, owned by the user that runs the server process. `__exit__` deletes it.
         self.home = new_folder()
 
+    @override
     def launch(self) -> None:
         with (self.folder / "log").open("ab") as log:
             who = as_user()
@@ -108,6 +107,7 @@ class Unprivileged(ServerProcess):
                 env={**os.environ, **self.environment()},
             )  # fmt: skip
 
+    @override
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -130,6 +130,7 @@ class PostgresServer(Unprivileged):
     def url(self) -> str:
         return f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
 
+    @override
     def argv(self) -> list[str]:
         settings = [
             f"port={self.port}", "listen_addresses=127.0.0.1", f"unix_socket_directories={self.home}",
@@ -137,6 +138,7 @@ class PostgresServer(Unprivileged):
         ]  # fmt: skip
         return [binary("postgres"), "-D", str(self.data), *(word for setting in settings for word in ("-c", setting))]
 
+    @override
     def answers(self) -> bool:
         try:
             with psycopg.connect(self.url, connect_timeout=5):
@@ -184,12 +186,15 @@ class PostgresServer(Unprivileged):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, number)
 
+    @override
     def pause(self) -> None:
         self._signal(signal.SIGSTOP)
 
+    @override
     def resume(self) -> None:
         self._signal(signal.SIGCONT)
 
+    @override
     def _end(self) -> None:
         if self.process is not None and self.process.poll() is None:
             family = self.family()
@@ -242,6 +247,7 @@ class PgBouncer(Unprivileged):
         """
         return f"{self.bare_url}?listen_url={quote(self.server.url, safe='')}"
 
+    @override
     def argv(self) -> list[str]:
         pooler = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
         if pooler is None:
@@ -256,6 +262,7 @@ class PgBouncer(Unprivileged):
             (self.home / name).chmod(0o644)
         return [pooler, str(self.home / "ini")]
 
+    @override
     def answers(self) -> bool:
         try:
             with psycopg.connect(self.bare_url, connect_timeout=5, autocommit=True):

@@ -1,7 +1,5 @@
 """Starts several independent Redis servers, for testing locks that need the agreement of a majority of them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from .redis import RedisServer

@@ -1,9 +1,8 @@
 """A server of Redis or Valkey."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
+from typing import override
 
 from .server import ServerProcess, find_program
 
@@ -21,11 +20,13 @@ class RedisServer(ServerProcess):
     def url(self) -> str:
         return f"redis://127.0.0.1:{self.port}/0"
 
+    @override
     def argv(self) -> list[str]:
         binary = find_program("redis", "redis-server", "valkey-server", package="redis-server")
         listen = ["--bind", "127.0.0.1", "--port", str(self.port), "--save", "", "--dir", str(self.folder)]
         return [binary, *listen, *self.arguments]
 
+    @override
     def answers(self) -> bool:
         with socket.create_connection(("127.0.0.1", self.port), 1) as probe:
             probe.sendall(b"PING\r\n")

@@ -1,12 +1,10 @@
 """Redis on several servers: a primary with replicas and three sentinels, or a cluster of six nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import redis
 
@@ -31,6 +29,7 @@ class Sentinel(RedisServer):
         config = ["bind 127.0.0.1", f"dir {folder}", watched, *times, *lines, ""]
         (folder / "sentinel.conf").write_text("\n".join(config))
 
+    @override
     def argv(self) -> list[str]:
         binary = find_program("redis", "redis-sentinel", "valkey-sentinel", package="redis-sentinel")
         return [binary, str(self.folder / "sentinel.conf"), "--port", str(self.port)]
@@ -134,6 +133,7 @@ class SentinelDeployment(ServerGroup[RedisServer]):
 
         eventually(took_over, timeout_s, "no failover")
 
+    @override
     def start(self) -> None:
         """Start all Redis servers and sentinels, and wait until the sentinels know each other."""
         first, *replicas = self.servers
@@ -153,6 +153,7 @@ class SentinelDeployment(ServerGroup[RedisServer]):
         """Delete all data, so that another test can use these Redis servers."""
         self.ask(self.primary, "FLUSHALL")
 
+    @override
     def all(self) -> Sequence[RedisServer]:
         return [*self.sentinels, *self.servers]
 
@@ -180,6 +181,7 @@ class ClusterNode(RedisServer):
         super().__init__(folder, "--cluster-enabled", "yes", *quick, *arguments)
         self.port = _free_port_pair()
 
+    @override
     def move(self) -> None:
         self.port = _free_port_pair()
 
@@ -212,6 +214,7 @@ class RedisCluster(ServerGroup[ClusterNode]):
     def url(self) -> str:
         return "redis+cluster://" + ",".join(f"127.0.0.1:{node.port}" for node in self.servers[:3])
 
+    @override
     def start(self) -> None:
         """Start all nodes of the Redis cluster, and wait until they have found each other."""
         super().start()

@@ -1,7 +1,5 @@
 """The base class of all servers: a process that can be started, killed, paused and restarted."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

@@ -1,16 +1,12 @@
 """Several servers that belong together, and are started and stopped together."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
-from typing import Generic, Self, TypeVar
+from typing import Self, override
 
 from .server import ServerProcess, eventually
 
-S = TypeVar("S", bound=ServerProcess)
 
-
-class ServerGroup(Generic[S]):
+class ServerGroup[S: ServerProcess]:
     """Several servers that are started and stopped together."""
 
     servers: list[S]
@@ -62,12 +58,10 @@ class EnsembleMember(ServerProcess):
         raise NotImplementedError
 
 
-M = TypeVar("M", bound=EnsembleMember)
-
-
-class Ensemble(ServerGroup[M]):
+class Ensemble[M: EnsembleMember](ServerGroup[M]):
     """Several servers that replicate their data and elect a leader, for tests."""
 
+    @override
     def try_again(self, server: M) -> None:
         """Handle a failed start of ``server`` by raising `RuntimeError`, with the last part of its log.
 

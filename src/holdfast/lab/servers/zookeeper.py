@@ -1,13 +1,11 @@
 """Starts local ZooKeeper servers for tests: either a single one, or a cluster of three."""
 
-from __future__ import annotations
-
 import itertools
 import shutil
 import socket
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from .server import NotInstalled, free_port, programs_folder
 from .several import Ensemble, EnsembleMember
@@ -54,6 +52,7 @@ class ZooKeeperServer(EnsembleMember):
     def url(self) -> str:
         return f"zookeeper://{self.address}"
 
+    @override
     def argv(self) -> list[str]:
         classes = classpath()
         java = shutil.which("java")
@@ -73,6 +72,7 @@ class ZooKeeperServer(EnsembleMember):
             "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(self.folder / "zoo.cfg"),
         ]  # fmt: skip
 
+    @override
     def answers(self) -> bool:
         return b"Mode: " in self.command("srvr")
 
@@ -82,6 +82,7 @@ class ZooKeeperServer(EnsembleMember):
             probe.sendall(word.encode())
             return b"".join(iter(lambda: probe.recv(1 << 16), b""))
 
+    @override
     def leads(self) -> bool:
         try:
             return b"Mode: leader" in self.command("srvr")

@@ -4,15 +4,13 @@ Fault-injection tests use them to put a proxy in front of each server, and to te
 servers are on this machine.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 
 from ..._transport.urls import parse_options, resolve_aliases, scheme_of
 from ..._util.secret_url import SecretUrl
 
-Address = tuple[str, int]
+type Address = tuple[str, int]
 """The host and the port of a server."""
 
 PORTS = {"redis": 6379, "redis+quorum": 6379, "postgresql": 5432, "etcd": 2379,

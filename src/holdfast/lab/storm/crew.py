@@ -2,8 +2,6 @@
 the end, even after an error.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -28,8 +28,6 @@ These are all the excuses that only storms have, by checker, with the reason in 
   have to wake and start).
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterable, Iterator

@@ -2,8 +2,6 @@
 client and its event recorder.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 from pathlib import Path

@@ -3,8 +3,6 @@
 A member has at most one fault at a time. Afterwards it gets time to notice which leases it lost.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

@@ -1,7 +1,5 @@
 """Records the engine's queues after the faults have stopped, for the checker `agreement`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from typing import Any

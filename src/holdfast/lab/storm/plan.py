@@ -2,8 +2,6 @@
 such as its duration and seed.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ The process exits when its stdin is closed or its parent dies.
 """
 
 # ruff: noqa: E402
-from __future__ import annotations
-
 from .stepping import install
 
 # Install the test's adjustable clock before importing any other module, because those modules bind the

@@ -8,8 +8,6 @@ A process must never seem to hold a lock for longer than it really did. Therefor
 * If a lease expired while the process was paused, the loss is recorded with the time of expiry.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """Records what a member believes about its claims, and when it stood still, for the checker `agreement`."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -5,8 +5,6 @@ Leases use the monotonic clock, which such a jump does not affect. So a jump rev
 by mistake. The clocks of servers are not changed, since that needs root or libfaketime.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Runs one storm: starts the members, injects and heals faults, lets the members recover, and checks the history."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

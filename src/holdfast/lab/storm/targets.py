@@ -1,7 +1,5 @@
 """The servers that a storm runs against: started for it, or given by a URL."""
 
-from __future__ import annotations
-
 import contextlib
 import tempfile
 from collections.abc import Callable, Generator, Mapping, Sequence

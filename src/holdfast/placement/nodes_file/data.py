@@ -1,7 +1,5 @@
 """Finds the nodes and the options in parsed data, which may come from TOML, JSON or YAML."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The nodes that a file describes, and the checks that all formats share."""
 
-from __future__ import annotations
-
 import math
 import re
 import unicodedata

@@ -1,7 +1,5 @@
 """Reads nodes files in JSON: one value, or one on each line as in JSON Lines."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

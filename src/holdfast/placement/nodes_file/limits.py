@@ -1,7 +1,5 @@
 """Messages for JSON and TOML that exceed Python's limits."""
 
-from __future__ import annotations
-
 import sys
 
 TOO_DEEP = "lists and tables are nested too deeply: nodes files need three levels at most"

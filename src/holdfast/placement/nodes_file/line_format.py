@@ -1,7 +1,5 @@
 """Reads a node on each line, with an optional weight and zone, and lists such as ``a,b,c``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

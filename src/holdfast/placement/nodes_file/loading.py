@@ -1,7 +1,5 @@
 """Detects the format of a nodes file, and builds a placement from one or several."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -37,7 +35,7 @@ _HAPROXY_LINE = re.compile(r"server(?:-template)?\s++[\w.-]++\s++(?:[^\s=]*[.:][
 _BRACKETED = re.compile(r"""\s*+(?:\{\s*+["']|\[\s*+["'{]|\[[^\]\\,]*+,[^\]\\]*+\]\s*$)""")
 """Matches a list or a map as JSON, YAML or Python write it, but not an IPv6 address."""
 
-Source = str | os.PathLike[str]
+type Source = str | os.PathLike[str]
 
 
 def load(given: Source | Sequence[Source], **options: Any) -> Placement:

@@ -1,7 +1,5 @@
 """Reads a node that has named fields, as in a row of a table or a JSON object."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Short notations for a node's name and weight."""
 
-from __future__ import annotations
-
 import re
 
 NUMBER = re.compile(r"\d+(\.\d+)?")

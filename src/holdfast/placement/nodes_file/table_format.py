@@ -1,7 +1,5 @@
 """Reads nodes from tables with a header, such as CSV files and exports of spreadsheets and databases."""
 
-from __future__ import annotations
-
 import csv
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Parses TOML files that list nodes (servers)."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads nodes files in YAML. This needs the package PyYAML."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from importlib import import_module

@@ -5,8 +5,6 @@ working until the nodes are changed. A node knows only the store's ID, the epoch
 rest, which is checked against the keys on the nodes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

@@ -1,12 +1,10 @@
 """The connections and tasks of an asyncio store in one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
 from collections.abc import AsyncGenerator, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any, override
 
 from ..._util.clock import monotonic
 from ..._util.contexts import in_empty_context
@@ -17,8 +15,6 @@ from ..maintenance import map_cell
 from ..transport.async_links import AsyncStoreLink
 from .single_flight import AsyncSingleFlight
 from .state import BACKGROUND_S, StoreClientState, StoreOptions
-
-T = TypeVar("T")
 
 
 class AsyncRunningStore(StoreClientState):
@@ -67,9 +63,11 @@ class AsyncRunningStore(StoreClientState):
     def _start_task(self, what: str, run: Coroutine[Any, Any, None]) -> None:
         self._tasks.append(in_empty_context(asyncio.create_task, run, name=f"holdfast-store-{what}"))
 
-    async def execute(self, operation: Operation[T]) -> T:
+    @override
+    async def execute[T](self, operation: Operation[T]) -> T:
         return await self.link.run(operation, monotonic() + BACKGROUND_S)
 
+    @override
     async def sleep(self, delay_s: float) -> None:
         await asyncio.sleep(max(0.0, delay_s))
 
@@ -95,6 +93,7 @@ class AsyncRunningStore(StoreClientState):
     def _start_closing(self) -> None:
         self._closing = asyncio.create_task(self.close(), name="holdfast-store-close")
 
+    @override
     def forget(self) -> None:
         """Cancel the tasks, from any thread: the store was garbage-collected, or closed from another event loop."""
         self._maintainer.closing = True

@@ -1,7 +1,5 @@
 """Lists, counts, exports, restores and deletes all keys of a store, in small batches."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import AsyncIterable, Iterable, Sequence
 from contextlib import suppress
@@ -48,8 +46,8 @@ class StoredItem(NamedTuple):
     expires_at: float | None = None
 
 
-Items = Iterable[StoredItem]
-AsyncItems = Iterable[StoredItem] | AsyncIterable[StoredItem]
+type Items = Iterable[StoredItem]
+type AsyncItems = Iterable[StoredItem] | AsyncIterable[StoredItem]
 
 
 class Restored(NamedTuple):

@@ -3,17 +3,15 @@
 A call with several parts is checked whole before its first part is sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeGuard
 
 from ..data import validation
 from ..data.batches import MOST_AT_ONCE, MOST_BYTES_AT_ONCE, batches
-from ..data.validation import K
+from ..data.validation import Key
 
 
-def of_keys(keys: Iterable[K]) -> list[Sequence[K]]:
+def of_keys[K: Key](keys: Iterable[K]) -> list[Sequence[K]]:
     """Return the parts of a call on ``keys``, and at least one. Raises `Misuse` for a bad key."""
     if _is_small_list(keys):
         return [keys]  # the operation checks them
@@ -21,13 +19,13 @@ def of_keys(keys: Iterable[K]) -> list[Sequence[K]]:
     return [*batches(checked, lambda key: len(checked[key]))] or [()]
 
 
-def of_values(values: Mapping[K, bytes]) -> list[dict[K, bytes]]:
+def of_values[K: Key](values: Mapping[K, bytes]) -> list[dict[K, bytes]]:
     """Return the parts of a write of ``values``, and at least one. Raises `Misuse` for a bad key or value."""
     parts = batches(validation.values_of(values).items(), _checked_size)
     return [dict(part) for part in parts] or [{}]
 
 
-def _is_small_list(keys: Iterable[K]) -> TypeGuard[list[K]]:
+def _is_small_list[K: Key](keys: Iterable[K]) -> TypeGuard[list[K]]:
     """Return whether ``keys`` is a list that is one part. This saves the usual call from encoding its keys twice."""
     if not isinstance(keys, list) or len(keys) > MOST_AT_ONCE:
         return False
@@ -37,6 +35,6 @@ def _is_small_list(keys: Iterable[K]) -> TypeGuard[list[K]]:
         return False  # it has something that is no key
 
 
-def _checked_size(item: tuple[K, bytes]) -> int:
+def _checked_size[K: Key](item: tuple[K, bytes]) -> int:
     key, value = item
     return len(validation.key_of(key)) + len(validation.value_of(value))

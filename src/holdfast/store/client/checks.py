@@ -1,7 +1,5 @@
 """The checks of ``holdfast doctor --store``: whether the nodes could lose acknowledged writes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

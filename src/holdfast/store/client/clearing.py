@@ -8,8 +8,6 @@ The tombstones are the progress. A call that is repeated scans all keys again, s
 were written in between, but it writes only what is left.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

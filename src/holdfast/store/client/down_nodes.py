@@ -1,7 +1,5 @@
 """What the calls of `get_or_fill` in one client know about outages. `fail_open` keeps it up to date."""
 
-from __future__ import annotations
-
 import math
 
 from ..protocol.operation_run import TRIAL_EVERY_S

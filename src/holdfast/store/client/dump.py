@@ -5,8 +5,6 @@ Binary keys and values are written in base64, in the fields ``key64`` and ``valu
 of the format. The last line gives the number of keys, so that a truncated file can be detected.
 """
 
-from __future__ import annotations
-
 import binascii
 import json
 from collections.abc import Iterable, Iterator

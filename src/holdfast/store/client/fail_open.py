@@ -7,8 +7,6 @@ A value that is computed without the store is never written, even if the nodes a
 stamp, so the write could not tell whether the key was deleted meanwhile.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 

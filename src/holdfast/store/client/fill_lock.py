@@ -11,7 +11,7 @@ cases:
 - The fills of this process keep being cancelled: see `FlightCaller.skips_fill_lock`.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import contextlib
 import weakref

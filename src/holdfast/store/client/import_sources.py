@@ -1,7 +1,5 @@
 """Tells the values that an import's own source has brought from those of other sources."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Collection, Iterable
 from typing import Any, Literal
@@ -22,7 +20,7 @@ from ..data.sources import (
 from ..protocol.background import StoreClient
 from .scan import ask
 
-Origin = Literal["own", "other", "unknown"]
+type Origin = Literal["own", "other", "unknown"]
 
 
 class ImportSources:

@@ -1,7 +1,5 @@
 """Copies the keys of a Redis server into a store, while applications use both."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Estimates the nodes' clock. Expiry times follow it, so clients agree on them even if their own clocks are wrong."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Mapping
 from statistics import median_low

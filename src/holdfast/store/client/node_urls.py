@@ -1,7 +1,5 @@
 """Changes the URL of a node that keeps its data, but gets a new address or password."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 

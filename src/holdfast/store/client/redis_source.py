@@ -1,7 +1,5 @@
 """Reads the string keys of a live Redis server, for an import."""
 
-from __future__ import annotations
-
 import platform
 import re
 import time

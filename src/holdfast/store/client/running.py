@@ -1,10 +1,8 @@
 """The connections and threads of a blocking store in one process."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any, override
 
 from ..._runtime.threads import drive
 from ..._util.clock import monotonic
@@ -19,9 +17,6 @@ from ..maintenance import map_cell
 from ..transport.links import StoreLink
 from .single_flight import SingleFlight
 from .state import BACKGROUND_S, StoreClientState, StoreOptions
-
-T = TypeVar("T")
-
 
 END_S = 1.0
 """How long `RunningStore.close` waits for each background thread to finish its present step."""
@@ -75,7 +70,8 @@ class RunningStore(StoreClientState):
         thread.start()
         self._threads.append(thread)
 
-    async def execute(self, operation: Operation[T]) -> T:
+    @override
+    async def execute[T](self, operation: Operation[T]) -> T:
         try:
             return self.link.run(operation, monotonic() + BACKGROUND_S)
         except Misuse as error:
@@ -84,6 +80,7 @@ class RunningStore(StoreClientState):
                 raise Unavailable(str(error)) from None
             raise
 
+    @override
     async def sleep(self, delay_s: float) -> None:
         """Wait for ``delay_s`` seconds, or until this client is closed."""
         self.link.catch_up()
@@ -95,6 +92,7 @@ class RunningStore(StoreClientState):
         for thread in (*self._threads, *(self._subscribers.threads.values() if self._subscribers else ())):
             thread.join(END_S)
 
+    @override
     def forget(self) -> None:
         """Stop the threads of a store that was garbage-collected.
 

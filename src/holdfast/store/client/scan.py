@@ -14,8 +14,6 @@ A node may fail during the scan, or a partition may move away from it. That part
 nodes, and its keys may be reported twice.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -4,21 +4,16 @@ This only avoids duplicate work and conflicts: a caller that has waited long eno
 `fill_lock` does the same across processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
 import threading
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ..._util.clock import monotonic
 from ..data.validation import Key, key_of
-
-L = TypeVar("L")
-
 
 RECHECK_S = 10.0
 """How often waiters look whether a computation has failed. They then stop waiting, so as not to fail one by one."""
@@ -31,7 +26,7 @@ class _UnstoredValue(NamedTuple):
     arrivals: int
 
 
-class _Flight(Generic[L]):
+class _Flight[L]:
     """What the concurrent callers of one key share."""
 
     def __init__(self, lock: L) -> None:
@@ -45,7 +40,7 @@ class _Flight(Generic[L]):
         self.unstored: _UnstoredValue | None = None
 
 
-class FlightCaller(Generic[L]):
+class FlightCaller[L]:
     """One caller's part in a flight."""
 
     def __init__(self, flight: _Flight[L]) -> None:
@@ -114,7 +109,7 @@ class FlightCaller(Generic[L]):
             yield min(left_s, RECHECK_S)
 
 
-class _Flights(Generic[L]):
+class _Flights[L]:
     """Flights by key, each kept while it has users."""
 
     def __init__(self) -> None:

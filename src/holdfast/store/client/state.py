@@ -1,11 +1,11 @@
 """The state and the background work that the blocking and the asyncio store share."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ..._util import forks, pickling
 from ..._util.chance import chance
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from ...aio.client import Client as AsyncClient
     from ...sync.client import Client
 
-T = TypeVar("T")
 
 log = get_logger("holdfast.store")
 
@@ -111,7 +110,7 @@ class StoreClientState:
         self._subscribers: Any = None
         self.outages = DownNodes(is_probed=options.keep)
 
-    async def execute(self, operation: Operation[T]) -> T:
+    async def execute[T](self, operation: Operation[T]) -> T:
         """Run an operation of the maintenance, within `BACKGROUND_S`."""
         raise NotImplementedError
 

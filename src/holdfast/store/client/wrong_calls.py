@@ -1,16 +1,12 @@
 """Errors that say what to write instead, for users who call `ShardedStore` like redis-py, memcached or a dict."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from ..._util.secret_url import hide_variables
 from ...errors import Misuse
-
-C = TypeVar("C", bound=type[Any])
 
 _LIFETIME = "to make a value expire, pass ttl_s=, in seconds from now"
 _ONLY_NEW = "cas(key, value, version=None) writes only if there is no value"
@@ -101,7 +97,7 @@ class NoSuchMethod(Misuse, AttributeError):
     """Raised for a method of another library. It is an `AttributeError`, so that ``hasattr`` returns False."""
 
 
-def explained(kind: C) -> C:
+def explained[C: type[Any]](kind: C) -> C:
     """Make the public methods of ``kind`` raise `Misuse`, with the right call, for wrong arguments."""
     for name, method in list(vars(kind).items()):
         if name == "__init__":

@@ -4,13 +4,8 @@ The size of a write is known before it is sent. That of a read is not, so each n
 much. The reader then divides its batch by the size that the node has reported.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 MOST_AT_ONCE = 1000
 """The most keys in one batch."""
@@ -19,7 +14,7 @@ MOST_BYTES_AT_ONCE = 4 * 1024 * 1024
 """The most bytes in one request or reply, unless it has only one value. More would delay Redis's other clients."""
 
 
-def batches(items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
+def batches[T](items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
     """Yield ``items`` in batches, in their order. An item that is too large for any batch gets its own."""
     batch: list[T] = []
     batch_size = 0
@@ -53,7 +48,7 @@ class ReplyTooLarge(Exception):
         # The aim is half the limit, since neither the values nor the nodes' shares of them are equal.
         return max(1, count // math.ceil(2 * self.size / MOST_BYTES_AT_ONCE))
 
-    def divide(self, batch: Sequence[T]) -> list[Sequence[T]]:
+    def divide[T](self, batch: Sequence[T]) -> list[Sequence[T]]:
         """Return smaller batches in place of the refused one."""
         step = self.fitting(len(batch))
         return [batch[start : start + step] for start in range(0, len(batch), step)]

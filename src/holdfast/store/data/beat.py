@@ -5,8 +5,6 @@ also stores a number that rises every few seconds, and some other nodes keep a c
 below a copy has gone back in time.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

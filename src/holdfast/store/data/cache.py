@@ -10,8 +10,6 @@ A cached value is therefore stale only until the notification arrives. In case a
 is also dropped after a maximum age, ``most_s`` seconds.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, TypeGuard

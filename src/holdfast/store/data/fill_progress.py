@@ -1,7 +1,5 @@
 """`FillProgress`, which an empty node keeps beside its marker, so that any client can go on with its fill. No I/O."""
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Each reply with records names the node's *generation*, and a write carries the l
 on. A node refuses a write whose generation is below its floor. `maintenance.barrier` raises both numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from types import MappingProxyType

@@ -10,8 +10,6 @@ In a cache, the hint for a value beyond `MOST_HINT_BYTES` therefore only removes
 the new one.
 """
 
-from __future__ import annotations
-
 from .record import ABSENT, Record, RecordKey
 
 MOST_HINT_BYTES = 512

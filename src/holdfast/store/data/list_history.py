@@ -8,8 +8,6 @@ elsewhere. The node may then lack values, or have some that were overwritten or 
 each partition has a node that is in both lists and gets all writes. Clients ask that node first.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from functools import lru_cache

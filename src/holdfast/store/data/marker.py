@@ -7,8 +7,6 @@ node's epoch is later than that of the client's map, the client loads the new ma
 more: see `protocol.cache_rules`.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import NamedTuple
 

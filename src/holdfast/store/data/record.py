@@ -13,8 +13,6 @@ so a refused write is refused again when it is retried. Without the fence, the r
 client would wrongly conclude that its write had succeeded and then been overwritten.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from typing import NamedTuple, NoReturn

@@ -1,17 +1,13 @@
 """The requests to a store's nodes, and their replies. The package `node` executes them. No I/O."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Generator, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from .beat import NodeBeat
 from .floor import NO_FLOOR, NodeFloor
 from .record import Record, RecordKey, WriteStamp
-
-T = TypeVar("T")
 
 
 class RequestOrigin(NamedTuple):
@@ -365,10 +361,10 @@ TOO_LARGE = "large"
 """The records that a read asks for have more than its ``most_bytes``."""
 
 
-NodeRequests = Mapping[str, Sequence[NodeRequest]]
+type NodeRequests = Mapping[str, Sequence[NodeRequest]]
 """The requests of a round, by node."""
 
-Answers = Mapping[str, Any]
+type Answers = Mapping[str, Any]
 """The results of a round, by node: a list with a reply for each request, or an exception.
 
 With `Unavailable`, the node executed nothing. With `OutcomeUnknown`, or no entry (it did not answer in time), it may
@@ -414,7 +410,7 @@ class FetchNewMap(NamedTuple):
     epoch: int
 
 
-Operation = Generator[Round | FetchNewMap, Any, T]
+type Operation[T] = Generator[Round | FetchNewMap, Any, T]
 """A generator that yields rounds, and is sent their answers."""
 
 

@@ -11,8 +11,6 @@ they form the `ImportTag`, which travels with each replica, and means nothing to
 | any other | an import whose counter had to follow that of a recent write. Without a bookmark, it is unknown |
 """
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 

@@ -1,10 +1,7 @@
 """Checks the arguments of a store's methods, before anything is sent. A bad one raises `Misuse`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import TypeVar
 
 from ...errors import Misuse, shown
 from ...fence import HasToken as HasToken
@@ -12,18 +9,15 @@ from ...fence import token_of as token_of
 from ...placement.hashing import is_whole
 from .record import WriteStamp
 
-T = TypeVar("T")
-
 MOST_KEY_BYTES = 64 * 1024
 MOST_VALUE_BYTES = 16 * 1024 * 1024
 """A value this large already blocks Redis for tens of milliseconds."""
 
 MOST_TTL_S = 100 * 365 * 86400.0
 
-Key = str | bytes
+type Key = str | bytes
 """A key as users give it. Text is encoded as UTF-8, so ``"a"`` and ``b"a"`` are the same key."""
 
-K = TypeVar("K", bound=Key)
 """A type variable, because type checkers reject a `dict[str, bytes]` as a `Mapping[str | bytes, bytes]`."""
 
 
@@ -48,7 +42,7 @@ def key_of(key: Key) -> bytes:
     return data
 
 
-def keys_of(keys: Iterable[K]) -> dict[K, bytes]:
+def keys_of[K: Key](keys: Iterable[K]) -> dict[K, bytes]:
     if isinstance(keys, str | bytes):
         raise Misuse(f"keys must be a list of keys, not one key: write [{keys[:80]!r}]")
     if not isinstance(keys, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -89,13 +83,13 @@ def prefix_of(prefix: Key) -> bytes:
     return key_of(prefix)
 
 
-def values_of(values: Mapping[K, bytes]) -> Mapping[K, bytes]:
+def values_of[K: Key](values: Mapping[K, bytes]) -> Mapping[K, bytes]:
     if not isinstance(values, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"values must be a dict of keys and values, such as {{'user:7': b'Ada'}}, not {shown(values)}")
     return values
 
 
-def function_of(name: str, function: Callable[..., T]) -> Callable[..., T]:
+def function_of[T](name: str, function: Callable[..., T]) -> Callable[..., T]:
     if not callable(function):
         raise Misuse(
             f"{name} must be a function that returns the value, not {shown(function)}; to write a fixed value, "

@@ -1,17 +1,13 @@
 """What repair and rebalancing need from a client, and their loop over a node's records."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from ..data.map import Servers, StoreMap
 from ..data.marker import OF_CACHE, STALE, new_incarnation
 from ..data.requests import Operation
 from ..protocol.background import StoreClient
 from .repair import CopyPage
-
-T = TypeVar("T")
 
 EFFORT = 0.5
 """The share of the time in which a repair or rebalancing works. It sleeps for the rest."""
@@ -24,7 +20,7 @@ class StoreAccess(StoreClient, Protocol):
         """Return the monotonic time in seconds."""
         ...
 
-    async def execute(self, operation: Operation[T]) -> T:
+    async def execute[T](self, operation: Operation[T]) -> T:
         """Run an operation, and return its result."""
         ...
 

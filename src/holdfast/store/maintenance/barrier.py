@@ -4,8 +4,6 @@
 pause in between only lets ordinary operations finish: one that takes longer is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from ...errors import Unavailable

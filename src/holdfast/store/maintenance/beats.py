@@ -4,8 +4,6 @@ A node stores a beat first, and its witnesses get a copy only afterwards. So a c
 beat, unless the node has lost writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from ..data.beat import NodeBeat

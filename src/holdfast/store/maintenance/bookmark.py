@@ -8,8 +8,6 @@ A fill scans with the same loop, `all_pages`, but saves a `FillProgress`. That m
 of the node that is filled, since it says that a barrier was passed under that very incarnation.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Awaitable, Callable, Mapping

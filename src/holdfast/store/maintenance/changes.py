@@ -1,7 +1,5 @@
 """Plans changes of a store's nodes, which `mover` carries out. No I/O."""
 
-from __future__ import annotations
-
 from ...errors import Misuse
 from ...placement.plan import Plan
 from ..data.map import Server, Servers, StoreMap, placement_of, server_named

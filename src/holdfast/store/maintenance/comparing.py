@@ -1,7 +1,5 @@
 """`Comparison`, a pass that makes the nodes alike: it sums up each partition, and copies in those that differ."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import NamedTuple

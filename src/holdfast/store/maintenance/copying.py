@@ -1,7 +1,5 @@
 """`NodeCopier`, which does the slow part of a store's maintenance: hints, fills, comparisons and purges."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 

@@ -21,8 +21,6 @@ The node is refilled if both copies are evicted between two probes, or the marke
 probe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from ..data.record import NONE, Record

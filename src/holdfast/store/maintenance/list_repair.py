@@ -11,8 +11,6 @@ A value that only an unproven node has is dropped, unless it was written over fi
 used. Such values exist if the key's other node was down during the deploy.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace

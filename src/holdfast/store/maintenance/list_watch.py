@@ -1,7 +1,5 @@
 """`ListWatch`, by which the clients of a cache learn of each other's lists of servers (see `data.list_history`)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

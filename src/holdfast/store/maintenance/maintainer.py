@@ -15,8 +15,6 @@ Slow work that a program has not finished goes on from its `Bookmark`. The nodes
 still needed. For a purge and for the clean-up after a move, only the bookmark does, so each client looks for those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from typing import NamedTuple
 

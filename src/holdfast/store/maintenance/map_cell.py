@@ -1,7 +1,5 @@
 """Keeps a store map in a cell of the engine. Any client can read it, and the holder of the store's lock changes it."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from typing import NamedTuple, Self

@@ -10,8 +10,6 @@ If the mover is killed, another one continues from the `Bookmark` of each step. 
 and the maintenance of any client finishes that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial

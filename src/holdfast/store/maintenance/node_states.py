@@ -4,8 +4,6 @@ What the caller saw may be outdated by now. So a node ignores a change that name
 function returns False. It refuses one under an earlier epoch than its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from ...errors import Misuse, Unavailable

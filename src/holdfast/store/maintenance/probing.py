@@ -1,7 +1,5 @@
 """Probes the nodes of a store for their state, and remembers what earlier probes of this client showed."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container, Iterable, Mapping
 from statistics import median

@@ -59,8 +59,6 @@ a batch of a purge. Four things could keep it from ending:
   anew only after a restart, a loss, a step of a move or a purge without the node, and then keeps what it has copied.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
@@ -95,7 +93,7 @@ ROUNDS_PER_PAGE = 8
 TRIES = 6
 """How often a batch is tried if other clients' barriers stop it."""
 
-Stamps = dict[str, tuple[WriteStamp, WriteStamp]]
+type Stamps = dict[str, tuple[WriteStamp, WriteStamp]]
 """For each replica of a key: the stamp of its record, and the higher of that and its fence."""
 
 _NO_RECORD = NONE, NONE

@@ -1,7 +1,5 @@
 """Brings all nodes of a store up to date, so that any one of them can be stopped."""
 
-from __future__ import annotations
-
 from .access import StoreAccess
 from .maintainer import TROUBLE, StoreMaintainer
 from .status import is_unfounded_cache, unready_nodes

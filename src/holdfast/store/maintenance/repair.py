@@ -8,8 +8,6 @@ refuse it. So `settle` writes the key again through CASPaxos. A busy key often l
 see `_copy_contested`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -53,10 +51,10 @@ MOST_VALUES = 128
 TRIES = 5
 """How often a copy is tried that the writes of clients or a barrier get in the way of."""
 
-Heads = dict[RecordKey, dict[str, Record]]
+type Heads = dict[RecordKey, dict[str, Record]]
 """For each key, its record or header on each of some nodes."""
 
-Usages = dict[RecordKey, bytes]
+type Usages = dict[RecordKey, bytes]
 """The `RecordsReply.usages` by key."""
 
 

@@ -3,8 +3,6 @@
 It is a lease on the nodes themselves, since a store may have no engine. It only saves work: no guarantee depends on it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

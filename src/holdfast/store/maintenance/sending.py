@@ -1,7 +1,5 @@
 """Operations that send the requests of maintenance, and turn failures and refusals into exceptions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any

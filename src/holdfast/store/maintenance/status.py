@@ -1,7 +1,5 @@
 """The status of a store, for people and programs: each node's state, and which failures the data survives."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ..data.map import Server, StoreMap

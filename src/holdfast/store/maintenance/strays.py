@@ -4,8 +4,6 @@ That needs no lock. A node refuses the deletions once it knows a later epoch, an
 partition again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 

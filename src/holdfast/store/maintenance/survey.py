@@ -1,7 +1,5 @@
 """`NodeSurvey`: what one client knows about the nodes of a store from its probes, and what they need."""
 
-from __future__ import annotations
-
 from ..._util.messages import get_logger
 from ..data.marker import EMPTY, NEW, NodeMarker, unpack
 from ..data.requests import ProbeReply

@@ -16,8 +16,6 @@ The connection appends the server's run ID to the arguments of every script. A s
 names them where it unpacks them. The others have a table here.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..._util.lua_files import LuaArgument, LuaKey

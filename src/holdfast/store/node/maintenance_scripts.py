@@ -1,7 +1,5 @@
 """The Lua scripts that probe, mark, compare and empty a node."""
 
-from __future__ import annotations
-
 from .layout import BeatsCall, DropCall, PurgeCall
 from .scripts import node_script
 

@@ -4,8 +4,6 @@ Redis servers run the Lua scripts instead, which follow the same steps. tests/st
 checks that the two implementations agree.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import struct

@@ -1,7 +1,5 @@
 """Encodes a store's requests as Redis commands, and parses the replies."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Sequence
 from functools import lru_cache, partial

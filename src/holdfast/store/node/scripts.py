@@ -5,8 +5,6 @@
 When you change a script, mind that Lua's numbers are exact only below 2^53, and must be formatted with ``%.0f``.
 """
 
-from __future__ import annotations
-
 from ..._transport.redis.script import Script
 from ..._util.lua_files import read_lua
 from ..data.record import RecordLayout

@@ -1,9 +1,7 @@
 """Lets scans and repairs use the quorums of the protocol."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import Protocol
+from typing import Protocol, override
 
 from ..data.map import StoreMap
 from ..transport.node_health import NodeHealth
@@ -22,6 +20,7 @@ class PatientRun(OperationRun):
     A write that is sent again too early can be refused although it has succeeded, if its key is busy.
     """
 
+    @override
     def _within_s(self, names: Iterable[str], patience: int = 1) -> float:
         return max(super()._within_s(names, patience), min(LEAST_TRY_S, self.left_s))
 

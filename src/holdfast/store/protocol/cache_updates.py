@@ -11,11 +11,9 @@ If the primary fails, refuses writes or is silent for a second, the next replica
 node fails or returns, clients may disagree about the primary, and two concurrent updates may both be accepted.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Container, Sequence
-from typing import Any
+from typing import Any, override
 
 from ...errors import OutcomeUnknown, Unavailable
 from ..data.map import StoreMap
@@ -204,6 +202,7 @@ class _PrimaryRead(ReadTally):
         self._names = names
         self._began = False
 
+    @override
     def requests(self, health: NodeHealth) -> NodeRequests:
         super().requests(health)
         primary, *others = self._names
@@ -215,10 +214,12 @@ class _PrimaryRead(ReadTally):
         self._sent = {name: [0] for name in asked if name == primary or health.is_well(name)}
         return {name: self._request(name, [0]) for name in self._sent}
 
+    @override
     def enough(self, answers: Answers) -> bool:
         super().enough(answers)
         return self.later_epoch > self.known_epoch or (self.settled and self._sent.keys() <= self._counted)
 
+    @override
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         super()._count(name, replies)
         # Nodes that may be stale do no harm here, because the newest record wins.
@@ -228,10 +229,12 @@ class _PrimaryRead(ReadTally):
         self._fallback.clear()
 
     @property
+    @override
     def settled(self) -> bool:
         return self._names[0] in self.found[0]
 
     @property
+    @override
     def lacking(self) -> set[str]:
         return set() if self.settled else {self._names[0]}
 
@@ -239,10 +242,12 @@ class _PrimaryRead(ReadTally):
 class _CachePrimaryRead(_PrimaryRead, CacheRead):
     """The same in a cache, whose primary may be empty."""
 
+    @override
     def overtime(self, health: NodeHealth, delay: Delay) -> NodeRequests | None:
         return {}  # all nodes that could answer have been asked
 
     @property
+    @override
     def lacking(self) -> set[str]:
         # A counter would start again if an empty primary decided alone, so the others get the primary's time.
         is_awaiting_others = self._names[0] in self.empty
@@ -267,12 +272,14 @@ class _NodeWrite(QuorumTally):
         self._began_with: StoreMap | None = None
         self._unanswered = False
 
+    @override
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
         # If the map has changed, the node may no longer keep the key, so the write fails.
         self.accepted = None if self._began_with in (None, map) else False
         self._began_with = self._began_with or map
 
+    @override
     def requests(self, health: NodeHealth) -> NodeRequests:
         if self.settled:
             return {}
@@ -281,6 +288,7 @@ class _NodeWrite(QuorumTally):
         write = WriteRecords(self._map.origin, [self._written], self.is_cache, self.now_ms(), self._rests_on)
         return {self._name: (write,)}
 
+    @override
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         reply = self._valid(name, replies[0])
         if isinstance(reply, WriteReply):
@@ -291,10 +299,12 @@ class _NodeWrite(QuorumTally):
             self._unanswered = False
 
     @property
+    @override
     def settled(self) -> bool:
         return self.accepted is not None
 
     @property
+    @override
     def lacking(self) -> set[str]:
         return set() if self.settled else {self._name}
 
@@ -306,12 +316,14 @@ class _ReplicaWrite(WriteTally):
         super().__init__([(key, record)], run.generation, run.context.wall_us)
         self._accepted_by = primary
 
+    @override
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
         self.votes[0].count(self._accepted_by, KEPT, None, has_vote=True)
         self.votes[0].stored_by[self._accepted_by] = True  # so no other witness is waited for
 
     @property
+    @override
     def settled(self) -> bool:
         return self.votes[0].won
 

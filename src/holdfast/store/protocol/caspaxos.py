@@ -13,8 +13,6 @@ compares the newest record with the refused write:
   risen above the write, since a newer record may have been purged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ...errors import OutcomeUnknown, StaleToken, Unavailable

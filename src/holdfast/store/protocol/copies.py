@@ -8,8 +8,6 @@ Each import picks its ID at random. With a fixed one, an import that overlooks w
 give another value the same stamp, and reads and repairs compare only stamps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, Protocol
 

@@ -4,10 +4,8 @@ It sends what a tally would, at a fraction of the cost, and accepts only the usu
 when a hedge is due, the tally takes over with all answers so far.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any, override
 
 from ..data.floor import NO_FLOOR
 from ..data.map import StoreMap
@@ -19,12 +17,10 @@ from .cache_rules import CacheWrite
 from .read_tally import ReadTally, replies_needed
 from .write_tallies import WriteTally
 
-T = TypeVar("T", ReadTally, WriteTally)
-
 _STORED = WriteReply(SERVING, [KEPT], [None])
 
 
-class FirstTry(Generic[T]):
+class FirstTry[T: (ReadTally, WriteTally)]:
     """Some ``requests``, to which ``needed`` nodes must give the usual answer."""
 
     def __init__(self, map: StoreMap, health: NodeHealth, requests: NodeRequests, needed: int) -> None:
@@ -79,6 +75,7 @@ class FirstRead(FirstTry[ReadTally]):
         self.floor = NO_FLOOR
         self._precedes_write = precedes_write
 
+    @override
     def _accept(self, name: str, reply: Any) -> bool:
         if type(reply) is not RecordsReply or reply.marker is None:
             return False
@@ -94,6 +91,7 @@ class FirstRead(FirstTry[ReadTally]):
         self.floor = floor
         return True
 
+    @override
     def _new_tally(self) -> ReadTally:
         tally = ReadTally(self._request.keys, heads=self._request.heads, precedes_write=self._precedes_write)
         tally.begin(self.map)
@@ -110,9 +108,11 @@ class FirstWrite(FirstTry[WriteTally]):
         self._request = request
         self._now_us = now_us
 
+    @override
     def _accept(self, name: str, reply: Any) -> bool:
         return bool(reply == _STORED)
 
+    @override
     def _new_tally(self) -> WriteTally:
         request = self._request
         tally = (CacheWrite if request.is_cache else WriteTally)(request.records, request.generation, self._now_us)

@@ -4,8 +4,6 @@ CASPaxos is safe without this, but concurrent updates make one another's writes 
 The queue is kept on the key's first working node. It is no lock: if that node does not answer, the client goes ahead.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ...errors import Unavailable

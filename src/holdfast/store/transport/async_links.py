@@ -1,12 +1,12 @@
 """The connections of one event loop to the nodes of a store, one to each node, shared by all tasks."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, override
 
 from ..._transport.operations import run_async
 from ..._util import forks
@@ -22,7 +22,6 @@ from .servers import CONNECT_S, NodeServers, run_id_of
 if TYPE_CHECKING:
     from ..._transport.redis.nodes.async_connections import AsyncNodeConnection, AsyncNodeConnections
 
-T = TypeVar("T")
 
 DELIVERY_TURNS = 3
 """The turns of the event loop that a reply takes from its socket to its future, to the callback, and to the task."""
@@ -49,6 +48,7 @@ class AsyncRoundProgress(RoundProgress):
         self.sent(name, size)
         self._unanswered[name] = connection, size + ROUND_BYTES
 
+    @override
     def finish(self, silent_s: Callable[[str], float]) -> None:
         """End the round, and count the requests without a reply as late."""
         super().finish(silent_s)
@@ -63,6 +63,7 @@ class AsyncRoundProgress(RoundProgress):
             connection, size = unanswered
             connection.late_bytes -= size
 
+    @override
     def received(self, name: str, answer: Any) -> None:
         super().received(name, answer)
         self._wake()
@@ -111,7 +112,7 @@ class AsyncStoreLink:
         self._calls = 0
         self._calls_ended = asyncio.Event()  # set when the last call of a closed link ends
 
-    async def run(self, operation: Operation[T], until: float) -> T:
+    async def run[T](self, operation: Operation[T], until: float) -> T:
         """Run an operation until the monotonic deadline ``until``, and return its result."""
         if self._closed:
             raise Misuse("this store is closed")

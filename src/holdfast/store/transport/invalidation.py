@@ -1,9 +1,7 @@
 """Subscribes to each Redis node, and drops the keys that it reports as written from the local cache."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Sequence
-from typing import Any
+from typing import Any, override
 
 from ..._transport.redis.nodes.async_subscribers import AsyncNodeSubscribers
 from ..._transport.redis.nodes.subscribers import NodeSubscribers, NodeSubscription
@@ -25,17 +23,21 @@ class InvalidationSubscription(NodeSubscription[str]):
         self._cache = cache
         self._prefix = key_prefix(store)
 
+    @override
     def subscribe(self) -> Generator[Sequence[bytes], list[Any]]:
         (client_id,) = _checked((yield (pack("CLIENT", "ID"),)))
         tracking = ("CLIENT", "TRACKING", "ON", "REDIRECT", str(client_id), "BCAST", "PREFIX", self._prefix)
         _checked((yield (pack(*tracking), pack("SUBSCRIBE", CHANNEL))))
 
+    @override
     def started(self, node: str) -> None:
         self._cache.subscribed(node)
 
+    @override
     def stopped(self, node: str, error: Exception) -> None:
         self._cache.unsubscribed(node)
 
+    @override
     def receive(self, node: str, message: Any) -> None:
         self._cache.receive(message, self._prefix)
 

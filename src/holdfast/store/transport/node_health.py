@@ -5,8 +5,6 @@ for its answers to probes. A server that fails rests. Then one request tests it,
 Only a share of the servers is avoided, and never all: if most seem to be down, the fault is more likely the client's.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

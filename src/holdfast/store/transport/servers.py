@@ -1,11 +1,11 @@
 """Maps a store's nodes to Redis servers or SQLite files. It executes the requests to files itself."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, override
 from urllib.parse import unquote
 
 from ..._transport.redis.nodes.group import NodeGroup, ServerIdentity
@@ -82,19 +82,24 @@ class NodeServers(NodeGroup[str]):
             self._servers[name] = server
         self.health.update(servers)
 
+    @override
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
         return (run_id_of(identity).encode(),)
 
+    @override
     def must_run(self, request: Any) -> bool:
         """Return True: a write must still reach a slow node after a quorum has confirmed it."""
         return True
 
+    @override
     def connected(self, node: str, identity: ServerIdentity) -> None:
         self.identities[node] = identity
 
+    @override
     def connect_failed(self, node: str, error: HoldfastError) -> None:
         self.health.failed(node, connect_error=str(error))
 
+    @override
     def connection_lost(self, node: str, generation: int, error: HoldfastError, unanswered: Sequence[Any]) -> None:
         """Note a broken connection, and any write that it left ``unanswered``.
 
@@ -108,6 +113,7 @@ class NodeServers(NodeGroup[str]):
         if any(getattr(request, "script", None) is scripts.WRITE_RECORDS for request in unanswered):
             self.health.missed_write(node)
 
+    @override
     def error_reply(self, node: str, generation: int, text: str) -> None:
         super().error_reply(node, generation, text)
         is_about_no_touch = "'client" in text.lower()  # a peek does without that command

@@ -10,8 +10,6 @@
 The tests run with the blocking and with the asyncio API. The guide is docs/other-engines.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

@@ -3,8 +3,6 @@
 A round is right if its operations, one after the other in some order, give the same replies and the same cell.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The contract of cells."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import string

@@ -1,7 +1,5 @@
 """`RacedQueue`, which checks a turnstile against what its clients were told during a race."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 

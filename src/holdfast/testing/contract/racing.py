@@ -5,8 +5,6 @@ requests, the rivals run before each of them in turn. Further rounds start all o
 server fails to do atomically.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import functools
@@ -15,18 +13,16 @@ import threading
 import time
 from collections.abc import Callable, Generator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast, override
 
 from ...contract import Capabilities, Request
 from ...engines.document.engine import DocumentEngine
 from ...errors import OutcomeUnknown, Unavailable
 from .seats import Seat
 
-T = TypeVar("T")
+type Action = Callable[[], object]
 
-Action = Callable[[], object]
-
-Schedule = Callable[[Sequence[Action]], None]
+type Schedule = Callable[[Sequence[Action]], None]
 """Runs each action once, and returns when all have ended."""
 
 MOST_STEPS = 8
@@ -150,7 +146,7 @@ class _Interruption:
         except Exception as error:
             self._error = error  # the interrupted operation would take it for its own
 
-    def stepped(self, request: Request[T]) -> Request[T]:
+    def stepped[T](self, request: Request[T]) -> Request[T]:
         """Return a copy of ``request`` that counts its steps, if its body starts an operation."""
         body: Any = request.body  # of any engine
         if not callable(start := getattr(body, "start", body)):
@@ -169,7 +165,7 @@ class _Interruption:
             body.start = counting
         return dataclasses.replace(request, body=body)
 
-    def _count(self, operation: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
+    def _count[T](self, operation: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
         reply = None
         try:
             while True:
@@ -200,10 +196,12 @@ class Racer(Seat):
         self._name = name
         self._race = race
 
-    def call(self, request: Request[T]) -> T:
+    @override
+    def call[T](self, request: Request[T]) -> T:
         return self._insist(self._seat.call, request)
 
-    def call_many(self, requests: Sequence[Request[T]]) -> list[T | Exception]:
+    @override
+    def call_many[T](self, requests: Sequence[Request[T]]) -> list[T | Exception]:
         def call(request: Request[T]) -> T:
             (reply,) = self._seat.call_many([request])
             if isinstance(reply, Exception):
@@ -212,7 +210,7 @@ class Racer(Seat):
 
         return [self._insist(call, request) for request in requests]
 
-    def _insist(self, call: Callable[[Request[T]], T], request: Request[T]) -> T:
+    def _insist[T](self, call: Callable[[Request[T]], T], request: Request[T]) -> T:
         note = self._race.history.append
         self.was_unsure = False
         for attempt in range(1, TRIES + 1):

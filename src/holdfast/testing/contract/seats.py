@@ -1,12 +1,12 @@
 """`Seat`, which plays one client process in the contract tests, and helpers for waiting and for asyncio."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 import asyncio
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from ..._util.clock import monotonic
 from ...contract import Engine, Request
@@ -25,8 +25,6 @@ from ...model import (
     State,
     Turnstile,
 )
-
-T = TypeVar("T")
 
 CALL_S = 30.0
 """The timeout of each request. It is generous, because the server may be starved on a busy machine."""
@@ -58,7 +56,7 @@ class Loop:
         """Return a link that was created inside the event loop."""
         return engine.async_link()
 
-    def run(self, task: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, task: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop, and return its result."""
         return asyncio.run_coroutine_threadsafe(task, self.loop).result(2 * CALL_S)
 
@@ -84,10 +82,10 @@ class Seat:
     def _do(self, result: Any) -> Any:
         return result if self.loop is None else self.loop.run(result)
 
-    def call(self, request: Request[T]) -> T:
+    def call[T](self, request: Request[T]) -> T:
         return self._do(self.link.call(request, CALL_S))  # type: ignore[no-any-return]
 
-    def call_many(self, requests: Sequence[Request[T]]) -> list[T | Exception]:
+    def call_many[T](self, requests: Sequence[Request[T]]) -> list[T | Exception]:
         return self._do(self.link.call_many(requests, CALL_S))  # type: ignore[no-any-return]
 
     def listen(self) -> bool:

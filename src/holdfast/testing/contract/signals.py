@@ -1,7 +1,5 @@
 """The contract of signals."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

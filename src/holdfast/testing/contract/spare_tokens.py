@@ -1,7 +1,5 @@
 """The contract of spare tokens. An engine that has none must still treat a shared claim as a plain one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise

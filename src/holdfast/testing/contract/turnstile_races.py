@@ -3,8 +3,6 @@
 After each round, the queue must agree with all that its clients were told, and must still admit each of them in turn.
 """
 
-from __future__ import annotations
-
 import functools
 import time
 

@@ -1,7 +1,5 @@
 """The contract of turnstiles."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """What is particular to DynamoDB and S3: tables, conditions that are ignored, throttling, sessions, and wrong URLs."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import urllib.request

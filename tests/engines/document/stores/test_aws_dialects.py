@@ -1,7 +1,5 @@
 """Servers that differ in how they read ``If-Match``, directory buckets, and endpoints that boto3 chooses."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from pathlib import Path

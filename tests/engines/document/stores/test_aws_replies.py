@@ -1,7 +1,5 @@
 """What DynamoDB and S3 make of replies, also of those from a proxy. A hook of boto3 answers in place of a server."""
 
-from __future__ import annotations
-
 import io
 import os
 import ssl

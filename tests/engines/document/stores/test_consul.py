@@ -1,7 +1,5 @@
 """What is particular to Consul: tokens, restarts, and wrong URLs."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """What the store on Consul makes of replies, also of those from a proxy. No request leaves the process."""
 
-from __future__ import annotations
-
 import json
 import ssl
 from http.client import HTTPMessage

@@ -1,7 +1,5 @@
 """How a client finds the API server of Kubernetes and logs in there, and which rights it needs."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

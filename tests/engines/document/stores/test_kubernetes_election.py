@@ -1,7 +1,5 @@
 """Candidates of holdfast and of client-go share a named Lease, in virtual time and with faults by a seed."""
 
-from __future__ import annotations
-
 import copy
 import heapq
 import itertools
@@ -28,7 +26,7 @@ FAULTS_END, END = 400.0, 520.0
 DURATION_S, RENEW_DEADLINE_S, RETRY_S = 15, 10, 2
 """The defaults of client-go."""
 
-Process = Generator[float, None, Any]
+type Process = Generator[float, None, Any]
 """Yields the seconds that it sleeps."""
 
 

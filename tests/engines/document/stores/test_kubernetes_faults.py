@@ -1,7 +1,5 @@
 """An API server of Kubernetes that throttles, fails, loses replies or restarts costs no lease."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -25,8 +23,8 @@ from tests.support.zookeeper_live import Waiter
 
 pytestmark = pytest.mark.live
 
-Connect = Callable[..., Any]
-Look = Callable[[str], Observer]
+type Connect = Callable[..., Any]
+type Look = Callable[[str], Observer]
 
 KEPT_S = 120.0
 """The length of leases that last, however long a process waits for a processor."""

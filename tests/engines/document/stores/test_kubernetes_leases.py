@@ -1,7 +1,5 @@
 """holdfast's Leases tell other programs the truth, keep what those add, and can be shared with their elections."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

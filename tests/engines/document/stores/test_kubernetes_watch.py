@@ -1,7 +1,5 @@
 """A watch knows of all events that have arrived, wherever they are buffered."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import queue

@@ -1,7 +1,5 @@
 """What is particular to MongoDB: the user's own client, servers without change streams, restarts, and old documents."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -1,7 +1,5 @@
 """A call's thread may outlive its caller, and then the store."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """MariaDB as a Galera cluster whose nodes all take writes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """MySQL and MariaDB in situations in which other locks on them failed."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """holdfast's connections to MySQL and MariaDB: their settings, their number, their logins and their ends."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket
@@ -32,7 +30,7 @@ from holdfast.engines.document.stores.mysql import MySqlStore, connection  # noq
 
 pytestmark = pytest.mark.live
 
-Sql = Callable[..., Any]
+type Sql = Callable[..., Any]
 
 
 @contextlib.contextmanager

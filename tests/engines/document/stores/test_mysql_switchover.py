@@ -1,7 +1,5 @@
 """A primary and its replica change places. Only a switchover that provably lost nothing costs no pause."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

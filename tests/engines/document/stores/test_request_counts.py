@@ -1,7 +1,5 @@
 """What a free lock and a hand-over cost on MySQL and Kubernetes, request by request."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import socket

@@ -1,7 +1,5 @@
 """The life of the connection for advisory locks. The test does the work of the thread, in virtual time."""
 
-from __future__ import annotations
-
 import contextlib
 import queue
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """When an anchored claim ends, and when a read may renew it."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a cell's operations cost, with and without parts."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

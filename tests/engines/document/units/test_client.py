@@ -1,7 +1,5 @@
 """Which requests an update of a queue costs, and what a client concludes from the copies that it gets."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 from unittest.mock import Mock, call

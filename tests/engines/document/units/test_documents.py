@@ -1,7 +1,5 @@
 """One update by compare-and-swap: its retries, its pauses, and what it reports when the time is up."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from unittest.mock import Mock

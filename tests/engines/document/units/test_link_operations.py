@@ -1,7 +1,5 @@
 """A link's calls, background loops and closing, step by step."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """How the links carry out steps, and what they pass on to the backend."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from typing import Any

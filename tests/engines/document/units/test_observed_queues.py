@@ -1,7 +1,5 @@
 """Which signals follow from the copies of a queue, and when it is read again."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 from unittest.mock import Mock, call

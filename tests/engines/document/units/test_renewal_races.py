@@ -1,7 +1,5 @@
 """A renewal that loses races for its queue's document."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """How much time each request gets, when it is sent again, and which pauses are kept."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

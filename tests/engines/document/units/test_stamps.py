@@ -1,7 +1,5 @@
 """The exact moments at which stamps and watching end a claim."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a client concludes from its readings of the backend's clock."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.engines.document.timing import DRIFT_SHARE, EXACT, JUMP_S, REFRESH_S, ROUGH, SKEW_S, Reading, Timing

@@ -1,7 +1,5 @@
 """The floor only rises, and any other change of its document is a loss of data."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """When a client deletes the queues that it has emptied, and those that others have left behind."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

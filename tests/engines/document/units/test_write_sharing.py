@@ -1,7 +1,5 @@
 """Whose turn it is among a client's updates, how long each waits, and which ride on another's write."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from typing import Any

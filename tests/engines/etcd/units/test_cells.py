@@ -1,7 +1,5 @@
 """Cells on etcd when another client writes between two requests."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.engines.common.cell_change import PutArguments

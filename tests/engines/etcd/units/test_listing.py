@@ -1,7 +1,5 @@
 """Listings and looks on etcd."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.engines.etcd import listing

@@ -1,7 +1,5 @@
 """Which cluster a client joins, which member gets a request, and which replies count."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 from unittest.mock import Mock

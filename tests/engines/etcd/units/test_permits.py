@@ -1,7 +1,5 @@
 """Calls stop counting against a rate limit on time, although a new etcd leader restarts their etcd leases."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast import Unavailable

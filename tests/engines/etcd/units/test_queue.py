@@ -1,7 +1,5 @@
 """What a waiter concludes from a queue agrees with the rule of admission, and slots stay few."""
 
-from __future__ import annotations
-
 import itertools
 from unittest.mock import Mock
 

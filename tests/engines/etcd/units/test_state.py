@@ -1,7 +1,5 @@
 """When the shared etcd lease is extended, which claims it keeps alive, and when its end means a loss of data."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Entering, renewing and leaving on etcd: against the engine in memory, and in each race."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Which keys a claim watches, and which signals and reads follow from their events."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

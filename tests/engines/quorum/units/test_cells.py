@@ -1,7 +1,5 @@
 """The rounds of a cell's operations for each kind of copies. `quorum_rig` explains the dialogues."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """A look and a listing show what a majority reports. `quorum_rig` explains the dialogues."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

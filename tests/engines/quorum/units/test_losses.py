@@ -1,7 +1,5 @@
 """Which restarts of nodes count as a loss, and from when."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 from unittest.mock import Mock

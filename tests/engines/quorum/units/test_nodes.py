@@ -1,7 +1,5 @@
 """When a client connects to nodes, waits for them and readmits them. `quorum_rig` explains the dialogues."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 from unittest.mock import Mock, call

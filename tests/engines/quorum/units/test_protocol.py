@@ -1,7 +1,5 @@
 """The rounds of a lock's operations for each kind of replies. `quorum_rig` explains the dialogues."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

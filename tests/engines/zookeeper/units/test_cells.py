@@ -1,7 +1,5 @@
 """Cells on ZooKeeper when another client writes between two requests, or the server lags."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A session never has more ephemeral znodes than its limit, and refuses a claim only if it is full of claims."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Listings and looks on ZooKeeper."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.engines.zookeeper import listing

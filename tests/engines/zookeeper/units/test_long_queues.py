@@ -1,7 +1,5 @@
 """What holders and members on ZooKeeper still notice when they do not list their queue."""
 
-from __future__ import annotations
-
 import pytest
 
 from holdfast.engines.zookeeper.queue import SHORT_QUEUE

@@ -1,7 +1,5 @@
 """Clients of a ZooKeeper agree on when a loss was noticed, and on an operator's end of the pause."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A large cell on ZooKeeper is read in pieces, and still shows one version."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a client's earlier writes prove about the server that it connects to."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

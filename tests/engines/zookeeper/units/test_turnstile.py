@@ -1,7 +1,5 @@
 """Entering, renewing and leaving on ZooKeeper: against the engine in memory, and in each race."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """A want note stays while a holder that it is for does, and no longer."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """Which signals and reads follow from ZooKeeper's events."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

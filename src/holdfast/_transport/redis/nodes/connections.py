@@ -7,8 +7,6 @@ Extra threads are used only to open connections, one per server. An unresponsive
 does not delay the others.
 """
 
-from __future__ import annotations
-
 import queue
 import selectors
 import sys
@@ -17,7 +15,7 @@ import time
 from collections import deque
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Generic
+from typing import Any
 
 from ...._insides.interruptions import raise_interruption
 from ...._insides.leaks import leak
@@ -32,7 +30,7 @@ from ..connections import RedisConnection, is_not_ready, outcome_unknown
 from ..openers import Openers
 from ..protocol import ErrorReply, ScriptCall, bulk, is_unknown_script
 from ..target import RedisTarget
-from .group import LOST, NOT_CONNECTED, PROGRESS, K, NodeGroup
+from .group import LOST, NOT_CONNECTED, PROGRESS, NodeGroup
 from .handshake import greeting, identify_in
 
 SILENT_S = 3.0
@@ -76,7 +74,7 @@ class RequestPacker:
         self._forgotten.add(id(request.script))
 
 
-class NodeConnection(RedisConnection, Generic[K]):
+class NodeConnection[K: int | str](RedisConnection):
     """A non-blocking connection to one of several Redis servers, used by one thread at a time."""
 
     def __init__(
@@ -195,7 +193,7 @@ class NodeConnection(RedisConnection, Generic[K]):
         return not self.unsent and self.silent_s() > allowed_silence_s(self._round_trip_s, left_s)
 
 
-class NodeConnections(Generic[K]):
+class NodeConnections[K: int | str]:
     """The connections to several Redis servers, at most one to each, used by one thread at a time."""
 
     def __init__(self, group: NodeGroup[K]) -> None:

@@ -1,9 +1,9 @@
 """What the connections to several Redis nodes ask of their owner, and report to it."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID253
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ....errors import HoldfastError, Unavailable
 from ..protocol import error_code
@@ -12,7 +12,6 @@ from ..script import Script
 if TYPE_CHECKING:
     from ..target import RedisTarget
 
-K = TypeVar("K", bound=int | str)
 """The id of a node: an index in a quorum, or a name in a store."""
 
 NOT_CONNECTED: Final = Unavailable("there is no connection to this node yet")
@@ -44,7 +43,7 @@ class ServerIdentity(NamedTuple):
     """Whether the server has started with keys from its disk."""
 
 
-class NodeGroup(Generic[K]):
+class NodeGroup[K: int | str]:
     """A set of independent Redis servers: a quorum or a store.
 
     Subclasses supply the addresses and override the callbacks, which may be called from any thread.

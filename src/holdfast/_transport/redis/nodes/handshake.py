@@ -1,14 +1,12 @@
 """The handshake with a Redis node: whether it suits a quorum or a store, and whether a restart loses its data."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 
 from ....errors import Misuse, OutcomeUnknown, Unavailable, Unsupported
 from ... import names
 from ..protocol import ACL_HELP, ErrorReply, pack, reply_or_error
-from .group import K, NodeGroup, ServerIdentity
+from .group import NodeGroup, ServerIdentity
 
 OLDEST = (5, 0)
 """The oldest version of Redis whose scripts may read the clock before they write."""
@@ -52,7 +50,7 @@ def has_loaded_keys(info: bytes) -> bool:
     return changes is not None and keys > changes
 
 
-def greeting(group: NodeGroup[K]) -> tuple[bytes, int]:
+def greeting[K: int | str](group: NodeGroup[K]) -> tuple[bytes, int]:
     """Return the encoded commands of the handshake, which also load ``group.preloaded``, and their count."""
     loads = [pack("SCRIPT", "LOAD", script.source) for script in group.preloaded]
     reads = [pack("ZRANGE", group.history_key, "0", "-1", "WITHSCORES")] if group.history_key else []
@@ -60,7 +58,7 @@ def greeting(group: NodeGroup[K]) -> tuple[bytes, int]:
     return b"".join(commands), len(commands)
 
 
-def identify_in(group: NodeGroup[K], replies: list[Any], where: str) -> ServerIdentity:
+def identify_in[K: int | str](group: NodeGroup[K], replies: list[Any], where: str) -> ServerIdentity:
     """Do as `identify` does, and add the server's history if ``group`` keeps one."""
     identity = identify(replies, where, group.kind)
     last = reply_or_error(replies[-1])

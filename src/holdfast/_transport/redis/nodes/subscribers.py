@@ -1,13 +1,11 @@
 """Receiving Pub/Sub messages from Redis servers, in a thread for each server."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading
 from collections.abc import Callable, Generator, Mapping, Sequence
 from functools import partial
-from typing import Any, Generic
+from typing import Any
 
 from ...._util.chance import chance
 from ...._util.clock import monotonic, timeout_until
@@ -22,7 +20,6 @@ from ...operations import run
 from ..connections import RedisConnection
 from ..protocol import pack
 from ..target import RedisTarget
-from .group import K
 
 CONNECT_S = 5.0
 """How long connecting and subscribing may take."""
@@ -33,7 +30,7 @@ FIRST_PAUSE_S = 0.02
 PING = pack("PING")
 
 
-class NodeSubscription(Generic[K]):
+class NodeSubscription[K: int | str]:
     """What to ask of Redis servers, and what to do with their messages. Each server's thread or task calls it.
 
     A subscription with fixed channels subscribes in `subscribe`. One whose channels change does so by `changes`.
@@ -89,7 +86,7 @@ def unconfirmed(where: str, timeout_s: float) -> Unavailable:
     return Unavailable(f"Redis at {where} did not confirm a subscription within {timeout_s:.1f} s")
 
 
-class Subscriber(Generic[K]):
+class Subscriber[K: int | str]:
     """Keeps a subscription on one server, in a thread that reconnects until it is stopped.
 
     Once it runs, only that thread uses the connection, since threads must not share a TLS connection.
@@ -213,7 +210,7 @@ class Subscriber(Generic[K]):
             self.connection.close()
 
 
-class NodeSubscribers(Generic[K]):
+class NodeSubscribers[K: int | str]:
     """The subscribers to several servers. `start` also serves for servers that were added to ``targets`` since."""
 
     def __init__(self, targets: Mapping[K, RedisTarget], subscription: NodeSubscription[K]) -> None:

@@ -1,7 +1,5 @@
 """What DynamoDB and S3 share: boto3 clients with short timeouts, and what their replies mean."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import threading

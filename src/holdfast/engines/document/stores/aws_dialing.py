@@ -1,7 +1,5 @@
 """Has a boto3 client open its sockets through `dialing`. TLS and proxies remain urllib3's work."""
 
-from __future__ import annotations
-
 import math
 import socket
 from contextvars import ContextVar

@@ -27,15 +27,13 @@ agent. The rules for [document stores](#document-stores) apply.
   Otherwise further clients get `Unavailable`, and other programs at that address are refused too.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import ssl
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, override
 from urllib.parse import quote, urlencode
 
 from ...._insides.interruptions import raise_interruption
@@ -113,6 +111,7 @@ class ConsulStore(ServerStore):
             (host.lower(),), login=bool(access.headers()), encrypted=has_tls, verified=has_tls and access.verifies
         )
 
+    @override
     def read(self, key: str, timeout_s: float) -> Document | None:
         needs_check = key == LAYOUT_KEY and not self._is_datacenter_checked
         if needs_check and (names := self.settings(timeout_s).get("datacenters")):
@@ -123,13 +122,16 @@ class ConsulStore(ServerStore):
             )
         return self._document(self._get(key, {}, timeout_s))
 
+    @override
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         value = base64.b64encode(text.encode()).decode()
         return self._transact({"Verb": "cas", "Value": value, "Index": version or 0}, key, timeout_s)
 
+    @override
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
         return self._transact({"Verb": "delete-cas", "Index": version}, key, timeout_s) is not None
 
+    @override
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         reply = self._get(prefix, {"keys": "true"}, timeout_s, "listing")
         with contextlib.suppress(*MALFORMED):
@@ -137,6 +139,7 @@ class ConsulStore(ServerStore):
             return sorted(key for key in keys if key > after)
         raise self._error(reply, is_write=False)
 
+    @override
     def rough_time(self, timeout_s: float) -> float | None:
         """Return the agent's time if it is a server, or with ``clock=yes``. Other agents run on clients' machines."""
         if self._clock == "yes":
@@ -148,6 +151,7 @@ class ConsulStore(ServerStore):
                     return seconds_of(reply.headers.get("Date"))
         return None
 
+    @override
     def settings(self, timeout_s: float) -> Mapping[str, str]:
         """Return the datacenters, if there are several and the URL names none."""
         if "dc" not in self._place:
@@ -158,6 +162,7 @@ class ConsulStore(ServerStore):
                     return {"datacenters": ", ".join(sorted(reply.json))}
         return {}
 
+    @override
     def wait(self, key: str, version: Any, timeout_s: float) -> Document | None:
         until = monotonic() + timeout_s
         index = ""
@@ -254,10 +259,12 @@ class ConsulStore(ServerStore):
             return Unavailable(text) if had_no_effect else OutcomeUnknown(text)
         return self._http.outage(reply, is_write=is_write)
 
+    @override
     def close(self) -> None:
         self._is_closed = True
         self._http.close()
 
+    @override
     def abandon(self) -> None:
         self._http.abandon()
 
@@ -287,9 +294,11 @@ class _ConsulAccess(HttpAccess):
         self._credentials = credentials
         self._options = url.options
 
+    @override
     def headers(self) -> Mapping[str, str]:
         token = self._credentials.current
         return {"X-Consul-Token": token.secret} if token.secret else {}
 
+    @override
     def tls(self) -> ssl.SSLContext:
         return client_context(self._options)

@@ -27,11 +27,9 @@ rules for [document stores](#document-stores) apply.
   as boto3 allows.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, override
 from zlib import crc32
 
 from ...._util.clock import wall
@@ -116,6 +114,7 @@ class DynamoStore(ServerStore):
         self._identity = f"dynamodb:{place}/{self.table}"
         self.access = self._clients.access
 
+    @override
     def read(self, key: str, timeout_s: float) -> Document | None:
         reply = self._call("get_item", timeout_s, Key=_key(key), ConsistentRead=True)
         if (found := reply.get("Item")) is None:
@@ -123,6 +122,7 @@ class DynamoStore(ServerStore):
             return None
         return Document(found["text"]["S"], found["version"]["S"])
 
+    @override
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         new = version_of(text)
         item = {**_key(key), "text": {"S": text}, "version": {"S": new}}
@@ -131,9 +131,11 @@ class DynamoStore(ServerStore):
             item["expires"] = {"N": str(round(wall() + kept_s))}
         return new if self._change("put_item", version, timeout_s, Item=item) else None
 
+    @override
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
         return self._change("delete_item", version, timeout_s, Key=_key(key))
 
+    @override
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         found: list[str] = []
         complete = "~"  # `found` has every key up to this one, which at first sorts after all keys
@@ -156,6 +158,7 @@ class DynamoStore(ServerStore):
                 complete = min(complete, reply["LastEvaluatedKey"]["name"]["S"])
         return sorted(key for key in found if after < key <= complete)
 
+    @override
     def rough_time(self, timeout_s: float) -> float | None:
         return aws.time_of(self._call("get_item", timeout_s, Key=_key(LAYOUT_KEY)))
 
@@ -215,9 +218,11 @@ class DynamoStore(ServerStore):
                 error,
             )
 
+    @override
     def close(self) -> None:
         self._clients.close_idle()
 
+    @override
     def abandon(self) -> None:
         self._clients.forget()
 

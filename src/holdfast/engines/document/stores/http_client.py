@@ -1,7 +1,5 @@
 """The HTTP client of the backends on Kubernetes and Consul."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client
@@ -12,7 +10,7 @@ import socket
 import ssl
 from abc import ABC, abstractmethod
 from collections.abc import Generator, Mapping, Sequence
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, override
 from urllib.parse import SplitResult, unquote, urlsplit
 
 from ...._insides.interruptions import raise_interruption
@@ -34,7 +32,7 @@ MAX_CONNECTIONS = 8
 PAUSE_S = 0.5
 """The pause after a refusal without ``Retry-After``."""
 
-Purpose = Literal["document", "listing", "wait"]
+type Purpose = Literal["document", "listing", "wait"]
 """What a request is for. A ``Retry-After`` pauses the requests of its purpose, and that of a "document" pauses all.
 
 Kubernetes refuses watches and listings for up to 30 s while its cache is not ready, but still accepts renewals.
@@ -117,6 +115,7 @@ class HttpClient:
         self._waiting: set[HttpConnection] = set()
         self._paused_until: dict[Purpose, float] = {"document": 0.0, "listing": 0.0, "wait": 0.0}
 
+    @override
     def __str__(self) -> str:
         return f"{self._service} at {self.access.server}"
 

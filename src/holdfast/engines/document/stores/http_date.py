@@ -1,7 +1,5 @@
 """Reads the headers ``Date`` and ``Retry-After``."""
 
-from __future__ import annotations
-
 from email.utils import mktime_tz, parsedate_tz
 
 from ...._util.clock import wall

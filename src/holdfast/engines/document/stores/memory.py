@@ -1,11 +1,9 @@
 """A backend in the memory of this process: the shortest complete example of a backend, and the one that tests use."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, override
 
 from ...._util.clock import monotonic, wall
 from ...._util.contexts import BackgroundThread
@@ -28,9 +26,11 @@ class MemoryStore(DocumentStore):
         self._versions = itertools.count(1)
         self._changed = threading.Condition()  # reentrant, because a signal handler may call any method
 
+    @override
     def read(self, key: str, timeout_s: float) -> Document | None:
         return self._documents.get(key)
 
+    @override
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         with self._changed:
             if self._version(key) != version:
@@ -40,6 +40,7 @@ class MemoryStore(DocumentStore):
             self._notify(key)
             return new
 
+    @override
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
         with self._changed:
             if key not in self._documents or self._version(key) != version:
@@ -48,12 +49,15 @@ class MemoryStore(DocumentStore):
             self._notify(key)
             return True
 
+    @override
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         return sorted(key for key in list(self._documents) if key.startswith(prefix) and key > after)[:1000]
 
+    @override
     def time(self, timeout_s: float) -> float | None:
         return wall() if self._tells_time else None
 
+    @override
     def wait(self, key: str, version: Any, timeout_s: float) -> Document | None:
         until = monotonic() + timeout_s
         with self._changed:
@@ -67,6 +71,7 @@ class MemoryStore(DocumentStore):
             if key in watch.followed:
                 watch.changes.put(key)
 
+    @override
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch | None:
         if self._watches is None:
             return None
@@ -93,13 +98,16 @@ class _MemoryWatch(DocumentWatch):
         while (key := self.changes.get()) is not None:
             self._report(key, self._documents.get(key))
 
+    @override
     def follow(self, key: str) -> None:
         self.followed.add(key)
         self.changes.put(key)
 
+    @override
     def unfollow(self, key: str) -> None:
         self.followed.discard(key)
 
+    @override
     def close(self) -> None:
         self.followed.clear()
         self.changes.put(None)

@@ -30,8 +30,6 @@ lacks retryable writes and Cosmos DB ignores holdfast's write concern.
   ``maxPoolSize`` is below 4.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import re
@@ -41,7 +39,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextvars import Context, copy_context
 from datetime import UTC
-from typing import Any, TypeVar
+from typing import Any, override
 
 import pymongo
 from pymongo.client_session import ClientSession
@@ -76,8 +74,6 @@ from ..store import Document, DocumentWatch, Throttled
 from ..tracers import call_without_new_trace
 from .mongodb_watch import MongoWatch
 from .server_store import ServerStore, version_of
-
-T = TypeVar("T")
 
 log = get_logger("holdfast.mongodb")
 
@@ -163,6 +159,7 @@ class MongoStore(ServerStore):
         self._connecting = threading.Lock()
         self._connected_at = -math.inf  # when `_connect_slowly` last succeeded
 
+    @override
     def read(self, key: str, timeout_s: float) -> Document | None:
         def find(documents: Any) -> Document | None:
             known_ids = self._election_ids
@@ -179,6 +176,7 @@ class MongoStore(ServerStore):
 
         return self._call(find, timeout_s)
 
+    @override
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         new = version_of(text)
         fields: dict[str, Any] = {"version": new, "text": {"$literal": text}}
@@ -199,10 +197,12 @@ class MongoStore(ServerStore):
 
         return self._call(update, timeout_s, writes=True)
 
+    @override
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
         same = {"_id": key, "version": version}
         return self._call(lambda documents: bool(documents.delete_one(same).deleted_count), timeout_s, writes=True)
 
+    @override
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         def find(documents: Any) -> Sequence[str]:
             range = {"$gt": after, "$gte": prefix, "$lt": f"{prefix}~"}
@@ -210,6 +210,7 @@ class MongoStore(ServerStore):
 
         return self._call(find, timeout_s)
 
+    @override
     def rough_time(self, timeout_s: float) -> float | None:
         """Return the primary's time. It counts as rough, since any member of a replica set may become the primary."""
         told = self._call(_greet, timeout_s).get("localTime")
@@ -222,10 +223,11 @@ class MongoStore(ServerStore):
         except OperationFailure as error:
             log.warning("could not create a TTL index, so MongoDB will not delete old documents: %s", error)
 
+    @override
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch:
         return MongoWatch(self._documents, report)
 
-    def _call(self, work: Callable[[Any], T], timeout_s: float, *, writes: bool = False) -> T:
+    def _call[T](self, work: Callable[[Any], T], timeout_s: float, *, writes: bool = False) -> T:
         """Return ``work(collection)``. It runs in a thread, since PyMongo looks names up without a timeout."""
         # A new call reopens a closed store. Its thread must not, since that may outlive the caller and `close`.
         self._is_closed = False
@@ -249,7 +251,7 @@ class MongoStore(ServerStore):
         reasons = [_reason_of(server) for server in servers if server.error]
         return f"no connection to MongoDB: {'; '.join(reasons)}" if reasons else ""
 
-    def _attempt(self, work: Callable[[Any], T], began: float, until: float, writes: bool) -> T:
+    def _attempt[T](self, work: Callable[[Any], T], began: float, until: float, writes: bool) -> T:
         gate = self._writes if writes else self._reads
         used = SecretUrl(self._url)
         try:
@@ -354,6 +356,7 @@ class MongoStore(ServerStore):
                 write_concern=WriteConcern("majority", j=True),
             )
 
+    @override
     def close(self) -> None:
         """Close the connections, unless they belong to the user's own client object."""
         context = _context_for_requests()
@@ -367,6 +370,7 @@ class MongoStore(ServerStore):
         if client is not None:
             client.close()
 
+    @override
     def abandon(self) -> None:
         self._open_gates()
         # The user's own client stays in use in the child, which PyMongo allows with a warning.

@@ -3,12 +3,10 @@
 The server filters the stream by a fixed list of keys, so it must be restarted to watch one more.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable
-from typing import Any
+from typing import Any, override
 
 import pymongo
 from pymongo.errors import OperationFailure, PyMongoError
@@ -60,6 +58,7 @@ class MongoWatch(DocumentWatch):
         self._thread: threading.Thread | None = None
         self._is_closed = False
 
+    @override
     def follow(self, key: str) -> None:
         self._followed.add(key)
         if self._thread is None:
@@ -74,9 +73,11 @@ class MongoWatch(DocumentWatch):
             with contextlib.suppress(NoThread):
                 BackgroundThread(target=self._interrupt, args=(cursor_id,), daemon=True).start()
 
+    @override
     def unfollow(self, key: str) -> None:
         self._followed.discard(key)
 
+    @override
     def close(self) -> None:
         self._is_closed = True
         self._wake.put(None)

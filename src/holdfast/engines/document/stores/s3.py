@@ -31,14 +31,12 @@ Other servers must support ``If-Match`` and ``If-None-Match`` on writes. MinIO i
 allows one write a second to each object, so its shortest lease is 10 s. Google Cloud Storage does not work.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import os
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, override
 from urllib.parse import quote
 
 from ....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, shown
@@ -142,6 +140,7 @@ class S3Store(ServerStore):
         self._empty: dict[str, str] = {}
         """The ETags of the empty objects that this client has read, by key."""
 
+    @override
     def read(self, key: str, timeout_s: float) -> Document | None:
         try:
             found = self._call("get_object", timeout_s, *MISSING, Key=self._prefix + key)
@@ -156,6 +155,7 @@ class S3Store(ServerStore):
         self._empty[key] = found["ETag"]
         return None
 
+    @override
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         """See `DocumentStore.write`.
 
@@ -214,9 +214,11 @@ class S3Store(ServerStore):
             return None
         return str(found["ETag"])
 
+    @override
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
         return self.write(key, "", version, timeout_s) is not None
 
+    @override
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         start = {"StartAfter": self._prefix + after}
         while True:
@@ -228,6 +230,7 @@ class S3Store(ServerStore):
                 raise Unavailable(f"{self._where} has cut a listing short, and does not say where it goes on")
             start = {"ContinuationToken": token}
 
+    @override
     def rough_time(self, timeout_s: float) -> float | None:
         try:
             return aws.time_of(self._call("get_object", timeout_s, *MISSING, Key=self._prefix + LAYOUT_KEY))
@@ -258,8 +261,10 @@ class S3Store(ServerStore):
         self._has_ids |= has_id
         return "ETag" in reply or "IsTruncated" in reply
 
+    @override
     def close(self) -> None:
         self._clients.close_idle()
 
+    @override
     def abandon(self) -> None:
         self._clients.forget()

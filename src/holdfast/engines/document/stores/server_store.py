@@ -1,8 +1,7 @@
 """What the backends on servers have in common."""
 
-from __future__ import annotations
-
 import hashlib
+from typing import override
 
 from ..store import DocumentStore
 
@@ -14,10 +13,12 @@ class ServerStore(DocumentStore):
     _identity: str
 
     @property
+    @override
     def where(self) -> str:
         return self._where
 
     @property
+    @override
     def identity(self) -> str:
         return self._identity
 

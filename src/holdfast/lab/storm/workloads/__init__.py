@@ -4,8 +4,6 @@ counter under a lock.
 Each workload runs in its own thread. All workloads of a process share one holdfast client.
 """
 
-from __future__ import annotations
-
 from .base import Workload as Workload
 from .cells import CellWorkload
 from .counter import Counter

@@ -1,7 +1,5 @@
 """The base class of the workloads."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Generator, Iterator
 from typing import Any, ClassVar

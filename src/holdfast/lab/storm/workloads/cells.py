@@ -1,9 +1,7 @@
 """A workload that tests the linearizability of a cell, sometimes with a lease that has already ended."""
 
-from __future__ import annotations
-
 import itertools
-from typing import Any
+from typing import Any, override
 
 from ...._runtime.threads import drive
 from ....core.claim_state import ClaimState
@@ -32,6 +30,7 @@ class CellWorkload(Workload):
     cells = (NAME,)
     fenced = KEY
 
+    @override
     def prepare(self, client: Client) -> None:
         self.client = client
         self.lock = client.lock(NAME, ttl_s=self.member.ttl_s)
@@ -40,6 +39,7 @@ class CellWorkload(Workload):
         self.former: ClaimState | None = None
         self._numbers = itertools.count(1)
 
+    @override
     def turn(self) -> None:
         if self.member.random.random() < READS:
             self._read()

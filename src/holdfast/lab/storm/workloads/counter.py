@@ -2,10 +2,8 @@
 tokens. The other is in an ordinary file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, override
 
 from ....sync import Client, Lease
 from .register import RegisterFile
@@ -31,6 +29,7 @@ class Counter(KeptTwice):
     fenced = FENCED
     bare = (BARE,)
 
+    @override
     def change(self, lease: Lease) -> None:
         with self.recorder.call("incr", BARE, token=lease.token) as done:
             value = (self.file.read() or 0) + 1
@@ -45,6 +44,7 @@ class Counter(KeptTwice):
             done["value"] = value
 
     @classmethod
+    @override
     def finals(cls, client: Client, options: dict[str, Any]) -> Iterator[dict[str, Any]]:
         yield {"key": FENCED, "of": "counter", "value": int(client.cell(LOCK).read().value or 0)}
         yield {"key": BARE, "of": "counter", "value": RegisterFile(options["folder"], LOCK).read() or 0}

@@ -1,6 +1,6 @@
 """A workload in which members campaign for leadership, lead for a while and resign."""
 
-from __future__ import annotations
+from typing import override
 
 from ....sync import Client
 from .base import WAIT_S, Workload
@@ -18,9 +18,11 @@ class Elections(Workload):
     turnstiles = (f"election:{NAME}",)
     cells = turnstiles
 
+    @override
     def prepare(self, client: Client) -> None:
         self.election = client.election(NAME, ttl_s=self.member.ttl_s)
 
+    @override
     def turn(self) -> None:
         payload = self.member.who.encode()
         with self.holding(self.turnstiles[0], lambda: self.election.campaign(payload, WAIT_S)):

@@ -1,6 +1,6 @@
 """A workload in which each member joins a group once, and must be in it whenever the engine can be reached."""
 
-from __future__ import annotations
+from typing import override
 
 from ....model import UNBOUNDED
 from ....sync import Client
@@ -19,9 +19,11 @@ class Groups(Workload):
     turnstiles = (f"group:{NAME}",)
     capacities = {turnstiles[0]: UNBOUNDED}  # noqa: RUF012
 
+    @override
     def prepare(self, client: Client) -> None:
         self.group = client.group(NAME)
 
+    @override
     def turn(self) -> None:
         membership = self.group.join(ttl_s=self.member.ttl_s)
         with self.recorder.member_of(self.turnstiles[0]):

@@ -1,6 +1,6 @@
 """A workload whose holders and waiters outlast the faults. The others' claims are replaced too soon to stay wrong."""
 
-from __future__ import annotations
+from typing import override
 
 from ....sync import Client
 from .base import WAIT_S, Workload
@@ -19,9 +19,11 @@ class LongHolds(Workload):
     turnstiles = tuple(f"lock:{name}" for name in NAMES)
     waits_long = True
 
+    @override
     def prepare(self, client: Client) -> None:
         self.locks = {f"lock:{name}": client.lock(name, ttl_s=self.member.ttl_s) for name in NAMES}
 
+    @override
     def turn(self) -> None:
         key = self.member.random.choice(self.turnstiles)
         with self.holding(key, lambda: self.locks[key].acquire(WAIT_S)) as lease:

@@ -3,10 +3,8 @@
 Each partition has a checkpoint that holds a counter. The partition's current owner keeps incrementing that counter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, override
 
 from ....sync import Client, Lease
 from .base import Workload
@@ -34,10 +32,12 @@ class Shares(Workload):
     cells = (*turnstiles, MEMBERS)
     fenced = FENCED
 
+    @override
     def prepare(self, client: Client) -> None:
         self.partitions = client.partitions(NAME, COUNT, ttl_s=self.member.ttl_s)
         self._stop_notes: dict[int, Callable[[], None]] = {}
 
+    @override
     def turn(self) -> None:
         """Join the partitions, and keep incrementing the counters of this member's, until the storm ends."""
         share = self.partitions.join(on_assigned=self._on_assigned, on_revoked=self._on_revoked, name=self.member.who)
@@ -52,6 +52,7 @@ class Shares(Workload):
                         lease.save(b"%d" % value)
                         done["value"] = value
 
+    @override
     def end(self) -> None:
         for number in list(self._stop_notes):  # these never got their `on_revoked`
             self._note_stop(number)
@@ -72,6 +73,7 @@ class Shares(Workload):
         self.recorder.releasing_key(f"partition:{NAME}/{number}")
 
     @classmethod
+    @override
     def finals(cls, client: Client, options: dict[str, Any]) -> Iterator[dict[str, Any]]:
         for number, cell in enumerate(cls.turnstiles):
             yield {"key": f"{FENCED} {number}", "of": "counter", "value": int(client.cell(cell).read().value or 0)}

@@ -1,6 +1,6 @@
 """A workload with a rate limit. Its permits are never released, so no signal tells a waiter that its turn has come."""
 
-from __future__ import annotations
+from typing import override
 
 from ....contract import Capabilities
 from ....core import rate_limit
@@ -30,6 +30,7 @@ class RateLimits(Workload):
     waits_long = True
 
     @classmethod
+    @override
     def lacks(cls, capabilities: Capabilities) -> str:
         try:
             rate_limit.rules(capabilities, NAME, CALLS, max(PERIOD_S, capabilities.min_ttl_s))
@@ -38,12 +39,15 @@ class RateLimits(Workload):
         return ""
 
     @classmethod
+    @override
     def period_s(cls, ttl_s: float) -> float:
         return min(TTLS * ttl_s, max(PERIOD_S, ttl_s))
 
+    @override
     def prepare(self, client: Client) -> None:
         self.limit = client.rate_limit(NAME, CALLS, self.period_s(self.member.ttl_s))
 
+    @override
     def turn(self) -> None:
         # The pause lets the permits expire at different times, and at any time between two renewals of a waiter.
         self.member.pause(self.period_s(self.member.ttl_s) / 3)

@@ -2,8 +2,6 @@
 lock alone fails to protect.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,6 +1,6 @@
 """A workload with a read-write lock: mostly readers, and sometimes a writer."""
 
-from __future__ import annotations
+from typing import override
 
 from ....model import UNBOUNDED
 from ....sync import Client
@@ -21,9 +21,11 @@ class ReadWrite(Workload):
     turnstiles = (f"rwlock:{NAME}",)
     capacities = {turnstiles[0]: UNBOUNDED}  # noqa: RUF012
 
+    @override
     def prepare(self, client: Client) -> None:
         self.lock = client.rwlock(NAME, ttl_s=self.member.ttl_s)
 
+    @override
     def turn(self) -> None:
         writes = self.member.random.random() < WRITES
         lock, weight = (self.lock.write(), UNBOUNDED) if writes else (self.lock.read(), 1)

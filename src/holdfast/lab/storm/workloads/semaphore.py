@@ -2,7 +2,7 @@
 permits and releases them.
 """
 
-from __future__ import annotations
+from typing import override
 
 from ....sync import Client
 from .base import WAIT_S, Workload
@@ -23,10 +23,12 @@ class Semaphore(Workload):
     turnstiles = (f"semaphore:{NAME}",)
     capacities = {turnstiles[0]: PERMITS}  # noqa: RUF012
 
+    @override
     def prepare(self, client: Client) -> None:
         sizes = range(1, MOST + 1)
         self.permits = {size: client.semaphore(NAME, PERMITS, size, ttl_s=self.member.ttl_s) for size in sizes}
 
+    @override
     def turn(self) -> None:
         size = self.member.random.randint(1, MOST)
         with self.holding(self.turnstiles[0], lambda: self.permits[size].acquire(WAIT_S), size):

@@ -5,10 +5,8 @@ There are two copies of the set. One is stored on the server, with one entry per
 tokens. The other is a list in an ordinary file, which is read, extended and written back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, override
 
 from ....model import Change
 from ....sync import Client, Lease
@@ -39,10 +37,12 @@ class Sets(KeptTwice):
         super().__init__(member)
         self.added = 0
 
+    @override
     def turn(self) -> None:
         super().turn()
         self.member.pause(WORK_S)
 
+    @override
     def change(self, lease: Lease) -> None:
         self.added += 1
         element = f"{self.member.who}-{self.added}"
@@ -54,6 +54,7 @@ class Sets(KeptTwice):
             self.cell.open(lease).put(changes=[Change(element, b"", create=True)])
 
     @classmethod
+    @override
     def finals(cls, client: Client, options: dict[str, Any]) -> Iterator[dict[str, Any]]:
         yield {"key": FENCED, "of": "set", "value": sorted(client.cell(LOCK).read().entries)}
         yield {"key": BARE, "of": "set", "value": RegisterFile(options["folder"], LOCK).read() or []}

@@ -4,7 +4,7 @@ These workloads apply each update to two copies of their data, under one lock. T
 from former lock holders. The copy in an ordinary file does not.
 """
 
-from __future__ import annotations
+from typing import override
 
 from ....sync import Client, Lease
 from ..member import StormMember
@@ -27,10 +27,12 @@ class KeptTwice(Workload):
         # even after losing the lock.
         self.file = RegisterFile(member.folder, self.name)
 
+    @override
     def prepare(self, client: Client) -> None:
         self.lock = client.lock(self.name, ttl_s=self.member.ttl_s)
         self.cell = client.cell(self.name)
 
+    @override
     def turn(self) -> None:
         with self.holding(self.turnstiles[0], lambda: self.lock.acquire(WAIT_S)) as lease:
             if lease is not None:

@@ -1,13 +1,11 @@
 """Finds the API server and its credentials in a pod, or in a client of the package ``kubernetes``."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import ssl
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from ....._util import forks
 from ....._util.text_input import NotUtf8, read_small_file
@@ -66,9 +64,11 @@ class PodAccess(ClusterAccess):
         can_wait = bool(namespace or pod_namespace()) and not os.path.exists(os.path.expanduser(KUBECONFIG))
         return "KUBERNETES_SERVICE_HOST" in os.environ and ((SERVICE_ACCOUNT / "token").exists() or can_wait)
 
+    @override
     def headers(self) -> Mapping[str, str]:
         return {"Authorization": f"Bearer {token_in(SERVICE_ACCOUNT / 'token')}"}
 
+    @override
     def tls(self) -> ssl.SSLContext:
         return tls_context(str(SERVICE_ACCOUNT / "ca.crt"))
 
@@ -101,11 +101,13 @@ class ClientAccess(ClusterAccess):
                 self.proxy = self._settings.proxy
         self.host_in_certificate = getattr(self._settings, "tls_server_name", None) or ""
 
+    @override
     def headers(self) -> Mapping[str, str]:
         # The package renews an expired token in `auth_settings`.
         logins = self._settings.auth_settings().values()
         return {login["key"]: login["value"] for login in logins if login["in"] == "header"}
 
+    @override
     def tls(self) -> ssl.SSLContext:
         context = tls_context(self._settings.ssl_ca_cert, verify=self.verifies)
         if self._settings.cert_file:

@@ -1,7 +1,5 @@
 """Sends requests to a Kubernetes API server, and tells its answers from those of a proxy in front of it."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple, cast
 
 from ....._util.clock import monotonic

@@ -5,8 +5,6 @@ claim of the queue, and each change of the spec as its renewal. So it expires by
 has stayed unchanged for its duration.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math

@@ -1,7 +1,5 @@
 """Runs the program that a kubeconfig names for its credentials (an ``exec`` plugin)."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

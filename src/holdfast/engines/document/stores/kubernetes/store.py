@@ -1,11 +1,9 @@
 """Stores each document in an annotation of a Lease. The right to write Leases allows no other change to a cluster."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, override
 from urllib.parse import quote, urlsplit
 
 from ....._transport.urls import BackendUrl
@@ -69,9 +67,11 @@ class KubernetesStore(ServerStore):
         self._moved: dict[str, int] = {}
         """The keys that are known to be in named Leases, with the last token from before."""
 
+    @override
     def settings(self, timeout_s: float) -> Mapping[str, str]:
         return {"version": fields(self.api.request("GET", "/version", None, timeout_s).content)["gitVersion"]}
 
+    @override
     def read(self, key: str, timeout_s: float) -> Document | None:
         until = monotonic() + timeout_s
         name = self._name_of(key, until)
@@ -84,6 +84,7 @@ class KubernetesStore(ServerStore):
             return found
         return with_rival(name, found or Document("", absent(name)), self._moved[key])
 
+    @override
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         until = monotonic() + timeout_s
         return self._put(lease_of(self._name_of(key, until), key, text, version), until)
@@ -125,6 +126,7 @@ class KubernetesStore(ServerStore):
                 self._moved[key] = token
         return name or PREFIX + key
 
+    @override
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
         metadata = version.metadata
         # A finalizer would put off the deletion until a time at which the queue may be in use again.
@@ -133,6 +135,7 @@ class KubernetesStore(ServerStore):
         condition = {"preconditions": {field: metadata[field] for field in ("uid", "resourceVersion")}}
         return self.api.request("DELETE", f"{self._path}/{PREFIX}{key}", condition, timeout_s).content is not None
 
+    @override
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         listed_prefix, listed_at, keys = self._listing
         if not after or listed_prefix != prefix or monotonic() - listed_at > LISTING_S:
@@ -145,9 +148,11 @@ class KubernetesStore(ServerStore):
             self._listing = prefix, monotonic(), keys
         return [key for key in keys if key > after][:1000]
 
+    @override
     def rough_time(self, timeout_s: float) -> float | None:
         return seconds_of(self.api.request("GET", f"{self._path}/{PREFIX}{LAYOUT_KEY}", None, timeout_s).date)
 
+    @override
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch:
         def changed(name: str, found: Document | None) -> None:
             if name.startswith(PREFIX):
@@ -158,9 +163,11 @@ class KubernetesStore(ServerStore):
 
         return LeaseWatch(self.api, self._path, changed)
 
+    @override
     def close(self) -> None:
         self.api.close()
 
+    @override
     def abandon(self) -> None:
         self.api.abandon()
 

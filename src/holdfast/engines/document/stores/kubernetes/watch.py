@@ -1,12 +1,11 @@
 """Reports the changes of a client's Leases, by a single watch request."""
 
-from __future__ import annotations
-
 import http.client
 import logging
 import re
 import threading
 from collections.abc import Callable
+from typing import override
 from urllib.parse import quote
 
 from ....._util.chance import chance
@@ -71,6 +70,7 @@ class LeaseWatch(DocumentWatch):
         self._thread: threading.Thread | None = None
         self._closed = False
 
+    @override
     def follow(self, key: str) -> None:
         label = label_of(key)
         with self._mutex:
@@ -89,17 +89,20 @@ class LeaseWatch(DocumentWatch):
                     return
             self._interrupt()
 
+    @override
     def unfollow(self, key: str) -> None:
         with self._mutex:
             if label_of(key) in self._followed:
                 self._followed[label_of(key)] = monotonic()
                 self._rests_until.pop(label_of(key), None)
 
+    @override
     def rest(self, key: str, rest_s: float) -> None:
         with self._mutex:
             if label_of(key) in self._rests_until:
                 self._rests_until[label_of(key)] = monotonic() + rest_s
 
+    @override
     def close(self) -> None:
         with self._mutex:
             self._closed = True

@@ -1,10 +1,8 @@
 """The advisory locks of MySQL (GET_LOCK), by which a client wakes the next one in a queue."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, override
 
 import pymysql  # type: ignore[import-untyped]
 
@@ -26,6 +24,7 @@ class NamedLocks(AdvisoryLocks):
         self._connection = connection
         self._holds: str | None = None
 
+    @override
     def wait(self, mine: str, ahead: str, timeout_s: float) -> None:
         self._send(*self._begin_wait(mine, ahead, timeout_s), timeout_s + REPLY_S)
 
@@ -38,6 +37,7 @@ class NamedLocks(AdvisoryLocks):
         self._holds = mine
         return f"SELECT GET_LOCK(%s, 0), {waiting}", (_lock_name(mine), *names)
 
+    @override
     def release(self, timeout_s: float) -> None:
         mine, self._holds = self._holds, None
         if mine is not None:
@@ -49,6 +49,7 @@ class NamedLocks(AdvisoryLocks):
         except pymysql.err.MySQLError as error:
             raise self._connection.failure(error) from error
 
+    @override
     def close(self) -> None:
         self._connection.close()
 
@@ -63,9 +64,11 @@ class BatchedNamedLocks(NamedLocks, HandOverLocks):
         self._stands_in_for = stands_in_for
         connection.on_demoted = None  # kept open, it would keep its advisory lock
 
+    @override
     def stands_in_for(self, backend: DocumentStore) -> bool:
         return self._stands_in_for(backend)
 
+    @override
     def wait_and_read(self, mine: str, ahead: str, key: str, timeout_s: float) -> Document | None:
         waiting, names = self._begin_wait(mine, ahead, timeout_s)
         statements = f"{waiting}; {self._read}; {ASK_READ_ONLY}"
@@ -74,6 +77,7 @@ class BatchedNamedLocks(NamedLocks, HandOverLocks):
         # A former primary goes on answering reads.
         return Document(*documents[0]) if documents and not is_any_on(read_only) else None
 
+    @override
     def read(self, key: str, timeout_s: float) -> Document | None:
         try:
             _, rows = self._send(self._read, (key,), timeout_s)
@@ -81,11 +85,13 @@ class BatchedNamedLocks(NamedLocks, HandOverLocks):
             raise Unavailable(*error.args) from None
         return Document(*rows[0]) if rows else None
 
+    @override
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         new = version_of(text)
         count, _ = self._send(self._replace, (new, text, key, version), timeout_s)
         return new if count else None
 
+    @override
     def write_and_release(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         new = version_of(text)
         statements = f"{self._replace}; SELECT IF(ROW_COUNT() > 0, RELEASE_LOCK(%s), 0); {self._read} AND version != %s"

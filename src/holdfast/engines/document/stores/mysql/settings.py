@@ -1,7 +1,5 @@
 """Builds PyMySQL's settings from a URL, or from a connection of the application."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from contextvars import copy_context

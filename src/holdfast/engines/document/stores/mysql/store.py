@@ -4,12 +4,10 @@ Each call is a single statement in its own transaction. An UPDATE changes a row 
 version. If several clients INSERT the same key, only one succeeds.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 import pymysql  # type: ignore[import-untyped]
 from pymysql.constants import ER  # type: ignore[import-untyped]
@@ -98,10 +96,12 @@ class MySqlStore(ServerStore):
         self._opener = Opener[MySqlConnection](server)
         self._pool = ShrinkingPool(MAX_CONNECTIONS, self._connect, server, spare_s=SPARE_S, last_s=LAST_S)
 
+    @override
     def read(self, key: str, timeout_s: float) -> Document | None:
         rows = self._query(READ, (key,), timeout_s)
         return Document(*rows[0]) if rows else None
 
+    @override
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         new = version_of(text)
         if version is None:
@@ -109,20 +109,25 @@ class MySqlStore(ServerStore):
             return new if self._execute(statement, (key, new, text), timeout_s) else None
         return new if self._execute(REPLACE, (new, text, key, version), timeout_s) else None
 
+    @override
     def delete(self, key: str, version: Any, timeout_s: float) -> bool:
         return self._execute("DELETE FROM {table} WHERE name = %s AND version = %s", (key, version), timeout_s) == 1
 
+    @override
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         statement = "SELECT name FROM {table} WHERE name > %s AND name >= %s AND name < %s ORDER BY name LIMIT 1000"
         return [name for (name,) in self._query(statement, (after, prefix, prefix + "~"), timeout_s)]
 
+    @override
     def time(self, timeout_s: float) -> float | None:
         now = self.rough_time(timeout_s)
         return None if self._is_cluster else now  # each node of a cluster has its own clock
 
+    @override
     def rough_time(self, timeout_s: float) -> float | None:
         return float(self._query("SELECT UNIX_TIMESTAMP(NOW(6))", (), timeout_s)[0][0])
 
+    @override
     def settings(self, timeout_s: float) -> Mapping[str, str]:
         names = ("version", "innodb_flush_log_at_trx_commit", *READ_ONLY)
         found = dict(self._query(f"SHOW VARIABLES WHERE Variable_name IN {names}", (), timeout_s))
@@ -231,6 +236,7 @@ class MySqlStore(ServerStore):
                 raise Unavailable(f"MySQL at {self.where} did not say which writes it has: {error}") from error
         return connection
 
+    @override
     def advisory_locks(self, timeout_s: float) -> AdvisoryLocks:
         if self._is_cluster:  # it has no single primary, by which to tell that a connection is still the right one
             return NamedLocks(self._connect(timeout_s))
@@ -246,12 +252,14 @@ class MySqlStore(ServerStore):
 
         return BatchedNamedLocks(connection, self.table, stands_in_for)
 
+    @override
     def close(self) -> None:
         self._pool.close()
         self._primaries.close()
         self._opener.dismiss()
         self._start_pool()
 
+    @override
     def abandon(self) -> None:
         for connection in self._pool:
             connection.abandon()

@@ -4,8 +4,6 @@ Only the old primary knows what it has confirmed, and its address soon leads to 
 connection to a primary that has become read-only, and compares the GTIDs of both servers when it meets the successor.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Hashable
 
@@ -17,7 +15,7 @@ from .connection import WRONG_SERVER, MySqlConnection, number_of
 ASK_S = 1.0
 """How long the old primary has for each answer. Without one, the switchover counts as a failover."""
 
-Position = dict[Hashable, object]
+type Position = dict[Hashable, object]
 """Which transactions a server has, by the `MySqlConnection.origin` of the server that has written them."""
 
 

@@ -4,8 +4,6 @@ If several containers run ``migrate`` at start-up, only one of them migrates at 
 """
 
 # pyright: reportUnknownMemberType=false
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 
