@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from ..core.partitions.assignment import Assignment
     from ..core.partitions.membership import MemberInfo, member_turnstile, partition_turnstile
     from ..core.partitions.saves import SaveReport, saves_turnstile
+    from ..core.partitions.transfers import TRANSFERRED
     from ..core.partitions.worker import NOBODY
     from ..sync.election import Election
 else:
@@ -67,6 +68,7 @@ else:
         "core.partitions.assignment": "Assignment",
         "core.partitions.membership": "MemberInfo member_turnstile partition_turnstile",
         "core.partitions.saves": "SaveReport saves_turnstile",
+        "core.partitions.transfers": "TRANSFERRED",
         "core.partitions.worker": "NOBODY",
     }
 
@@ -86,6 +88,7 @@ __all__ = [
     "NOBODY",
     "REQUESTS_AT_ONCE",
     "THRESHOLD",
+    "TRANSFERRED",
     "Assignment",
     "ChangeStep",
     "ClaimState",

@@ -14,6 +14,7 @@ from ...errors import HoldfastError
 from ...model import Snapshot, Turnstile
 from ..core_access import (
     REQUESTS_AT_ONCE,
+    TRANSFERRED,
     Assignment,
     FailoverChange,
     LeadershipRecord,
@@ -33,9 +34,6 @@ RECORDED = ("election", "partitions")
 
 RESTARTING = "restarting"
 """The state that `holdfast lead` publishes between two runs of its command."""
-
-TRANSFERRED = "every partition is with its owner"
-"""The last step in the record of a move of partitions."""
 
 _UNTIMED_REASON = re.compile(r"lease expired|come back in time|may be back|is back|is gone|(?<! joined), and \d+ more$")
 """Finds a sign, in the reason for an assignment, that partitions may have had no owner before anybody noticed."""
