@@ -16,6 +16,7 @@ from holdfast.model import CHECK, NEVER_S
 from simulator.backends import real_redis
 from simulator.protocols import KINDS, plan_of
 from simulator.simulation import run
+from tests.support.planting import occurrences, replaced
 from tests.support.saved_plans import saved_plan
 
 Patch = pytest.MonkeyPatch
@@ -25,10 +26,15 @@ def redis_scripts() -> list[Script]:
     return [value for module in (scripts, lock_scripts) for value in vars(module).values() if isinstance(value, Script)]
 
 
-def in_scripts(patch: Patch, right: bytes, wrong: bytes) -> None:
-    assert any(right in script.source for script in redis_scripts()), f"no script contains {right!r}"
+def in_scripts(patch: Patch, right: str, wrong: str) -> None:
+    is_quoted = any(occurrences(script.source.decode(), right) for script in redis_scripts())
+    assert is_quoted, f"no script contains {right!r}"
     edited = real_redis.edited
-    patch.setattr(real_redis, "edited", lambda source, constants: edited(source.replace(right, wrong), constants))
+
+    def with_bug(source: bytes, constants: Any) -> bytes:
+        return edited(replaced(source.decode(), right, wrong).encode(), constants)
+
+    patch.setattr(real_redis, "edited", with_bug)
 
 
 def any_reply_renews(patch: Patch) -> None:
@@ -51,7 +57,7 @@ def counts_from_the_first_try(patch: Patch) -> None:
 
 def nobody_admits_the_rest(patch: Patch) -> None:
     """After a full batch of admissions, no renewal goes on."""
-    in_scripts(patch, b"if not is_holder and may_have_room", b"if false and may_have_room")
+    in_scripts(patch, "if not is_holder and may_have_room", "if false and may_have_room")
 
 
 def nobody_asks_again(patch: Patch) -> None:
@@ -105,7 +111,7 @@ def attach_writes_no_tombstone(patch: Patch) -> None:
 
 
 def a_release_deletes_the_queue(patch: Patch) -> None:
-    in_scripts(patch, b"if not is_alone then return 0 end", b"")
+    in_scripts(patch, "if not is_alone then return 0 end", "")
 
 
 def found(protocol: str, seed: int) -> set[str]:

@@ -25,7 +25,7 @@ def a_failed_batch_is_retried(patch: pytest.MonkeyPatch) -> None:
 
 
 def a_taken_item_times_out(patch: pytest.MonkeyPatch) -> None:
-    rewrite(patch, BatchedCall, "_gets_turn", "if item.keep():  #", "if True:  #")
+    rewrite(patch, BatchedCall, "_gets_turn", "if item.keep(): raise", "raise")
 
 
 def a_cancelled_item_is_not_withdrawn(patch: pytest.MonkeyPatch) -> None:

@@ -16,6 +16,7 @@ from simulator.faults import SERVER, Fault
 from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import Outcome, run
+from tests.support.planting import occurrences, replaced
 
 SEEDS = range(1, 300)
 
@@ -32,8 +33,8 @@ def _postgres() -> None:
 
 def in_sql(right: str, wrong: str) -> Bug:
     def plant(patch: pytest.MonkeyPatch) -> None:
-        assert right in schema._TABLES_AND_FUNCTIONS
-        patch.setattr(schema, "_TABLES_AND_FUNCTIONS", schema._TABLES_AND_FUNCTIONS.replace(right, wrong))
+        assert occurrences(schema._TABLES_AND_FUNCTIONS, right)
+        patch.setattr(schema, "_TABLES_AND_FUNCTIONS", replaced(schema._TABLES_AND_FUNCTIONS, right, wrong))
 
     return plant
 

@@ -21,6 +21,7 @@ from simulator.faults import Fault
 from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
+from tests.support.planting import occurrences, replaced
 from tests.support.saved_plans import saved_plan
 
 SEEDS = 3000
@@ -68,10 +69,10 @@ def read_shows_a_raised_fence(patch: pytest.MonkeyPatch) -> None:
 def waiters_trust_the_clock(patch: pytest.MonkeyPatch) -> None:
     """A dead waiter stays in the queue for as long as the clock was set back."""
     check = f"if waiter[{WaitField.EXPIRES_AT}] > latest_expiry then"
-    assert check in scripts.LOOK.source.decode()
+    assert occurrences(scripts.LOOK.source.decode(), check)
     for name, script in list(vars(scripts).items()):
         if isinstance(script, Script):
-            patch.setattr(scripts, name, Script(script.source.decode().replace(check, "if false then")))
+            patch.setattr(scripts, name, Script(replaced(script.source.decode(), check, "if false then")))
 
 
 def found(plan: Plan) -> set[str]:

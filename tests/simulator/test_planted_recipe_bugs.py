@@ -77,7 +77,8 @@ BUGS = {
         "hand-over", "hand-over: stale", hand_over, "_wait_for_request", "== claim_state.claim.id", ""
     ),
     "nobody steps aside for the named successor": Bug(
-        "hand-over", "hand-over: detour", election.Candidacy, "take", "if await should_step", "if 0 and should_step"
+        "hand-over", "hand-over: detour", election.Candidacy, "take",
+        "await should_step_aside", "False and should_step_aside",
     ),
     "any leader counts as the named one": Bug(
         "hand-over", "hand-over: another", hand_over._Asking, "_is_wanted", "if self._to is None", "if True"
@@ -233,7 +234,7 @@ BUGS = {
         "health", "suspicions: dead", Roster, "update", "known.heartbeats.suspect_in_s <= 0", "False"
     ),
     "a ring believes an engine that has lost its data": Bug(
-        "ring", "steadiness: dropped", GroupNodes, "_in_grace", "if doubts.is_forgotten or", "if",
+        "ring", "steadiness: dropped", GroupNodes, "_in_grace", "doubts.is_forgotten or ", "",
         range(28, 1500, 4)
     ),
     "a ring overlooks an outage that ended only some leases": Bug(
@@ -248,7 +249,7 @@ BUGS = {
         "router", "routes: trials", Routes, "_begin_trial", "now + MOST_REST_S", "now"
     ),
     "a router never takes a node back": Bug(
-        "router", "promises: a node that is well again", Routes, "_choose", "if is_first and is_", "if False and is_"
+        "router", "promises: a node that is well again", Routes, "_choose", "is_first and is_resting", "False"
     ),
     "a router retries without a budget": Bug(
         "router", "routes: budget", Routes, "_cost_of_retry", "self._saved_retries < cost", "False"

@@ -1,10 +1,7 @@
 """The simulator finds bugs in the SQLite engine: each planted one fails a seed that passes without it."""
 
-import inspect
-import sys
-import textwrap
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 
@@ -16,18 +13,10 @@ from simulator.faults import Fault
 from simulator.plan import Plan
 from simulator.protocols import plan_of
 from simulator.simulation import run
+from tests.support.planting import rewrite
 
 SEEDS = 3000
 KILLS = ("kill", "kill in a write", "kill before signals")
-
-
-def rewrite(patch: pytest.MonkeyPatch, owner: type, name: str, old: str, new: str) -> None:
-    """Replace a piece of a method's source."""
-    source = textwrap.dedent(inspect.getsource(getattr(owner, name)))
-    assert source.count(old) == 1
-    made: dict[str, Any] = {}
-    exec(source.replace(old, new), vars(sys.modules[owner.__module__]), made)
-    patch.setattr(owner, name, made[name])
 
 
 def sweeps_one_batch(patch: pytest.MonkeyPatch) -> None:
@@ -53,7 +42,13 @@ def watches_one_batch(patch: pytest.MonkeyPatch) -> None:
 
 def overlooks_a_dead_waiter(patch: pytest.MonkeyPatch) -> None:
     """Only holders are checked for life, so a dead writer that waits keeps readers out."""
-    rewrite(patch, ClaimsTransaction, "_status", "ahead(address, token)", "ahead(address, stored.frontier + 1)")
+    rewrite(
+        patch,
+        ClaimsTransaction,
+        "_status",
+        "_processes_ahead(address, token)",
+        "_processes_ahead(address, stored.frontier + 1)",
+    )
     rewrite(patch, ClaimsTransaction, "_remove_dead_blockers", "self._first_waiting(address, stored) or ", "")
 
 

@@ -12,6 +12,7 @@ from holdfast.engines.quorum import cell_copies, cell_openings, cell_scripts
 from holdfast.engines.quorum.cell_copies import QuorumCell, Stamp
 from holdfast.engines.quorum.rounds import Operation
 from holdfast.lab.checkers import linearizable
+from tests.support.planting import occurrences, replaced
 from tests.support.quorum_cells_model import Model
 from tests.support.seeds import EXAMPLES, scaled
 
@@ -41,8 +42,8 @@ def test_cells_are_linearizable_in_many_more_histories(size: int, first: int) ->
 
 def edit_script(patch: pytest.MonkeyPatch, name: str, old: str, new: str) -> None:
     source = getattr(cell_scripts, name).source.decode()
-    assert old in source
-    patch.setattr(cell_scripts, name, Script(source.replace(old, new)))
+    assert occurrences(source, old)
+    patch.setattr(cell_scripts, name, Script(replaced(source, old, new)))
 
 
 def no_write_back(patch: pytest.MonkeyPatch) -> None:

@@ -14,6 +14,7 @@ from holdfast._transport.redis.script import Script
 from holdfast.engines.redis import scripts
 from holdfast.engines.redis.scripts import Announcing
 from holdfast.model import State
+from tests.support.planting import occurrences, replaced
 from tests.support.redis_scripts import TICK_S, ScriptServer
 
 KEYS = ["hash", "holders", "waiters", "waiter_ends", "own_token"]
@@ -139,13 +140,13 @@ def test_the_invariants_hold_with_small_batches_and_a_clock_that_is_set_back(see
 def test_the_fast_path_for_the_only_claim_equals_the_general_path(seed: int) -> None:
     condition = "queue.holder_count + queue.waiter_count == 1"
     source = scripts.LEAVE.source.decode()
-    assert source.count(condition) == 1
+    assert occurrences(source, condition) == 1
 
     def history(script: Script) -> list[Any]:
         server = ScriptServer(BATCH=BATCH)
         return [(reply, server.messages(), read_stored(server)) for reply in random_replies(server, seed, "ab", script)]
 
-    assert history(scripts.LEAVE) == history(Script(source.replace(condition, "false")))
+    assert history(scripts.LEAVE) == history(Script(replaced(source, condition, "false")))
 
 
 @pytest.mark.parametrize("passed_s", [-16, 0, 4, 9])
