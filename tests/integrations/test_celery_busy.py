@@ -15,7 +15,8 @@ from celery.signals import task_retry
 import holdfast
 from holdfast import AcquireTimeout, Misuse, Unavailable
 from holdfast._runtime.threads import drive
-from holdfast.integrations.celery import _left_by_dead_worker, locked
+from holdfast.integrations.celery import locked
+from holdfast.integrations.celery.lock_attempts import _left_by_dead_worker
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, Turnstile
 from holdfast.sync import Client

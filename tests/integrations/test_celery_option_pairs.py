@@ -14,8 +14,7 @@ from celery import Celery, Task
 from celery.app.trace import build_tracer
 
 from holdfast import Misuse
-from holdfast.integrations import celery as integration
-from holdfast.integrations.celery import current_lease, locked, queued_once
+from holdfast.integrations.celery import current_lease, lock_attempts, locked, queued_once
 from holdfast.sync import Client
 
 
@@ -59,7 +58,7 @@ OPTIONS: dict[str, dict[str, dict[str, Any]]] = {
 @pytest.fixture
 def app(monkeypatch: pytest.MonkeyPatch) -> Iterator[Celery]:
     # A task that cannot be queued again warns, and would then wait for ever for the lock that the test holds.
-    monkeypatch.setattr(integration.log, "warning", lambda text, *values: pytest.fail(text % values))
+    monkeypatch.setattr(lock_attempts.log, "warning", lambda text, *values: pytest.fail(text % values))
     with Celery("pairs", broker="memory://", backend="cache+memory://", set_as_current=False) as app:
         app.conf.task_default_queue = str(uuid.uuid4())
         yield app

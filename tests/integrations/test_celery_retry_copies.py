@@ -14,8 +14,7 @@ from celery.app.trace import build_tracer
 
 import holdfast
 from holdfast._runtime.threads import drive
-from holdfast.integrations import celery as integration
-from holdfast.integrations.celery import locked
+from holdfast.integrations.celery import lock_attempts, locked
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, Turnstile
 from holdfast.sync.eviction import evict, find_claims
@@ -88,8 +87,8 @@ def waits(monkeypatch):
         waits.append(remaining_s)
         return 0.05
 
-    monkeypatch.setattr(integration, "SLACK_S", 0.0)
-    monkeypatch.setattr(integration.lock_options, "gone_within_s", shorten)
+    monkeypatch.setattr(lock_attempts, "SLACK_S", 0.0)
+    monkeypatch.setattr(lock_attempts.lock_options, "gone_within_s", shorten)
     return waits
 
 

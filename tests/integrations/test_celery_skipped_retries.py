@@ -8,8 +8,7 @@ from celery import Celery
 from celery.app.trace import build_tracer
 
 import holdfast
-from holdfast.integrations import celery as integration
-from holdfast.integrations.celery import locked
+from holdfast.integrations.celery import lock_attempts, locked
 
 pytestmark = pytest.mark.live
 
@@ -51,15 +50,15 @@ def run_retry(hf, task_id):
 
 def before_each_look(monkeypatch, *steps):
     """Take the next step before each look at the holder, and let each wait for that holder be short."""
-    look = integration._left_by_dead_worker
+    look = lock_attempts._left_by_dead_worker
     steps = iter(steps)
 
     def step_and_look(*arguments):
         next(steps, int)()
         return min(look(*arguments), 0.05)
 
-    monkeypatch.setattr(integration, "SLACK_S", 0.0)
-    monkeypatch.setattr(integration, "_left_by_dead_worker", step_and_look)
+    monkeypatch.setattr(lock_attempts, "SLACK_S", 0.0)
+    monkeypatch.setattr(lock_attempts, "_left_by_dead_worker", step_and_look)
 
 
 @pytest.mark.parametrize("earlier_looks", [0, 3])

@@ -79,7 +79,7 @@ def test_a_limit_is_found_behind_an_error_that_does_not_name_it_as_its_cause(str
 def test_a_limit_ends_a_celery_task_that_is_being_sent_again(strike: Callable[..., None]) -> None:
     from celery import Celery
 
-    from holdfast.integrations.celery import _run_later
+    from holdfast.integrations.celery.lock_attempts import _run_later
 
     with Celery(broker="memory://", set_as_current=False) as app:
 
