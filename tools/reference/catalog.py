@@ -35,6 +35,7 @@ DECLARED_ONLY = {
         *("do_acquire", "lua_release", "lua_extend", "lua_reacquire"),
     ],
     "Fenced": ["fence"],
+    "ShardedCache": ["key_prefix", "make_key"],
 }
 """Attributes that holdfast declares only for type checkers. Another library defines them."""
 

@@ -1,6 +1,9 @@
 """The cache's option ``IGNORE_EXCEPTIONS``, which turns an outage into a logged miss."""
 
+import functools
 import math
+from collections.abc import Callable
+from typing import Any, Protocol, cast
 
 from ..._util.clock import monotonic
 from ..._util.messages import get_logger
@@ -33,3 +36,19 @@ class OutageGuard:
             self._logged_at = monotonic()
             log.warning("a call to the cache failed, and IGNORE_EXCEPTIONS treats it as a miss: %s", error)
         return True
+
+
+class _GuardedCache(Protocol):
+    _outages: OutageGuard
+
+
+def none_in_outage[F: Callable[..., Any]](method: F) -> F:
+    """Make a method return None for an error that ``IGNORE_EXCEPTIONS`` covers, as in django-redis."""
+
+    @functools.wraps(method)
+    def guarded(self: _GuardedCache, *args: Any, **options: Any) -> Any:
+        with self._outages:  # pyright: ignore[reportPrivateUsage]
+            return method(self, *args, **options)
+        return None
+
+    return cast("F", guarded)
