@@ -9,7 +9,7 @@ import pytest
 
 from holdfast import BatchFailed, HashRing, Router
 from holdfast.lab.servers import eventually
-from holdfast.routing.router import RouterBase
+from holdfast.routing.router_base import RouterBase
 from tests.support.bytecodes import counting
 
 RECORD = tomllib.loads(Path(__file__).with_name("record.toml").read_text())["router"]

@@ -1,7 +1,7 @@
 import pytest
 
 import holdfast
-from holdfast.routing.router import RouterBase
+from holdfast.routing.router_base import RouterBase
 from tests.routing.fleet import Fleet
 
 

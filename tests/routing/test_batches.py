@@ -18,7 +18,7 @@ import holdfast
 from holdfast import BatchFailed, HashRing, Maglev, Misuse, Node, RouteOutcome, aio
 from holdfast.routing.batch import EARLY_ROUNDS
 from holdfast.routing.health import MOST_REST_S
-from holdfast.routing.router import RouterBase
+from holdfast.routing.router_base import RouterBase
 from holdfast.routing.routes import _FULL_SEARCH, FIRST_RETRIES, TRIES, Routes
 from tests.routing.fleet import FIVE, Fleet
 

@@ -15,9 +15,10 @@ from ..errors import Misuse, Unsupported
 from ..placement.hashing import Key
 from ..routing.batch import Batch
 from ..routing.health import Try
+from ..routing.hedging import race, result_to_close
 from ..routing.key_groups import KeyGroup
 from ..routing.outcomes import UNKNOWN
-from ..routing.router import RouterBase, result_to_close, sending, with_keys
+from ..routing.router_base import RouterBase, sending, with_keys
 
 _closing: set[asyncio.Task[None]] = set()  # the event loop keeps only weak references
 
@@ -43,7 +44,7 @@ class Router(RouterBase):
         current = self._begin(self._routes.first, key, repeatable, timeout_s)
         outer = sys.exception()
         if self._hedge_s is not None and current.call.is_repeatable:
-            return cast(T, await self._race(current, partial(self._start, send), self._wait, self._discard))
+            return cast(T, await race(self, current, partial(self._start, send), self._wait, self._discard))
         while True:
             try:
                 if current.call.until == math.inf:
