@@ -48,7 +48,7 @@ class BareCalls:
     def __init__(self, url: str) -> None:
         self._connection = psycopg.connect(url, autocommit=True)
         self._wire: Any = self._connection.pgconn
-        for statement in (*schema.TURNS, schema.LEAVE, HOLDER):
+        for statement in (*schema.WAKEUP_STATEMENTS, schema.LEAVE, HOLDER):
             self._wire.prepare(statement.name.encode(), statement.text(SCHEMA), statement.types)
         self._wire.enter_pipeline_mode()
         self._wire.nonblocking = 0
@@ -76,15 +76,15 @@ class BareCalls:
         words = entered.split()
         token = words[1]
         is_waiting = len(words) > 4
-        self._turn_lock = (words[4], token) if is_waiting else ()
+        self._wakeup_lock = (words[4], token) if is_waiting else ()
         if is_waiting and not admission:
-            # The first waiter of a queue has no turn lock to wait for, and this client does not listen.
+            # The first waiter of a queue has no wakeup lock to wait for, and this client does not listen.
             while self._exchange((HOLDER, (ADDRESS,))) != [token]:
                 time.sleep(POLL_S)
 
     def __exit__(self, *exc: object) -> None:
-        statement = schema.PASS_ON if self._turn_lock else schema.LEAVE
-        self._exchange((statement, (ADDRESS, self._claim, b"f", LEASE_US, *self._turn_lock)))
+        statement = schema.PASS_ON if self._wakeup_lock else schema.LEAVE
+        self._exchange((statement, (ADDRESS, self._claim, b"f", LEASE_US, *self._wakeup_lock)))
 
     def close(self) -> None:
         self._connection.close()

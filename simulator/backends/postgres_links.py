@@ -26,7 +26,7 @@ class AsyncioClient:
 class ThreadedClient:
     """The blocking link. Each task of the simulator is a thread to it.
 
-    Only a thread that has waited before takes turn locks. With ``has_waited`` all count as such, since runs are short.
+    Only a thread that has waited before takes wakeup locks. Runs are short, so ``has_waited`` makes all do so.
     """
 
     def __init__(self, engine: PostgresEngine, system: SimulatedSystem, has_waited: bool, verdict: Verdict) -> None:
@@ -74,7 +74,7 @@ class ThreadedClient:
         self._verdict.add(kind, f"{self.inbox} has {connections} connections", event)
 
     async def read_signals(self, mailbox: Mailbox, deadline: float) -> None:
-        """Wait for a turn lock until the mailbox has a signal, if the running thread has one to wait for."""
+        """Wait for a wakeup lock until the mailbox has a signal, if the running thread has one to wait for."""
         await self._threads.run(self._read, mailbox, deadline)
 
     def _read(self, mailbox: Mailbox, deadline: float) -> None:

@@ -33,7 +33,7 @@ _SETTINGS = Command(
 )
 
 
-class Turn(NamedTuple):
+class EnterSettings(NamedTuple):
     """The session settings that a claim's enter leaves for the statements behind it."""
 
     turn: bytes = b""
@@ -72,7 +72,13 @@ class SessionServer(Protocol):
     def copy_of(self, host: int) -> int: ...
 
     def execute_in(
-        self, copy: int, commands: Sequence[Command], pid: int, turn: Turn, locked: list[int], timed_out: bool
+        self,
+        copy: int,
+        commands: Sequence[Command],
+        pid: int,
+        settings: EnterSettings,
+        locked: list[int],
+        timed_out: bool,
     ) -> Executed: ...
 
     def committed(self, copy: int, is_asynchronous: bool) -> None: ...
@@ -92,7 +98,7 @@ class Session:
         self._server = server
         self._reset = reset
         self._requests: deque[Request] = deque()
-        self._turn = Turn()
+        self._enter_settings = EnterSettings()
         self._is_paused = False
         self._blocked_by: int | None = None
         self._waits = 0
@@ -170,7 +176,7 @@ class Session:
             results = [last]
         else:
             turn, entered, commit_level, transaction = (last.get_value(0, column) for column in range(last.nfields))
-            self._turn = Turn(turn, entered)
+            self._enter_settings = EnterSettings(turn, entered)
             if transaction or begins:  # after a COMMIT, nothing shows what the transaction did
                 is_asynchronous = commit_level == b"off"
                 server.committed(self.copy, is_asynchronous)
@@ -192,7 +198,7 @@ class Session:
         server = self._server
         others = [other for other in server.sessions if other.copy == self.copy and other is not self]
         locked = [key for other in others for key in other.locks]
-        executed = server.execute_in(self.copy, commands, self.pid, self._turn, locked, timed_out)
+        executed = server.execute_in(self.copy, commands, self.pid, self._enter_settings, locked, timed_out)
         for notice in executed.notices:
             verb, what = notice.split()
             if verb == b"lock":

@@ -128,7 +128,7 @@ class ChosenRuntime:
             await Wait(mailbox, deadline)
         return mailbox.items.pop(0) if mailbox.items else None
 
-    def wait_in_crowd(self, mailbox: Box, deadline: float) -> Any:
+    def wait_throttled(self, mailbox: Box, deadline: float) -> Any:
         return self.wait_signal(mailbox, deadline)
 
     async def sleep(self, delay_s: float) -> None:

@@ -11,11 +11,11 @@ from holdfast.store.data.marker import EMPTY, RETURNED, STALE
 from holdfast.store.data.record import GRACE_MS, Record, RecordKey
 from holdfast.store.maintenance.copying import NodeCopier
 from holdfast.store.maintenance.diagnosis import AGED
+from holdfast.store.maintenance.monitor import NodeMonitor
 from holdfast.store.maintenance.mover import DataMover
 from holdfast.store.maintenance.node_states import begin_again, join
 from holdfast.store.maintenance.repair import drop_page
 from holdfast.store.maintenance.sending import MapOutdated, send
-from holdfast.store.maintenance.survey import NodeSurvey
 from holdfast.store.protocol.register import WriteItem
 
 from .actors import ROUND_S, Client
@@ -68,17 +68,17 @@ def in_turn(*programs: Program) -> Program:
     return program
 
 
-class _NoTurn:
-    """No guarantee depends on the turn, so all actors work without one."""
+class _NoLease:
+    """No guarantee depends on the repair lease, so all actors work without one."""
 
     async def renew(self, nodes: Iterable[str]) -> None:
         pass
 
 
-async def _copier(client: Client) -> tuple[NodeCopier, NodeSurvey]:
-    survey, turn = NodeSurvey(client, founds=False), _NoTurn()
-    await survey.probe()
-    return NodeCopier(client, survey, turn, 1), survey  # type: ignore[arg-type]
+async def _copier(client: Client) -> tuple[NodeCopier, NodeMonitor]:
+    monitor, lease = NodeMonitor(client, founds=False), _NoLease()
+    await monitor.probe()
+    return NodeCopier(client, monitor, lease, 1), monitor  # type: ignore[arg-type]
 
 
 async def load_map(client: Client) -> None:
@@ -119,8 +119,8 @@ def empty(name: str) -> Program:
     """Return a program that begins a fill as the releases do that know no progress: it deletes all records."""
 
     async def program(client: Client) -> None:
-        _, survey = await _copier(client)
-        marker = survey.diagnosis.markers.get(name)
+        _, monitor = await _copier(client)
+        marker = monitor.diagnosis.markers.get(name)
         if marker is None or marker.state != EMPTY:
             return
         if incarnation := await begin_again(client, client.map, name, marker.incarnation, STALE):
@@ -133,12 +133,12 @@ def fill(name: str) -> Program:
     """Return a program that fills the node if it is empty, or has lost its vote. It goes on with an earlier fill."""
 
     async def program(client: Client) -> None:
-        copier, survey = await _copier(client)
-        for need in survey.diagnosis.needs:
+        copier, monitor = await _copier(client)
+        for need in monitor.diagnosis.needs:
             if (need.what, need.node) == (AGED, name):
                 await begin_again(client, client.map, name, need.detail, RETURNED)
-                copier, survey = await _copier(client)
-        if (marker := survey.diagnosis.markers.get(name)) and marker.state == EMPTY:
+                copier, monitor = await _copier(client)
+        if (marker := monitor.diagnosis.markers.get(name)) and marker.state == EMPTY:
             await copier.fill(name, marker.incarnation)
 
     return program
@@ -148,8 +148,8 @@ def at_step(name: str, step: int, *programs: Program) -> Program:
     """Return a program that runs the others only if it finds the fill of the node at this step."""
 
     async def program(client: Client) -> None:
-        _, survey = await _copier(client)
-        progress = fill_progress.unpack(survey.replies[name].fill)
+        _, monitor = await _copier(client)
+        progress = fill_progress.unpack(monitor.replies[name].fill)
         if progress is not None and progress.step == step:
             await in_turn(*programs)(client)
 

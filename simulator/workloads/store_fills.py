@@ -16,7 +16,7 @@ from .store_days import LOSES_DATA, StoreHours, grace_of
 from .stores import client_of, nodes_of
 
 LIVES_S = (14.0, 18.0)
-"""How long a maintainer lives. It needs up to ten seconds to get its turn and to pass the barrier."""
+"""How long a maintainer lives. It needs up to ten seconds to get the repair lease and to pass the barrier."""
 
 PAGE_S = 1.5
 """The least time for a page, which has one record. So a fill takes about half a minute."""

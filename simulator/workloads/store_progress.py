@@ -198,7 +198,7 @@ async def _repair(host: Host) -> None:
 
 
 async def _keep_purging(host: Host) -> None:
-    """Purge again and again, without asking for a turn."""
+    """Purge again and again, without asking for the repair lease."""
     client = client_of(host)
     while not host.environment.files.get("done"):
         try:

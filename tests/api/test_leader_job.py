@@ -301,7 +301,7 @@ def test_a_standby_leaves_the_queue_at_the_blocks_end(scene, caplog):
         with scene.seen.campaign():
             async with scene.running(job):
                 await scene.until(scene.seen.candidates)
-            await scene.until(lambda: not scene.seen.candidates() and not leader_job._turns)
+            await scene.until(lambda: not scene.seen.candidates() and not leader_job._elected_terms)
         assert not runs
         assert not caplog.records
 
@@ -323,7 +323,7 @@ def test_a_block_that_ends_at_any_moment_leaves_no_job_and_no_claim(scene, caplo
                 if step:
                     await scene.sleep(step * 0.0003)
             assert not working
-            await scene.until(lambda: not (leader_job._turns or scene.seen.leader() or scene.seen.candidates()))
+            await scene.until(lambda: not (leader_job._elected_terms or scene.seen.leader() or scene.seen.candidates()))
         assert not failures(caplog)
 
 
@@ -341,7 +341,7 @@ def test_a_failing_job_in_the_background_is_logged_and_restarted_until_it_return
     @scene.play
     async def _():
         async with scene.running(job):
-            await scene.until(lambda: len(runs) == 4 and not leader_job._turns)
+            await scene.until(lambda: len(runs) == 4 and not leader_job._elected_terms)
             await scene.sleep(0.05)
         assert [leadership.state for leadership in runs] == ["RELEASED"] * 4
         assert failures(caplog) == [error] * 3
@@ -563,7 +563,7 @@ def test_a_closed_client_ends_the_background_job_quietly(scene, is_standby, capl
         async with scene.running(scene.work):
             await scene.until(scene.seen.candidates if is_standby else scene.seen.history)
             await go(scene.hf.close() if scene.blocks else scene.hf.aclose())
-            await scene.until(lambda: not leader_job._turns)
+            await scene.until(lambda: not leader_job._elected_terms)
         assert not failures(caplog)
 
 

@@ -74,7 +74,7 @@ def test_the_two_benches_of_the_page_keep_each_others_tables(measured: Path) -> 
     assert (measured / "availability.md").read_text() == text
 
 
-def test_the_witness_notes_a_second_holder_but_no_successor(tmp_path: Path) -> None:
+def test_a_second_holder_is_noted_but_no_successor(tmp_path: Path) -> None:
     folder = tmp_path / "host"
     folder.mkdir()
     program = "from notes import alone_in\nwith alone_in('a'), alone_in('a'): pass\nwith alone_in('a'): pass"

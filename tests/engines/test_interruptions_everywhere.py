@@ -38,7 +38,7 @@ TRANSPORT = (
     str(Path(OURS, "store", "transport")),
     *(
         str(path)
-        for name in ("*links", "*connection", "*calls", "turn_locks")
+        for name in ("*links", "*connection", "*calls", "wakeup_locks")
         for path in Path(OURS).rglob(f"{name}.py")
     ),
     str(Path(OURS, "engines", "document", "stores")),
@@ -113,7 +113,7 @@ def test_no_thread_gets_the_reply_to_an_interrupted_request(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, Unavailable])
-def test_no_thread_gets_the_result_of_an_interrupted_wait_for_a_turn_lock(
+def test_no_thread_gets_the_result_of_an_interrupted_wait_for_a_wakeup_lock(
     kind: type[BaseException], postgres_url: str
 ) -> None:
     queues, numbers = Queues(postgres_url), itertools.count()
@@ -129,7 +129,7 @@ def test_no_thread_gets_the_result_of_an_interrupted_wait_for_a_turn_lock(
     def check(where: str) -> None:
         with contextlib.closing(links.pop()) as link:
             assert [ids(link.call(queues.look(number), PATIENCE_S)) for number in (1, 2)] == [["b"], ["c"]], where
-        links.append(queues.engine.blocking_link())  # a link waits on only one turn lock at a time
+        links.append(queues.engine.blocking_link())  # a link waits on only one wakeup lock at a time
         links[0].call(queues.engine.ping(), PATIENCE_S)
         links[0].reading.begin(None)  # only a thread that has waited before does so
 

@@ -271,7 +271,7 @@ def costs(url: str, read: Read, sizes: tuple[int, int], ttl_s: float | None = 60
 def test_a_hand_over_takes_a_redis_as_many_commands_whoever_waits(
     redis_server: RedisServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("holdfast.engines.redis.witness.CHECK_S", 3600.0)  # the marker's check goes by the clock
+    monkeypatch.setattr("holdfast.engines.redis.verifier.CHECK_S", 3600.0)  # the marker's check goes by the clock
     read = functools.partial(redis_says, redis_server)
     few, many = costs(redis_server.url, read, (10, 3000))
     assert [one["commands"] for one in many] == [one["commands"] for one in few]

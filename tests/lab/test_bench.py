@@ -212,7 +212,7 @@ def test_those_who_wait_while_one_holds_all_get_it_after(sqlite_url: str) -> Non
 def test_calls_are_the_commands_that_a_redis_is_sent(
     redis_session: RedisServer, redis_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("holdfast.engines.redis.witness.CHECK_S", 3600.0)  # the marker's check is nobody's call
+    monkeypatch.setattr("holdfast.engines.redis.verifier.CHECK_S", 3600.0)  # the marker's check is nobody's call
     ours = contender(redis_url)
     with ours:
         pass

@@ -22,7 +22,7 @@ from holdfast.lab.servers.postgres import forget_template
 from tests.network.deployments import DEPLOYMENTS, Urls
 from tests.network.faults import AMPLE_S, CASES, Case, connected
 from tests.network.hosts import Network, cover
-from tests.network.scene import Scene, Witness
+from tests.network.scene import LagMonitor, Scene
 from tests.network.tls import Tls
 
 AT_ONCE = 40
@@ -37,7 +37,7 @@ class Rig:
         self.running.mkdir()
         cover(self.running)
         self.tls = Tls(folder)
-        self.witness = Witness()
+        self.lag_monitor = LagMonitor()
         self.servers = contextlib.ExitStack()
 
     def deploy(self, engine: str) -> Urls:
@@ -50,7 +50,7 @@ class Rig:
 
     def play(self, case: Case, urls: Urls, folder: Path) -> None:
         scene = Scene(
-            case.engine, case.api, urls, folder=folder, network=self.network, witness=self.witness, tls=self.tls
+            case.engine, case.api, urls, folder=folder, network=self.network, lag_monitor=self.lag_monitor, tls=self.tls
         )
         with scene.stack:
             case.fault(scene)

@@ -44,7 +44,7 @@ def wait_for(find: Callable[[], Any], what: str, *, within_s: float = NEVER_S) -
     return found
 
 
-class Witness:
+class LagMonitor:
     """A thread outside the programs that only sleeps. When it wakes late, the machine was too busy for them too."""
 
     def __init__(self) -> None:
@@ -60,8 +60,8 @@ class Witness:
             self._delays.append((due, woke))
 
     def lost_s(self, start: float, end: float) -> float:
-        """Return for how much of this time the witness waited for a processor."""
-        wait_for(lambda: self._delays[-1][1] >= end, "the witness")
+        """Return for how much of this time the lag monitor waited for a processor."""
+        wait_for(lambda: self._delays[-1][1] >= end, "the lag monitor")
         return sum(max(0.0, min(woke, end) - max(due, start)) for due, woke in self._delays)
 
 
@@ -120,7 +120,7 @@ class Scene:
     urls: Urls
     folder: Path
     network: Network
-    witness: Witness
+    lag_monitor: LagMonitor
     tls: Tls
     stack: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
     _programs: list[Program] = field(default_factory=list)
@@ -177,7 +177,7 @@ class Scene:
         if late_s <= 0:
             return False
         starved_s = program.starved_s(due - 1, happened) if program else 0
-        return late_s > max(starved_s, self.witness.lost_s(due - 1, happened))
+        return late_s > max(starved_s, self.lag_monitor.lost_s(due - 1, happened))
 
     def check_that_nothing_froze(self) -> None:
         for program in self._programs:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from holdfast.engines.postgres import cleanup, listener, schema, turn_locks
+from holdfast.engines.postgres import cleanup, listener, schema, wakeup_locks
 from holdfast.engines.postgres.pool import PostgresPool
 from holdfast.lab.checkers import Verdict
 from holdfast.lab.servers.server import NotInstalled
@@ -82,9 +82,9 @@ def plans(protocol: str, faults: tuple[Fault, ...], changes: dict[str, object]) 
 
 
 BUSY = ("engines.postgres.pool.BUSY_CALLS", 1)
-"""Only busy clients wait for turn locks, and these runs are too short to make them so."""
+"""Only busy clients wait for wakeup locks, and these runs are too short to make them so."""
 LONG = {"ttl_s": 10.0, "least_ttl_s": 10.0, "base_s": 0.001, "constants": (BUSY,)}
-LONG_WAITS = {**LONG, "patience_s": 5.0, "constants": (BUSY, ("engines.postgres.turn_locks.WAIT_S", 2.4))}
+LONG_WAITS = {**LONG, "patience_s": 5.0, "constants": (BUSY, ("engines.postgres.wakeup_locks.WAIT_S", 2.4))}
 HANG_UP = (Fault(0.5, "hang up", SERVER),)
 FORGET = (Fault(0.5, "forget", SERVER, 0.1),)
 
@@ -94,7 +94,7 @@ BUGS: dict[str, tuple[Bug, str, tuple[Fault, ...], dict[str, object], str]] = {
     "whoever wakes holds": (
         in_sql("AND queue.frontier = split_part(turn, ' ', 2)::bigint", ""), "contention", (), LONG, "admission",
     ),
-    "the turn lock is kept": (
+    "the wakeup lock is kept": (
         in_sql("ignored := pg_advisory_unlock(turn_lock);", ""), "contention", (), LONG_WAITS, "agreement",
     ),
     "every waiter is passed its turn in silence": (
@@ -170,7 +170,7 @@ def test_a_crash_between_the_commit_of_a_claim_and_its_flush_does_no_harm() -> N
 @pytest.mark.slow
 def test_a_crash_shows_a_claim_that_was_not_flushed() -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(turn_locks, "FLUSH_CLAIM", schema.Statement("no_flush", (), sql="SELECT true"))
+        patch.setattr(wakeup_locks, "FLUSH_CLAIM", schema.Statement("no_flush", (), sql="SELECT true"))
         calm_plans = plans("contention@postgres", (), {**LONG, "rounds": 3})
         crashes = (plan for calm in calm_plans for plan in crashes_after_asynchronous_enters(calm, 0.1))
         plan = next((plan for plan in crashes if not durability_in(run(plan)).ok), None)

@@ -16,7 +16,7 @@ TTL_S = 200
 """Longer than a test may run, so that nothing expires on the server."""
 
 QUIET_TURNS = 10
-"""After so many turns of the event loop without a request, all tasks are taken to wait for the clock."""
+"""After so many iterations of the event loop without a request, all tasks are taken to wait for the clock."""
 
 
 class SteppedRuntime(AsyncioRuntime):
@@ -52,7 +52,7 @@ class SteppedRuntime(AsyncioRuntime):
         finally:
             self._rig.sleepers.pop(mailbox, None)
 
-    wait_in_crowd = wait_signal
+    wait_throttled = wait_signal
 
     async def listen(self, deliver, resync, timeout_s):
         return False

@@ -150,7 +150,7 @@ class InterruptedTasks(AsyncioRuntime):
             self.plan.wait_begins()
         return await self._between(super().wait_signal(mailbox, deadline))
 
-    wait_in_crowd = wait_signal
+    wait_throttled = wait_signal
 
     async def listen(self, deliver: Any, resync: Any, timeout_s: float) -> bool:
         return bool(await self._between(super().listen(deliver, resync, timeout_s)))

@@ -30,15 +30,15 @@ def pause(process: subprocess.Popen[Any], url: str) -> None:
 
 def _is_writable(path: Path) -> bool:
     """Try both locks of a transaction. A client takes holdfast's before SQLite's, and releases it later."""
-    with contextlib.closing(sqlite3.connect(path, timeout=0.5)) as witness:
+    with contextlib.closing(sqlite3.connect(path, timeout=0.5)) as connection:
         try:
             locks = FileLocks.on(path)
             try:
-                while_busy(lambda _: locks.take(TRANSACTION, witness), 0.5)
-                witness.execute("BEGIN IMMEDIATE")
-                witness.rollback()
+                while_busy(lambda _: locks.take(TRANSACTION, connection), 0.5)
+                connection.execute("BEGIN IMMEDIATE")
+                connection.rollback()
             finally:
-                locks.release(TRANSACTION, witness)
+                locks.release(TRANSACTION, connection)
         except FileBusy, sqlite3.OperationalError:
             return False
     return True

@@ -95,7 +95,7 @@ def _checked(result: Any) -> Any:
 
 
 class Database:
-    """The schema with its clock, and two sessions. Only ``main`` takes turn locks."""
+    """The schema with its clock, and two sessions. Only ``main`` takes wakeup locks."""
 
     def __init__(self, url: str) -> None:
         self.url = url

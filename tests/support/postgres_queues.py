@@ -1,4 +1,4 @@
-"""Clients that queue for one lock on PostgreSQL, and wait for turn locks."""
+"""Clients that queue for one lock on PostgreSQL, and wait for wakeup locks."""
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -8,8 +8,7 @@ from typing import Any
 import pytest
 
 import holdfast
-from holdfast.engines.postgres import growth, pool
-from holdfast.engines.postgres import turn_locks as turns
+from holdfast.engines.postgres import growth, pool, wakeup_locks
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
 from tests.support.observer import Observer
@@ -35,17 +34,17 @@ class Waiter:
 
 
 class Queue:
-    """Clients that have waited before, so that they use turn locks now."""
+    """Clients that have waited before, so that they use wakeup locks now."""
 
     def __init__(self, server: PostgresServer, look: Observer) -> None:
         self.server, self._look = server, look
         self.clients = [Waiter(server.url, name) for name in ("first", "second", "third", "fourth")]
-        eventually(self._use_turn_locks, PATIENCE_S)
+        eventually(self._use_wakeup_locks, PATIENCE_S)
 
-    def _use_turn_locks(self) -> bool:
-        """Let all clients take the lock once. Return whether the last two waited for turn locks."""
+    def _use_wakeup_locks(self) -> bool:
+        """Let all clients take the lock once. Return whether the last two waited for wakeup locks."""
         leases = self.join()
-        found = self.turn_locks()
+        found = self.wakeup_locks()
         pass_through(leases)
         return found == [False, False, True, True]  # the second one waits for a client that has not waited
 
@@ -60,8 +59,8 @@ class Queue:
         eventually(lambda: len(self._look.claims("x")) == before + 1, PATIENCE_S)
         return joined
 
-    def turn_locks(self) -> list[bool]:
-        """Return for each claim, in their order, whether it waits for a turn lock."""
+    def wakeup_locks(self) -> list[bool]:
+        """Return for each claim, in their order, whether it waits for a wakeup lock."""
         return [row[0] for row in self.server.sql("SELECT left(inbox, 1) = '+' FROM holdfast.claim ORDER BY token")]
 
 
@@ -75,8 +74,8 @@ def pass_through(leases: list[Future[Any]]) -> None:
 
 @contextmanager
 def queue_on(server: PostgresServer, look: Observer, monkeypatch: pytest.MonkeyPatch) -> Iterator[Queue]:
-    monkeypatch.setattr(turns, "WAIT_S", 40.0)  # a busy machine may need more than the usual time
-    # Only a busy client has a connection for turn locks. These clients count as busy, however slow the machine is.
+    monkeypatch.setattr(wakeup_locks, "WAIT_S", 40.0)  # a busy machine may need more than the usual time
+    # Only a busy client has a connection for wakeup locks. These clients count as busy, however slow the machine is.
     monkeypatch.setattr(pool, "BUSY_CALLS", 1)
     monkeypatch.setattr(growth, "SPARE_S", TTL_S)
     queue = Queue(server, look)

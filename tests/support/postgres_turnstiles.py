@@ -28,12 +28,12 @@ class Checked:
         self.queue: ClaimQueue | None = None
         self.closed: set[str] = set()
         """The inboxes whose registered connection has closed."""
-        self.turn_locks: dict[str, tuple[bytes, bytes]] = {}
-        """The arguments of `pass_on`, for the claims that have taken a turn lock."""
+        self.wakeup_locks: dict[str, tuple[bytes, bytes]] = {}
+        """The arguments of `pass_on`, for the claims that have taken a wakeup lock."""
         self._tombstones: dict[str, Tombstone] = {}
         self._last_token = 0
         self._tied: set[int] = set()
-        # The tokens of the waiters that a turn lock wakes, and that need no notification.
+        # The tokens of the waiters that a wakeup lock wakes, and that need no notification.
         self._in_turn: set[int] = set()
         # Every time at which a lease has been due to end since the queue was last empty.
         self._ends: set[float] = set()
@@ -64,7 +64,7 @@ class Checked:
 
     def pass_on(self, id: str, *, tombstone: bool = False) -> Step:
         request = self.database.engine.leave(self.turnstile, id, tombstone)
-        body = schema.PASS_ON, (*request.body[1], *self.turn_locks.pop(id))
+        body = schema.PASS_ON, (*request.body[1], *self.wakeup_locks.pop(id))
         return self._leaving(Request("leave", body, request.parse), id, tombstone)
 
     def renew(self, claim: Claim) -> Step:
@@ -112,7 +112,7 @@ class Checked:
             if is_new and token:
                 assert self.database.now_s * 1e6 <= token < max(self._last_token, self.database.now_s * 1e6) + 100
             if request.body[0] is schema.ENTER_IN_TURN:
-                self._note_turn(claim.id, words, is_new)
+                self._note_wakeup_lock(claim.id, words, is_new)
             self._save(change, sent)
             if not is_new and token:
                 self._in_turn.discard(token)
@@ -136,11 +136,11 @@ class Checked:
         ends |= {now_s + TIED_CHECK_S} if is_tied else set()
         assert found.check_in_s in {max(0.0, end - now_s) for end in ends}
 
-    def _note_turn(self, id: str, words: list[bytes], is_new: bool) -> None:
+    def _note_wakeup_lock(self, id: str, words: list[bytes], is_new: bool) -> None:
         assert len(words) == {b"2": 6, b"C": 2}.get(words[0], 4)
         if len(words) == 6:
             token, ahead = int(words[1]), int(words[5])
-            self.turn_locks[id] = words[4], words[1]
+            self.wakeup_locks[id] = words[4], words[1]
             if ahead:
                 assert is_new
                 assert self._last_token <= ahead < token
@@ -202,7 +202,7 @@ class Checked:
                     needed.add((inbox, model.CHECK, id))
             follows_a_gap = not entry.admitted and entry.token not in left
             if is_passed_on and entry.token in self._in_turn and (inbox, model.ADMITTED, id) in needed - found:
-                # The turn lock wakes this claim. The next is in turn too, or was told when the claim ahead ends.
+                # The wakeup lock wakes this claim. The next has one too, or was told when the claim ahead ends.
                 needed = set()
         assert needed <= found <= allowed
 

@@ -167,7 +167,7 @@ class Runtime:
     def mailbox(self) -> Box:
         return Box()
 
-    def wait_in_crowd(self, mailbox: Box, deadline: float) -> Any:
+    def wait_throttled(self, mailbox: Box, deadline: float) -> Any:
         return self.wait_signal(mailbox, deadline)
 
     async def sleep(self, delay_s: float) -> None:

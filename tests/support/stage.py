@@ -288,7 +288,7 @@ class Stage:
         yield mailbox, deadline
         return mailbox.signals.popleft() if mailbox.signals else None
 
-    def wait_in_crowd(self, mailbox: Box, deadline: float) -> Any:
+    def wait_throttled(self, mailbox: Box, deadline: float) -> Any:
         return self.wait_signal(mailbox, deadline)
 
     async def sleep(self, delay_s: float) -> None:

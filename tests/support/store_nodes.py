@@ -59,7 +59,7 @@ class Nodes:
         """It lost its memory."""
         self.boxes[name].clear()
 
-    def turn(self, name: str, state: str) -> None:
+    def set_state(self, name: str, state: str) -> None:
         data = self.boxes[name].get("node", b"node")
         assert data is not None
         assert self.shelves[name].do(ChangeState(self.map.origin, markers.unpack(data).incarnation, state)) is True

@@ -82,7 +82,7 @@ class Runtime(Protocol):
         """Return the next signal, or None if none comes before ``deadline``. ``mailbox`` must be this runtime's."""
         ...
 
-    def wait_in_crowd(self, mailbox: Mailbox, deadline: float) -> Awaitable[object]:
+    def wait_throttled(self, mailbox: Mailbox, deadline: float) -> Awaitable[object]:
         """Wait as `wait_signal` does, but beyond ``deadline`` if so many waits end that they would delay other work."""
         ...
 

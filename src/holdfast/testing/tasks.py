@@ -203,7 +203,7 @@ class FakeTasks(AsyncioRuntime):
         await self._clock.wait(mailbox, deadline, IDLE_REAL_S)
 
     @override
-    def wait_in_crowd(self, mailbox: Any, deadline: float) -> Awaitable[object]:
+    def wait_throttled(self, mailbox: Any, deadline: float) -> Awaitable[object]:
         return self.wait_signal(mailbox, deadline)
 
     @override

@@ -288,7 +288,7 @@ class FakeThreads(ThreadRuntime):
         return self._clock.wait(mailbox, deadline, ends_by_time=ends_by_time)
 
     @override
-    async def wait_in_crowd(self, mailbox: Any, deadline: float) -> object:
+    async def wait_throttled(self, mailbox: Any, deadline: float) -> object:
         return await self.wait_signal(mailbox, deadline)
 
     @override

@@ -66,7 +66,7 @@ def test_fail_fast_does_not_wake_a_caller_that_no_recovery_delay_holds_back(stag
 
 
 def test_a_subscription_before_the_enter_ends_with_the_time_to_enter(stage):
-    for name in range(queueing.CROWD):
+    for name in range(queueing.MANY_CLAIMS):
         stage.hold(named(name))
     stage.down = True
     task = wait_in_queue(stage, stage.claim(), timeout_s=10, enter_s=1)

@@ -125,7 +125,7 @@ def test_the_first_due_renewal_can_be_read_while_another_thread_takes_it() -> No
 def kept(leases: int, rate: float, stalls: tuple[float, float], turn_s: float = 0.0) -> int:
     """How many leases of 15 s last a minute on an engine that renews ``rate`` a second and once stands still.
 
-    A call also takes three turns of the client's loop.
+    A call also takes three iterations of the client's loop.
     """
     due: RenewalQueue[int] = RenewalQueue(patience_s=5.0)
     deadlines = {claim: 10.0 + 5.0 * claim / leases for claim in range(leases)}
@@ -167,7 +167,7 @@ def test_an_engine_that_is_slow_or_stands_still_for_a_while_costs_no_more_leases
     assert kept(6000, rate=300, stalls=never) > 3500, "of 4,440 that it could renew"
 
 
-def test_a_loop_whose_turns_a_crowd_makes_long_costs_no_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_loop_whose_iterations_a_crowd_makes_long_costs_no_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queue, "AT_ONCE", 25)
     monkeypatch.setattr(queue, "UNANSWERED", 100)
     assert kept(700, rate=10_000, stalls=(99.0, 99.0), turn_s=0.7) == 700

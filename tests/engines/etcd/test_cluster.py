@@ -264,7 +264,7 @@ def test_a_vanished_lease_is_asked_about_until_etcd_can_tell() -> None:
     continuity = Continuity()
     state = LinkState(b"", JoinedCluster(1, continuity))
     lease = state.leases[7] = EtcdLease(7, 1000, now(), 1)
-    lease.witness = b"claim", 5
+    lease.proof = b"claim", 5
     state.forget_lease(lease)
 
     with pytest.raises(Unavailable):

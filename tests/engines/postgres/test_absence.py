@@ -101,7 +101,7 @@ def test_a_waiter_that_only_seems_dead_learns_of_its_admission_with_a_whole_leas
     assert contest.leave("gone.1") == set()  # the client is back, but the second lease is still short
 
 
-def test_a_turn_lock_does_not_admit_a_waiter_that_seems_dead(contest: Contest) -> None:
+def test_a_wakeup_lock_does_not_admit_a_waiter_that_seems_dead(contest: Contest) -> None:
     sql = contest.database.main.sql
     token = contest.enter("live").token
     sql(f"SELECT @.enter_in_turn(':lock:x', 'gone', {TTL_S}000000, 'gone', '', '')")

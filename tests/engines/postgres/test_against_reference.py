@@ -17,7 +17,7 @@ from tests.support.postgres_turnstiles import INBOXES, Checked
 
 pytestmark = pytest.mark.live
 
-MIXES = ("uncontended", "queues", "turns", "semaphores", "tied", "everything")
+MIXES = ("uncontended", "queues", "wakeups", "semaphores", "tied", "everything")
 
 
 class RandomSteps:
@@ -31,29 +31,29 @@ class RandomSteps:
 
     def claim(self, id: str, weight: int = 1) -> Claim:
         pick = self.random.choice
-        inbox = "" if self.chance(0.1, turns=0) else pick(INBOXES[:2])
+        inbox = "" if self.chance(0.1, wakeups=0) else pick(INBOXES[:2])
         payload = pick([b"", b"p", b"q"]) + bytes(2000 * self.chance(0.05, everything=0.3))
         return Claim(id, weight, TICK_S * pick([2, 3, 5, 10, 20, 40]), inbox, pick(["ann", "bob"]), payload)
 
-    def step(self, name: Checked, *, turns: bool = True) -> Step:
+    def step(self, name: Checked, *, wakeups: bool = True) -> Step:
         pick, ids = self.random.choice, list(name.claims)
         id = pick(ids) if ids and self.chance(0.8) else pick("abcdefgh")
-        if self.chance(0.8 if len(ids) < 3 else 0.35, uncontended=0.1 if ids else 0.8, turns=0.8 - 0.1 * len(ids)):
-            return self.enter(name, turns)
+        if self.chance(0.8 if len(ids) < 3 else 0.35, uncontended=0.1 if ids else 0.8, wakeups=0.8 - 0.1 * len(ids)):
+            return self.enter(name, wakeups)
         if self.chance(0.1):
             return name.look()
-        if self.chance(0.4, turns=0.15):
+        if self.chance(0.4, wakeups=0.15):
             return name.renew(self.claim(id))
-        id = ids[0] if ids and self.chance(0.3, turns=0.7) else id
-        leave = name.pass_on if turns and id in name.turn_locks else name.leave
+        id = ids[0] if ids and self.chance(0.3, wakeups=0.7) else id
+        leave = name.pass_on if wakeups and id in name.wakeup_locks else name.leave
         return leave(id, tombstone=self.chance(0.05, everything=0.3))
 
-    def enter(self, name: Checked, turns: bool) -> Step:
+    def enter(self, name: Checked, wakeups: bool) -> Step:
         pick, is_semaphore = self.random.choice, name.turnstile.resizable
         new = [id for id in "abcdefgh" if id not in name.claims]
         id = pick(new if new and self.chance(0.85) else "abcdefgh")
         claim = self.claim(id, pick([0, 1, 1, 1, 1, 2, 2, 4]) if is_semaphore else 1)
-        if turns and claim.inbox and not is_semaphore and self.chance(0.3, turns=0.9, queues=0):
+        if wakeups and claim.inbox and not is_semaphore and self.chance(0.3, wakeups=0.9, queues=0):
             return name.enter_in_turn(claim)
         usual = name.queue.turnstile.capacity if name.queue else 3 if is_semaphore else 1
         return name.enter(
@@ -78,7 +78,7 @@ def close_or_reconnect(database: Database, names: list[Checked], inbox: str, how
 def test_turnstiles_behave_as_the_reference(database: Database, seed: int, mix: str) -> None:
     draw = RandomSteps(mix, seed)
     pick = draw.random.choice
-    kinds = {"semaphores": ["semaphore"] * 2, "queues": ["lock"] * 2, "turns": ["lock"] * 2}
+    kinds = {"semaphores": ["semaphore"] * 2, "queues": ["lock"] * 2, "wakeups": ["lock"] * 2}
     names = [Checked(database, kind, str(n)) for n, kind in enumerate(kinds.get(mix, ["lock", "semaphore"]))]
     for inbox in INBOXES[:2]:
         close_or_reconnect(database, names, inbox, "")
@@ -91,7 +91,7 @@ def test_turnstiles_behave_as_the_reference(database: Database, seed: int, mix: 
             )
         name = pick(names)
         if draw.chance(0.08):
-            database.race(draw.step(name), draw.step(name, turns=False), main_first=draw.chance(0.5))
+            database.race(draw.step(name), draw.step(name, wakeups=False), main_first=draw.chance(0.5))
         else:
             database.run(draw.step(name))
         if draw.chance(0.3):

@@ -175,12 +175,12 @@ def test_calls_are_pipelined_behind_a_pooler_until_it_drops_a_reply(proxy: Dropp
     assert proxy.most_in_flight == 1
 
 
-def test_no_session_of_a_pooler_gets_a_turn_lock(proxy: DroppingProxy, engine: PostgresEngine) -> None:
+def test_no_session_of_a_pooler_gets_a_wakeup_lock(proxy: DroppingProxy, engine: PostgresEngine) -> None:
     proxy.has_own_id = True
     system = System()
     with contextlib.closing(connection.PostgresConnection(engine.target, system, TIMEOUT_S)) as pooled:
         pooled.prepare(system.monotonic() + TIMEOUT_S)
-        assert not pooled.has_turns
+        assert not pooled.has_wakeup_locks
 
 
 def test_renewals_are_sent_first_and_withdrawn_calls_never() -> None:

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from holdfast.contract import TOMBSTONE_S, Request
-from holdfast.engines.postgres.names import SqlReply, SqlTurn
+from holdfast.engines.postgres.names import SqlReply, SqlWakeup
 from holdfast.engines.postgres.schema import Statement
 from tests.engines.postgres.test_against_reference import MIXES, RandomSteps
 from tests.support.postgres_functions import TICK_S, Database, Step
@@ -27,7 +27,7 @@ SELECT concat_ws(' ', address, capacity, channel, load, admitted, waiting, front
   FROM @.turnstile
 UNION ALL
 SELECT concat_ws(
-  ' ', address, token, claim.id, weight, claim.ttl, claim.since, ends, ltrim(claim.inbox, '{SqlTurn.INBOX_PREFIX}'),
+  ' ', address, token, claim.id, weight, claim.ttl, claim.since, ends, ltrim(claim.inbox, '{SqlWakeup.INBOX_PREFIX}'),
   claim.tied, claim.owner, md5(claim.payload), token <= told, touched,
   CASE WHEN token > frontier THEN claim.capacity END
 ) FROM @.claim JOIN @.turnstile queue ON queue.id = turnstile

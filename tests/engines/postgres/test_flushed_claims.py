@@ -7,7 +7,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from holdfast.engines.postgres import turn_locks as turns
+from holdfast.engines.postgres import wakeup_locks
 from holdfast.engines.postgres.schema import FLUSH_CLAIM, Statement
 from holdfast.lab.servers import eventually
 from tests.support.postgres_live import LivePostgres, make_synchronous, standby_of
@@ -38,7 +38,7 @@ def queue(server: LivePostgres, monkeypatch: pytest.MonkeyPatch) -> Iterator[Que
 @pytest.fixture
 def gate(server: LivePostgres, queue: Queue, monkeypatch: pytest.MonkeyPatch) -> Iterator[psycopg.Connection]:
     """Hold up all flushes until the returned connection is closed."""
-    monkeypatch.setattr(turns, "FLUSH_CLAIM", GATED_FLUSH)
+    monkeypatch.setattr(wakeup_locks, "FLUSH_CLAIM", GATED_FLUSH)
     with closing(psycopg.connect(server.url, autocommit=True)) as connection:
         connection.execute("SELECT pg_advisory_lock(1, 1)")
         yield connection

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 import holdfast
-from holdfast.engines.postgres.names import SqlReply, SqlTurn
+from holdfast.engines.postgres.names import SqlReply, SqlWakeup
 from tests.support.postgres_functions import Session
 
 pytestmark = pytest.mark.live
@@ -104,7 +104,7 @@ def test_the_tombstone_of_one_claim_leaves_the_fast_paths_to_the_others(sql: Fun
     ]
     ahead = sql.enter(b"first")[1]
     reply = sql.call("enter_in_turn", b"x", b"second", HOUR_US, "inbox", b"", b"")
-    assert int(reply.split()[SqlTurn.AHEAD_WORD - 1]) == ahead
+    assert int(reply.split()[SqlWakeup.AHEAD_WORD - 1]) == ahead
 
 
 @pytest.mark.parametrize(("function", "claims_ahead"), [("enter", 0), ("enter", 2), ("enter_in_turn", 2)])

@@ -9,7 +9,7 @@ import pytest
 
 from holdfast.contract import TOMBSTONE_S, Request
 from holdfast.engines.postgres import schema
-from holdfast.engines.postgres.names import SqlLimit, SqlTurn
+from holdfast.engines.postgres.names import SqlLimit, SqlWakeup
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, Fence, State
 from tests.support.postgres_functions import SCHEMA, TICK_S, Database, Session, Step
@@ -31,7 +31,7 @@ CALLS: dict[str, Callable[[Checked], Step]] = {
     "try": lambda name: name.enter(claim("new"), nowait=True),
     "renew": lambda name: name.renew(claim("a")),
     "leave": lambda name: name.leave("a"),
-    "pass on": lambda name: name.pass_on("a") if "a" in name.turn_locks else name.leave("a"),
+    "pass on": lambda name: name.pass_on("a") if "a" in name.wakeup_locks else name.leave("a"),
     "leave unknown": lambda name: name.leave("unknown"),
     "look": lambda name: name.look(),
 }
@@ -47,7 +47,7 @@ def fill(lock: Checked, ids: str, **ttls_s: float) -> Checked:
     for id in ahead + ids:
         database.run(lock.enter_in_turn(claim(id, ttls_s.get(id, 10.0))))
     for id in ahead:
-        database.run(lock.pass_on(id) if id in lock.turn_locks else lock.leave(id))
+        database.run(lock.pass_on(id) if id in lock.wakeup_locks else lock.leave(id))
     return lock
 
 
@@ -188,7 +188,7 @@ def test_the_claim_behind_a_waiter_is_the_next_of_its_own_name(database: Databas
 @pytest.mark.parametrize("id", ["b", "c", "unknown"])
 def test_the_token_of_the_holder_passes_nothing_on_for_another_claim(database: Database, id: str) -> None:
     lock = queue(database, "abc")
-    lock.turn_locks[id] = lock.turn_locks["a"]
+    lock.wakeup_locks[id] = lock.wakeup_locks["a"]
     database.run(lock.pass_on(id))
     lock.peek()
 
@@ -382,7 +382,7 @@ def test_a_waiter_is_not_told_of_the_turn_of_another_name_or_of_an_earlier_claim
     assert database.main.call(await_turn()) == b""
 
 
-def test_the_first_waiter_takes_the_turn_lock_on_which_the_second_waits(database: Database) -> None:
+def test_the_first_waiter_takes_the_wakeup_lock_on_which_the_second_waits(database: Database) -> None:
     queue(database, "a", "other")
     lock = queue(database, "a")
     database.run(lock.enter_in_turn(claim("b")))
@@ -473,9 +473,9 @@ def requests(database: Database) -> dict[str, Request[object]]:
     """Return a request for each function that locks a row, on a lock and a cell that are in use."""
     lock, engine = queue(database, "abc"), database.engine
     database.main.call(engine.open("x", FENCE))
-    turn_lock = lock.turn_locks["a"]
+    wakeup_lock = lock.wakeup_locks["a"]
     found = {name: call(lock).request for name, call in CALLS.items()}
-    lock.turn_locks["a"] = turn_lock
+    lock.wakeup_locks["a"] = wakeup_lock
     return found | {
         "pass on with a tombstone": lock.pass_on("a", tombstone=True).request,
         "leave with a tombstone": lock.leave("a", tombstone=True).request,
@@ -531,7 +531,7 @@ def test_a_claim_waits_in_turn_behind_a_first_waiter_that_is_still_committing(da
             eventually(lambda: database.main.sql(blocked), 100.0)
         finally:
             database.main.sql("COMMIT")
-    assert second.result()[SqlTurn.AHEAD_WORD - 1] == first[SqlTurn.TOKEN_WORD - 1]
+    assert second.result()[SqlWakeup.AHEAD_WORD - 1] == first[SqlWakeup.TOKEN_WORD - 1]
 
 
 def cost(database: Database, step: Step) -> tuple[int, int, int]:

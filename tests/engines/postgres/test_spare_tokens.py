@@ -65,7 +65,7 @@ def test_tied_claims_of_one_client_do_not_deadlock_over_its_row(database: Databa
     assert side.receive(request).state is State.WAITING
 
 
-def test_a_thread_that_waits_on_turn_locks_gets_spare_tokens_too(postgres_url: str) -> None:
+def test_a_thread_that_waits_on_wakeup_locks_gets_spare_tokens_too(postgres_url: str) -> None:
     with closing(Seat(PostgresEngine(postgres_url))) as seat:
         for id in "ab":
             seat.enter(MUTEX, id)

@@ -9,7 +9,7 @@ pytest.importorskip("redis")
 
 import holdfast
 from holdfast import Unavailable
-from holdfast.engines.redis import witness
+from holdfast.engines.redis import verifier
 from holdfast.engines.redis.marker import Markers
 from holdfast.lab.servers import eventually
 from tests.support.redis_strict import StrictService, cut_off, reconnect
@@ -30,7 +30,7 @@ def test_reads_add_no_checks_of_the_marker_and_do_not_replace_the_announcement(
     primary, *replicas = service.servers
     with holdfast.connect(service.strict_url, patience_s=60) as strict:
         eventually(lambda: strict.lock("x").holders() == [] and service.is_roll_current(), 60)
-    monkeypatch.setattr(witness, "CHECK_S", 3600.0)
+    monkeypatch.setattr(verifier, "CHECK_S", 3600.0)
     for module in ("_transport.connection_pool", "engines.redis.sentinel"):  # a new connection brings a check
         monkeypatch.setattr(f"holdfast.{module}.IDLE_S", 3600.0)
     checks = []

@@ -93,8 +93,8 @@ def stack(monkeypatch: pytest.MonkeyPatch) -> Iterator[contextlib.ExitStack]:
     """What to close. Clients keep their connections, and check the marker only once, since a check is a write."""
     for module in ("_transport.connection_pool", "engines.redis.sentinel"):
         monkeypatch.setattr(f"holdfast.{module}.IDLE_S", 3600.0)
-    monkeypatch.setattr("holdfast.engines.redis.witness.CHECK_S", 3600.0)
-    monkeypatch.setattr("holdfast.engines.redis.witness.ACK_S", 3600.0)  # replicas get their share of each timeout
+    monkeypatch.setattr("holdfast.engines.redis.verifier.CHECK_S", 3600.0)
+    monkeypatch.setattr("holdfast.engines.redis.verifier.ACK_S", 3600.0)  # replicas get their share of each timeout
     with contextlib.ExitStack() as stack:
         yield stack
 

@@ -13,7 +13,7 @@ from holdfast._transport.redis.target import target_at
 from holdfast.engines.quorum.nodes import QuorumNodes
 from holdfast.engines.redis.async_links import AsyncRedisLink
 from holdfast.engines.redis.engine import RedisEngine
-from holdfast.engines.redis.witness import Witness
+from holdfast.engines.redis.verifier import ReplyVerifier
 from holdfast.errors import Unavailable
 from holdfast.model import Claim, State, Turnstile
 
@@ -47,12 +47,12 @@ def start_eagerly(patch: pytest.MonkeyPatch, eager_name: str) -> None:
 def test_a_request_that_waits_for_replicas_gets_its_own_reply(redis_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     start_eagerly(monkeypatch, "holdfast-redis-batch")
     engine = RedisEngine(redis_url, "eager-tasks")
-    overseer: Any = types.SimpleNamespace(replicas=0)
+    arbiter: Any = types.SimpleNamespace(replicas=0)
     turnstile = Turnstile("lock", "x", 1)
 
     async def enter_and_leave() -> None:
-        witness = Witness(engine._markers, overseer)
-        link = AsyncRedisLink(target_at(redis_url, True), engine.changed_channel, witness)
+        verifier = ReplyVerifier(engine._markers, arbiter)
+        link = AsyncRedisLink(target_at(redis_url, True), engine.changed_channel, verifier)
         try:
             status = await link.call(engine.enter(turnstile, Claim("a", 1, 60.0, "", "owner", b""), False), 60.0)
             assert status.state is State.ADMITTED

@@ -1,4 +1,4 @@
-"""Each attachment of a replica needs an acknowledgement, until the overseer has been asked."""
+"""Each attachment of a replica needs an acknowledgement, until the arbiter has been asked."""
 
 import math
 
@@ -20,7 +20,7 @@ def test_a_new_client_need_not_ask_unless_a_replica_has_ever_left() -> None:
     assert headcount.expected(listed=2, attachments=3) == 3
 
 
-def test_only_attachments_since_the_overseer_was_asked_are_added() -> None:
+def test_only_attachments_since_the_arbiter_was_asked_are_added() -> None:
     headcount = settled_at(Census(b"a", replicas=2, attachments=9), listed=2)
     assert headcount.expected(listed=2, attachments=9) == 2
     assert headcount.expected(listed=2, attachments=10) == 3
@@ -37,7 +37,7 @@ def test_all_attachments_of_another_process_count() -> None:
     assert headcount.expected(listed=2, attachments=3) == 3
 
 
-def test_after_a_reset_of_the_count_the_overseer_is_asked_once() -> None:
+def test_after_a_reset_of_the_count_the_arbiter_is_asked_once() -> None:
     headcount = settled_at(Census(b"a", replicas=2, attachments=2), listed=2)
     assert headcount.expected(listed=2, attachments=0) == math.inf
     headcount.see(Census(b"a", replicas=2, attachments=0))

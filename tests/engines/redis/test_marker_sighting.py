@@ -35,7 +35,7 @@ type Connect = Callable[..., Any]
 def scripts_may_not_call_info(monkeypatch: pytest.MonkeyPatch) -> None:
     refused = marker.COMPARE.source.decode().replace("'INFO'", "'SAVE'")  # which Redis allows in no script
     monkeypatch.setattr(marker, "COMPARE", Script(refused))
-    monkeypatch.setattr("holdfast.engines.redis.witness.CHECK_S", 0.0)
+    monkeypatch.setattr("holdfast.engines.redis.verifier.CHECK_S", 0.0)
 
 
 @pytest.fixture

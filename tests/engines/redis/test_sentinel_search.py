@@ -11,7 +11,7 @@ from holdfast._transport.redis.protocol import ErrorReply
 from holdfast.contract import Switching
 from holdfast.engines.redis.deployments import SentinelAddresses, deployment_at
 from holdfast.engines.redis.sentinel import ROLE_AND_PING, PrimarySearch
-from holdfast.engines.redis.witness import Query, Replaced
+from holdfast.engines.redis.verifier import Query, Replaced
 from holdfast.errors import OutcomeUnknown, Unavailable
 
 

@@ -129,29 +129,29 @@ def test_an_idle_client_notices_a_restore_to_a_time_when_it_was_connected(
     client = connect(f"{zookeeper_ensemble.url}?{LONG}", patience_s=60.0)
     client.ping()
     seen = session_of(client).history.seen
-    first = seen().witness
+    first = seen().canary
     client.lock("x").acquire().release()
-    assert seen().witness == first  # not with every write
+    assert seen().canary == first  # not with every write
     back_up(zookeeper_ensemble)
     monkeypatch.setattr(history, "REWRITE_S", 0.0)
     client.lock("x").acquire().release()
-    eventually(lambda: seen().witness != first)
+    eventually(lambda: seen().canary != first)
     restore(zookeeper_ensemble)
     client.ping()
     assert client.session.engine.continuity.noticed_at > -math.inf
 
 
 @pytest.mark.parametrize("api_name", ["sync"])
-def test_a_client_that_may_not_write_the_witness_still_gets_locks(
+def test_a_client_that_may_not_write_the_canary_still_gets_locks(
     zookeeper_ensemble: ZooKeeperEnsemble, connect: Callable[..., Any]
 ) -> None:
     first = connect(zookeeper_ensemble.url, patience_s=60.0)
     first.ping()
     session = session_of(first)
-    session.client.set_acls(session.history.seen().witness.path, READ_ACL_UNSAFE)
+    session.client.set_acls(session.history.seen().canary.path, READ_ACL_UNSAFE)
     client = connect(zookeeper_ensemble.url, patience_s=60.0)
     client.lock("x").acquire(timeout_s=60).release()
-    assert session_of(client).history.seen().witness is None
+    assert session_of(client).history.seen().canary is None
     assert not is_in_doubt(client)
 
 
@@ -178,7 +178,7 @@ def test_the_loss_board_is_open_if_an_anonymous_client_wins_the_race_to_create_t
 
 @pytest.mark.parametrize("api_name", ["sync"])
 @pytest.mark.parametrize("owner", ["", "bob:secret@"], ids=["open", "with a login"])
-def test_the_witness_and_the_loss_board_are_as_open_as_their_namespace(
+def test_the_canary_and_the_loss_board_are_as_open_as_their_namespace(
     zookeeper_ensemble: ZooKeeperEnsemble, connect: Callable[..., Any], owner: str
 ) -> None:
     """The first client after an election may be an operator's command with a login."""
@@ -190,6 +190,6 @@ def test_the_witness_and_the_loss_board_are_as_open_as_their_namespace(
     session = session_of(operator)
     drive(end_delay(operator.session.renewer))
     board = f"{session.state.space}/l"
-    for path in (session.history.seen().witness.path, board, f"{board}/ended"):
+    for path in (session.history.seen().canary.path, board, f"{board}/ended"):
         acl, _ = session.client.get_acls(path)
         assert [entry.id.scheme for entry in acl] == ["digest" if owner else "world"]

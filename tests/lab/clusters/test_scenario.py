@@ -37,8 +37,8 @@ def on(tmp_path: Path) -> Iterator[Commands]:
 class Strangers(IndependentRedis):
     """Three servers that know nothing of each other, of which each client uses only one."""
 
-    def url(self, turn: int) -> str:
-        return self.members[turn].url
+    def url(self, offset: int) -> str:
+        return self.members[offset].url
 
 
 class Planted(ClusterKind):

@@ -68,9 +68,9 @@ class Fleet:
 
     def states(self) -> list[str]:
         """Return what the status shows to a new client that changes nothing."""
-        survey = StoreMaintainer(MemoryAccess(self.nodes, MAP, 99))
-        drive(survey.probe())
-        return [node.state for node in status_of(survey, MAP, None).nodes]
+        monitor = StoreMaintainer(MemoryAccess(self.nodes, MAP, 99))
+        drive(monitor.probe())
+        return [node.state for node in status_of(monitor, MAP, None).nodes]
 
 
 def test_a_restarted_node_is_behind_until_it_is_caught_up_within_seconds() -> None:
@@ -138,7 +138,7 @@ def test_a_node_that_was_put_back_has_no_vote_until_it_is_filled() -> None:
     assert (fleet.values("a"), fleet.states()) == ({b"new"}, [SERVING] * 3)
 
 
-def test_a_node_that_was_put_back_is_found_out_also_if_its_witnesses_answer_late() -> None:
+def test_a_node_that_was_put_back_is_found_out_also_if_the_copies_of_its_beat_come_late() -> None:
     fleet = Fleet()
     put_back = fleet.snapshot("a")
     fleet.run(3)

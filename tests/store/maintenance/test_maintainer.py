@@ -196,9 +196,11 @@ def test_a_node_that_loses_its_memory_while_it_is_filled_does_not_serve(
             nodes.lose_memory("b")
 
     nodes.before = again
-    turns = len(nodes.done)
+    done_before = len(nodes.done)
     rounds(maintainer, lambda: nodes.before is not again)
-    assert not [order for _, order in nodes.done[turns:] if isinstance(order, ChangeState) and order.state == SERVING]
+    assert not [
+        order for _, order in nodes.done[done_before:] if isinstance(order, ChangeState) and order.state == SERVING
+    ]
     rounds(maintainer, all_serve(nodes))
     assert set(kept_by(nodes, map, "b").values()) == {b"x"}
 

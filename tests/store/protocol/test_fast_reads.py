@@ -70,7 +70,7 @@ def _is_filled(cache: Cache) -> None:
 
 
 def _behind(cache: Cache) -> None:
-    cache.nodes.turn("a", markers.BEHIND)
+    cache.nodes.set_state("a", markers.BEHIND)
 
 
 def _restarted(cache: Cache) -> None:
@@ -110,7 +110,7 @@ def test_after_a_change_of_nodes_the_old_answers_count_no_more(cache: Cache) -> 
     moving = cache.nodes.map.begun({**cache.nodes.map.nodes})
     cache.nodes.map = moving
     for name in "abcd":
-        cache.nodes.turn(name, markers.SERVING)  # which brings it up to the new epoch
+        cache.nodes.set_state(name, markers.SERVING)  # which brings it up to the new epoch
     assert cache.get_many() == VALUES
     assert cache.client.registers.map.epoch == moving.epoch
     cache.nodes.asked.clear()

@@ -134,7 +134,7 @@ def test_a_node_that_lost_its_memory_has_no_vote_until_it_was_filled() -> None:
             client.run(client.registers.get(K, client.until()))
         with pytest.raises((Unavailable, OutcomeUnknown), match=f"node {first}"):
             client.run(client.registers.set(WriteItem(K, b"w"), client.until()))
-    nodes.turn(first, markers.SERVING)
+    nodes.set_state(first, markers.SERVING)
     assert client.run(client.registers.get(K, client.until())).value == b"newest"
 
 
@@ -161,7 +161,7 @@ def test_a_node_that_is_behind_is_read_only_where_others_are_too_few() -> None:
     client = nodes.client()
     client.run(client.registers.set(WriteItem(K, b"v"), client.until()))
     first, second, third = nodes.map.sets(nodes.map.partition(K))[0]
-    nodes.turn(first, markers.BEHIND)
+    nodes.set_state(first, markers.BEHIND)
     nodes.asked.clear()
     client.run(client.registers.get(K, client.until()))
     assert {name for name, _ in nodes.asked} >= {second, third}

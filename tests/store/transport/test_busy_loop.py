@@ -10,7 +10,7 @@ from holdfast.store.transport.round_progress import RoundProgress
 from holdfast.store.transport.servers import NodeServers
 
 
-def test_a_reply_that_arrives_during_a_long_turn_of_the_loop_is_not_late() -> None:
+def test_a_reply_that_arrives_during_a_long_iteration_of_the_loop_is_not_late() -> None:
     now = [0.0]
     health = NodeHealth(["a"], now=lambda: now[0], random=lambda: 0.5)
 
@@ -23,7 +23,7 @@ def test_a_reply_that_arrives_during_a_long_turn_of_the_loop_is_not_late() -> No
         client, node = socket.socketpair()
         with client, node:
             loop.add_reader(client, lambda: reply.set_result(client.recv(5)))
-            # The reply arrives in the turn that runs the round's timer, after the loop has polled its sockets.
+            # The reply arrives in the iteration that runs the round's timer, after the loop has polled its sockets.
             now[0] = 0.2
             loop.call_soon(node.send, b"value")
             await progress.wait()

@@ -28,7 +28,7 @@ def test_a_request_that_begins_as_the_connection_opens_makes_no_second_one(redis
             probe = one_round(Round({"a": [ProbeNode(client.map.origin)]}, bool, within_s=PATIENCE_S))
             return asyncio.create_task(client.link.run(probe, time.monotonic() + PATIENCE_S))
 
-        async def ask_in_each_turn_of_the_loop():
+        async def ask_in_each_iteration_of_the_loop():
             calls = [ask()]
             while not calls[0].done():
                 calls.append(ask())
@@ -36,6 +36,6 @@ def test_a_request_that_begins_as_the_connection_opens_makes_no_second_one(redis
                 await asyncio.sleep(0)
             return await asyncio.gather(*calls)
 
-        answers = client._runner.run(ask_in_each_turn_of_the_loop())
+        answers = client._runner.run(ask_in_each_iteration_of_the_loop())
     assert not [answer for answer in answers if isinstance(answer["a"], Exception)]
     assert accepted(redis_server) - before == 2  # the client's and this count's

@@ -15,10 +15,10 @@ def note(event, **details):
 
 @contextlib.contextmanager
 def alone_in(name):
-    """Note a second holder, in any host. The kernel is the witness, since it also knows when a holder has died."""
-    with Path("..", f"witness-{name}").open("a") as witness:
+    """Note a second holder, in any host. A file lock detects it, since the kernel also knows when a holder has died."""
+    with Path("..", f"holder-{name}").open("a") as lock_file:
         try:
-            fcntl.flock(witness, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             note("second holder", name=name)
         yield

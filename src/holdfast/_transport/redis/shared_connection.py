@@ -124,7 +124,7 @@ class SharedRedisConnection(WholeReads):
         return future
 
     def send_soon(self, payload: bytes, timeout_s: float) -> asyncio.Future[Any]:
-        """Like `send`, but a busy connection writes in the loop's next turn, even if the future is cancelled."""
+        """Like `send`, but a busy connection writes in the next loop iteration, even if the future is cancelled."""
         future = self._queue(payload, timeout_s)
         if len(self._waiting) < BUSY_FROM or len(self._unwritten) == SHARED_WRITE:
             self._flush()

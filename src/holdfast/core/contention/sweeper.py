@@ -130,8 +130,8 @@ def _sweep(session: Session, local_queue: LocalQueue) -> float:
     answers = local_queue.answers
     for caller in [*local_queue.turns]:
         answers.follow(caller.claim_state, now)
-    # A crowd always has a newcomer, and its own requests bring answers.
-    is_check_due = not local_queue.is_crowded(now) or now >= answers.taken_at + REST_S
+    # A congested queue always has a newcomer, and its own requests bring answers.
+    is_check_due = not local_queue.is_congested(now) or now >= answers.taken_at + REST_S
     if is_check_due:
         check_taken(session, local_queue, local_queue.last_arrival_at)
     if is_silent(session, local_queue, now):

@@ -69,7 +69,7 @@ class BatchedCall[L: LeaseBase]:
             while item.outcome is UNANSWERED:
                 if (batch := self._batch) is not None and claim_state.ended and batch.take_back():
                     raise batch.why_not_begun()
-                await session.runtime.wait_in_crowd(item.mailbox, NEVER_S)
+                await session.runtime.wait_throttled(item.mailbox, NEVER_S)
         except BaseException as error:
             try:
                 await self._give_up(error)

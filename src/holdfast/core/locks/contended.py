@@ -217,7 +217,7 @@ def _enter_until(session: Session, local_queue: LocalQueue, caller: LocalCaller)
     answers = local_queue.answers
     until = caller.deadline
     now = session.runtime.now()
-    has_grace = answers.failure is None or local_queue.is_crowded(now)
+    has_grace = answers.failure is None or local_queue.is_congested(now)
     if answers.taken_at < caller.arrived_at and has_grace:  # the answer decides between a lease and a timeout
         until = max(until, now) + GRACE_S
     if answers.failure is None:

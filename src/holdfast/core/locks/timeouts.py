@@ -82,7 +82,7 @@ def timeout_for(session: Session, turnstile: Turnstile, ttl_s: float, *, heeds_d
 
 
 def _how_to_see(turnstile: Turnstile) -> str:
-    """Return advice in place of the holder's name, which would cost each caller of a crowd another request."""
+    """Return advice in place of the holder's name, which would cost each of many callers another request."""
     # The caller may have no object with `holders`: sets of locks, `once` and decorators take such locks too.
     call = f"hf.lock({turnstile.name!r}).holders()" if turnstile.kind == "lock" else _SHOWS_HOLDERS.get(turnstile.kind)
     # No call shows the holders of the other kinds, such as the lock of a store's map.

@@ -53,7 +53,7 @@ async def undo_after(
 
 
 async def _outwait_leaves(session: Session, local_queue: LocalQueue) -> None:
-    """Have the last caller of a crowd wait for the others' leaves. The program may end next, or expect a free lock."""
+    """Have the last of many callers wait for the others' leaves. The program may end next, or expect a free lock."""
     until = session.runtime.now() + GRACE_S
     pauses = itertools.chain([0.0] * QUICK_POLLS, itertools.repeat(POLL_S))
     while not local_queue.callers and session.runtime.now() < until:

@@ -15,7 +15,7 @@ UNANSWERED = 4 * AT_ONCE
 HURRY = 4
 """Both limits above are this many times higher while the client is so busy that it would not renew all leases in time.
 
-On a crowded event loop, a large request takes about as long as a small one. If the engine is what is slow, the limits
+On a busy event loop, a large request takes about as long as a small one. If the engine is what is slow, the limits
 stay, because large requests would only make all replies later.
 """
 
@@ -100,7 +100,7 @@ class RenewalQueue[T]:
         return due
 
     def _must_hurry(self, leases: int, left_s: float) -> bool:
-        # The lag is a part of one turn of the loop, and a call takes several turns.
+        # The lag is a part of one iteration of the loop, and a call takes several iterations.
         is_busy = self._lag_s > self._answer_s / 20
         return is_busy and leases / min(UNANSWERED, CALLS * AT_ONCE) * self._answer_s > left_s / 4
 

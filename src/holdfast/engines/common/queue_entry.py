@@ -12,7 +12,7 @@ class Renewal(NamedTuple):
     """When the client will have seen it for a whole TTL. It is infinite until the renewal is written."""
     stamps: tuple[tuple[str, float], ...] = ()
     """Pairs of a clock's name and a time on it by which the renewal had been made."""
-    is_witnessed: bool = False
+    is_fresh: bool = False
     """Whether the client saw the queue without this renewal shortly before."""
     settled_by: object = None
     """The reading of the backend's clock, if any, by which the claim has its stamp and its final end."""

@@ -46,7 +46,7 @@ class QueueState(NamedTuple):
 def end_of(renewal: Renewal, ttl_s: float, reading: Reading, now: float) -> float:
     """Return when a claim expires, if ``reading`` is still true."""
     # A client that saw the renewal arrive knows its age better than a rough clock does, which may be wrong.
-    if (renewal.is_witnessed and reading.clock == ROUGH) or (stamp := _stamp(renewal, reading, now)) is None:
+    if (renewal.is_fresh and reading.clock == ROUGH) or (stamp := _stamp(renewal, reading, now)) is None:
         return renewal.watched_at
     return min(renewal.watched_at, stamp + ttl_s + reading.skew_s - reading.earliest(0.0))
 
@@ -106,7 +106,7 @@ def stamped(state: QueueState, reading: Reading, now: float) -> QueueState:
             if renewal.watched_at == NEVER_S:
                 # If this client's server was set back alone, clients of the others go by the time that it had before.
                 before = ((reading.clock, latest + reading.lag_s),) if reading.lag_s > HARMLESS_LAG_S else ()
-                renewal = Renewal(entry.ends_at, before, is_witnessed=True)
+                renewal = Renewal(entry.ends_at, before, is_fresh=True)
             elif _stamp(renewal, reading, now) is not None:
                 continue
             kept = () if reading.clock == EXACT else renewal.stamps[: MOST_STAMPS - 1]

@@ -119,7 +119,7 @@ class ClaimChecks:
         self._calls = calls
         self._loop = loop
         self._on_result = on_result
-        self._due: list[OwnClaim] = []  # claims whose check starts in the next turn of the loop
+        self._due: list[OwnClaim] = []  # claims whose check starts in the next iteration of the loop
         self._pending: set[OwnClaim] = set()  # claims that are due or being checked
         self._repeat: set[OwnClaim] = set()  # claims that changed while being checked
         self._tasks: set[asyncio.Task[None]] = set()

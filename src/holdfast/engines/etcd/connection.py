@@ -271,7 +271,7 @@ class SharedEtcdConnection(WholeReads):
         return call
 
     def send(self, call: Http2Call, message: bytes) -> None:
-        """Send a message on an open call. Those of one turn of the loop share a write."""
+        """Send a message on an open call. Those of one iteration of the loop share a write."""
         self._connection.send(call, message, last=False)
         if not self._sends_soon:
             self._sends_soon = True

@@ -7,7 +7,7 @@ from .errors import PermissionDenied, RevisionMissing
 from .replies import KeyValue, checked
 from .requests import EtcdRequest, KeyRange, attached_keys, get, txn
 
-type Witness = tuple[bytes, int]
+type LeaseProof = tuple[bytes, int]
 """A key, and a revision at which etcd has confirmed that the key was on a certain etcd lease."""
 
 type Question = Generator[Sequence[EtcdRequest], list[Any], bool]
@@ -16,14 +16,14 @@ MOST_SUSPECTS = 100
 """How many keys are read to find a stray claim. etcd allows 128 actions in a transaction."""
 
 
-def was_revoked(lease: int, witness: Witness | None) -> Question:
+def was_revoked(lease: int, proof: LeaseProof | None) -> Question:
     """Return whether etcd's history proves that a vanished lease has existed, so that no restore has removed it.
 
     Raises `Unavailable` if asking again may bring an answer.
     """
-    if witness is None:
+    if proof is None:
         return False
-    key, revision = witness
+    key, revision = proof
     (reply,) = yield [txn([], [get(KeyRange(key), revision=revision)], reads=True)]
     if isinstance(reply, (RevisionMissing, PermissionDenied)):
         return False

@@ -56,7 +56,7 @@ class EtcdLinkBase:
     def _all_of[T](self, requests: Sequence[Request[T]]) -> Operation[list[T | Exception]]:
         """Run the operations of ``requests`` side by side, and return a result or an exception for each."""
         results: list[T | Exception] = []
-        # Renewals are sent all at once. They need no new etcd lease, and beside a crowd each round trip is long.
+        # Renewals are sent all at once. They need no new etcd lease, and under load each round trip is long.
         for batch in [requests] if all(request.op == "renew" for request in requests) else in_batches(requests):
             operations = ParallelOperations(operation_on(self, request) for request in batch)
             while operations.requests:

@@ -29,7 +29,7 @@ from ...errors import HoldfastError, Unavailable
 from ...model import CHECK, GONE, ClaimStatus, Signal, Turnstile
 from .cluster import JoinedCluster
 from .errors import EtcdLeaseExpired, PermissionDenied
-from .history import Witness, has_stray_claim, was_revoked
+from .history import LeaseProof, has_stray_claim, was_revoked
 from .queue import QueuedClaim, TurnstileKeys, quoted, slot_of
 from .replies import KeyValue, checked
 from .requests import EtcdRequest, KeyRange, created_at, delete, get, grant, keepalive, on_lease, txn
@@ -61,8 +61,8 @@ class EtcdLease:
         "id",
         "length_s",
         "mutex",
+        "proof",
         "term",
-        "witness",
     )
 
     def __init__(self, id: int, length_s: int, sent: float, term: int) -> None:
@@ -75,7 +75,7 @@ class EtcdLease:
         self.mutex = threading.RLock()  # decides between a claim's renewal and its expiry; a signal handler may need it
         self.had_removal = False  # whether a claim has left it, which a restore could bring back
         self.compare_at = 0.0  # the earliest time for the next comparison of its keys with its claims
-        self.witness: Witness | None = None
+        self.proof: LeaseProof | None = None
         self._check_at = 0.0  # the earliest time for the next scan for expired claims
 
     def is_fresh(self, ttl_s: float) -> bool:
@@ -318,7 +318,7 @@ class LinkState:
     def explain_vanished(self) -> Operation[None]:
         """Report a loss for each vanished etcd lease that was not revoked. Raises `Unavailable` if etcd cannot say."""
         for lease in self.vanished.copy():
-            if not (yield from was_revoked(lease.id, lease.witness)):
+            if not (yield from was_revoked(lease.id, lease.proof)):
                 self.cluster.report_loss("an etcd lease has vanished before its time")
             self.vanished.discard(lease)
 

@@ -240,7 +240,7 @@ class TurnstileOperations:
         """Record what ``queue`` says of a claim, start the watches that it needs, and return its status."""
         watcher = self.watcher  # another thread may set it meanwhile
         if own.changed <= queue.revision:  # otherwise the key has moved to this etcd lease since
-            own.lease.witness = own.key, queue.revision
+            own.lease.proof = own.key, queue.revision
         if not queue.is_admitted(queued):
             own.waited = True
             if watcher is not None:
@@ -435,7 +435,7 @@ class TurnstileOperations:
         own = same.own
         if own.leaving or own.expired or not self.state.has(own):
             return ClaimStatus(State.GONE)
-        own.lease.witness = own.key, revision
+        own.lease.proof = own.key, revision
         if same.waiting is None and self.watcher is not None:
             self.watcher.watch_admitted(own, revision)
         if same.waiting is not None and not own.admitted:

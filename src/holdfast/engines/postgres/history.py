@@ -4,9 +4,9 @@ from typing import Any, NamedTuple
 
 from ...continuity import Continuity
 from ...errors import Unavailable
-from .schema import WITNESS
+from .schema import COMMIT_COLUMNS
 
-STATE = f"""SELECT version, {WITNESS}, pg_catalog.txid_snapshot_xmax(pg_catalog.txid_current_snapshot()),
+STATE = f"""SELECT version, {COMMIT_COLUMNS}, pg_catalog.txid_snapshot_xmax(pg_catalog.txid_current_snapshot()),
   pg_catalog.concat('@schema@.meta'::regclass::oid, ' ', pg_catalog.date_part('epoch', created)),
   CASE WHEN pg_catalog.current_setting('synchronous_commit') = 'off'
     THEN pg_catalog.date_part('epoch', pg_catalog.pg_stat_get_bgwriter_stat_reset_time()) END,
@@ -171,7 +171,7 @@ class ServerHistory:
         self.continuity.signals_admit = not self._is_replicated
 
     def note(self, result: Any) -> bytes:
-        """Record the columns of `WITNESS` in a reply, and return the life of the server that sent it."""
+        """Record the `COMMIT_COLUMNS` in a reply, and return the life of the server that sent it."""
         life: bytes = result.get_value(0, 1)
         if life == self.life:
             self._note_commits(result.get_value(0, 2))

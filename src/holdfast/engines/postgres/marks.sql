@@ -30,7 +30,7 @@ CREATE OR REPLACE FUNCTION @schema@.is_record(p_address bytea) RETURNS boolean L
     IN (SqlKind.ONCE_DONE, SqlKind.ONCE_BEGUN)
 $$;
 
--- Take the advisory lock of an address until the transaction ends. A key of two numbers never equals a turn lock's.
+-- Take the advisory lock of an address until the transaction ends. A key of two numbers never equals a wakeup lock's.
 CREATE OR REPLACE FUNCTION @schema@.lock_mark(p_address bytea) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
   PERFORM pg_advisory_xact_lock('@schema@.mark'::regclass::oid::integer, hashtext(encode(p_address, 'hex')));

@@ -38,11 +38,11 @@ class SqlReply:
     """The SQLSTATE that the functions raise under any isolation level but READ COMMITTED."""
 
 
-class SqlTurn:
-    """What turns.sql adds for waiting on turn locks."""
+class SqlWakeup:
+    """What wakeup_locks.sql adds to replies and inboxes."""
 
     WAITING = f"{SqlReply.WAITING} %s %s"
-    """The status of a waiter, the turnstile's id, and the token whose turn lock to wait for, or `NOBODY`."""
+    """The status of a waiter, the turnstile's id, and the token whose wakeup lock to wait for, or `NOBODY`."""
     NOBODY = 0
     # The positions in `WAITING`, counted from 1.
     TOKEN_WORD = 2
@@ -50,9 +50,9 @@ class SqlTurn:
     AHEAD_WORD = 6
 
     INBOX_PREFIX = "+"
-    """The first character of a claim's inbox, if a turn lock wakes its client."""
+    """The first character of a claim's inbox, if a wakeup lock wakes its client."""
     KEY_SHIFT = 51
-    """The key of a claim's turn lock is: its token XOR (the turnstile's id << KEY_SHIFT)."""
+    """The key of a claim's wakeup lock is: its token XOR (the turnstile's id << KEY_SHIFT)."""
 
 
 class SqlAbsence:
@@ -60,7 +60,7 @@ class SqlAbsence:
 
     PREFIX = "-"
     """The first character of a claim's inbox, while its lease is shortened."""
-    ALL_PREFIXES = SqlTurn.INBOX_PREFIX + PREFIX
+    ALL_PREFIXES = SqlWakeup.INBOX_PREFIX + PREFIX
     LOCK_CLASS = 0x686F6C64  # "hold" in ASCII
     """The first key of the advisory lock that a listening connection holds."""
 
@@ -150,7 +150,7 @@ class SqlCleanup:
 
 _TABLES = {
     table.__name__: table
-    for table in (SqlReply, SqlTurn, SqlAbsence, SqlSignal, SqlChange, SqlKind, Micros, SqlLimit, SqlCleanup)
+    for table in (SqlReply, SqlWakeup, SqlAbsence, SqlSignal, SqlChange, SqlKind, Micros, SqlLimit, SqlCleanup)
 }
 _COMMENT_OR_NAME = re.compile(r"--.*|\b(?P<table>[A-Z][A-Za-z]+)\.(?P<name>[A-Z_]+)\b")
 

@@ -20,7 +20,7 @@ AHEAD_S = 1.0
 """The longest time that a renewal waits for a call that is under way, before it opens a connection of its own."""
 
 UNLOCK_S = 1.0
-"""The timeout for releasing a turn lock."""
+"""The timeout for releasing a wakeup lock."""
 
 REPLY_S = 0.25
 """How much of its time a waiting call saves for the reply. A call that times out closes the connection of all."""
@@ -31,7 +31,7 @@ REST_S = 0.5
 BUSY_CALLS = 20
 """A client with this many calls within `growth.SPARE_S` wants a connection beside the listener's.
 
-Calls on the listener's connection pass through its thread, and cannot wait for turn locks.
+Calls on the listener's connection pass through its thread, and cannot wait for wakeup locks.
 """
 
 
@@ -109,8 +109,8 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
             self._give_back_relayed(connection)
             return
         try:
-            if connection.must_release_turn and connection.is_reusable and not connection.closed:
-                connection.exchange([connection.release_turn()], UNLOCK_S)
+            if connection.must_release_wakeup_lock and connection.is_reusable and not connection.closed:
+                connection.exchange([connection.release_wakeup_lock()], UNLOCK_S)
         finally:
             super().give_back(connection)
 
@@ -239,8 +239,8 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
         is_listeners_enough = is_calm and has_listener and self._least_size() == 1
         for connection in list(self._idle):
             is_unused = self._now() - connection.idle_since >= growth.SPARE_S
-            # Another client may be waiting for a turn lock of this connection.
-            is_needed = connection.relay is not None or (connection.turn is not None and not is_unused)
+            # Another client may be waiting for a wakeup lock of this connection.
+            is_needed = connection.relay is not None or (connection.wakeup_lock is not None and not is_unused)
             is_spare = (is_unused or is_listeners_enough) and not is_needed
             if is_spare and len(self._open) > 1 and self._remove_idle(connection):
                 self.discard(connection)

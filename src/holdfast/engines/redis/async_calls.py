@@ -38,10 +38,10 @@ class AsyncRedisCalls[C: Connection](RedisLinkBase):
         body: RedisBody = request.body  # type: ignore[assignment]
         if callable(body):
             return request.parse(await self._run(body(), timeout_s))
-        if self._witness is not None and self._now() >= self._witness.due_at:
+        if self._verifier is not None and self._now() >= self._verifier.due_at:
             (reply,) = await self.exchange((body,), timeout_s)
             return self._result(request, reply)
-        # Between two checks the witness is not needed: a restart ends every connection, and each new one is greeted.
+        # Between two checks the verifier is not needed: a restart ends every connection, and each new one is greeted.
         connection = self._connection
         if connection is None or connection.closed:
             connection = await self._connect(timeout_s)

@@ -28,7 +28,7 @@ from .marker import Markers
 from .queries import Query
 from .signals import Channels, Deduplicator
 from .slots import CLUSTER_SLOTS, NodeBatch, RoutedBody, SlotMap, load_slots, route, slot_of_channel
-from .witness import Group, Replaced, Witness
+from .verifier import Group, Replaced, ReplyVerifier
 
 if TYPE_CHECKING:
     from ..._transport.redis.nodes.async_subscribers import AsyncSubscriber
@@ -38,8 +38,8 @@ SILENT_S = 2.0
 """For this long, a replica that did not answer is not asked whether it has taken over."""
 
 
-class NodeWitness(Witness):
-    """The witness of one node of a cluster. If it ``confirms``, the other primaries are the overseer."""
+class NodeVerifier(ReplyVerifier):
+    """The verifier of one node of a cluster. If it ``confirms``, the other primaries are the arbiter."""
 
     def __init__(self, markers: Markers, slots: SlotMap, node: Address, confirms: bool) -> None:
         self._map = slots
@@ -129,8 +129,8 @@ class ClusterNodes[L: ServerLink[Any, Any], S: Subscriber[str] | AsyncSubscriber
         self._cluster = cluster
         self._markers = markers
         self._confirms = confirms
-        # Only the nodes' witnesses check. This one stays due, so `call` leaves every request to `exchange`.
-        super().__init__(replace(cluster.node, where=cluster.where), channel_of, Witness(markers))
+        # Only the nodes' verifiers check. This one stays due, so `call` leaves every request to `exchange`.
+        super().__init__(replace(cluster.node, where=cluster.where), channel_of, ReplyVerifier(markers))
 
     @override
     def _start(self) -> None:
@@ -146,8 +146,8 @@ class ClusterNodes[L: ServerLink[Any, Any], S: Subscriber[str] | AsyncSubscriber
         link = self._nodes.get(address)
         if link is None:
             server = self._cluster.node.at(*address)
-            witness = NodeWitness(self._markers, self._slots, address, self._confirms)
-            link = self._nodes.setdefault(address, self._link_type(server, self._channel_of, witness, self._peer))
+            verifier = NodeVerifier(self._markers, self._slots, address, self._confirms)
+            link = self._nodes.setdefault(address, self._link_type(server, self._channel_of, verifier, self._peer))
             link._signals_link = self
         if self._subscriber is not None and address not in self._more_subscribers:
             self._subscribe_at(address)

@@ -4,7 +4,7 @@ WAIT counts replicas, but names none. If a replica has joined and another one is
 the same. Both can happen between two requests, so the number of connected replicas does not show it either. But a
 primary counts how often a replica has *attached*, and that count stays when the replica leaves.
 
-So each attachment stands for one more replica, until the overseer is asked again. Where INFO is refused, the count is
+So each attachment stands for one more replica, until the arbiter is asked again. Where INFO is refused, the count is
 always 0.
 """
 
@@ -26,8 +26,8 @@ class Headcount:
     def __init__(self) -> None:
         self.latest = Census()
         """What the last check has found."""
-        self._settled = Census()  # the last one after which the overseer has vouched
-        self._most_connected = 0  # since then. The overseer may not have known of all.
+        self._settled = Census()  # the last one after which the arbiter has vouched
+        self._most_connected = 0  # since then. The arbiter may not have known of all.
 
     def see(self, census: Census) -> None:
         """Learn what a check has found."""
@@ -35,14 +35,14 @@ class Headcount:
         self._most_connected = max(self._most_connected, census.replicas)
 
     def settle(self, census: Census, listed: int) -> None:
-        """Learn that the overseer, which was asked after ``census``, has vouched and knows ``listed`` replicas."""
+        """Learn that the arbiter, which was asked after ``census``, has vouched and knows ``listed`` replicas."""
         self._settled = census._replace(replicas=max(census.replicas, listed))
         self._most_connected = self.latest.replicas
 
     def expected(self, listed: int, attachments: int) -> float:
-        """Return how many replicas there may be, or infinity if only the overseer can tell.
+        """Return how many replicas there may be, or infinity if only the arbiter can tell.
 
-        The overseer has ``listed`` so many, and ``attachments`` is the primary's count at the time of the request.
+        The arbiter has ``listed`` so many, and ``attachments`` is the primary's count at the time of the request.
         """
         # A client that is new to this process has to account for all its attachments.
         settled = self._settled if self._settled.run == self.latest.run else Census()

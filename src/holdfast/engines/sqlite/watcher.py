@@ -27,7 +27,7 @@ class ProcessWatcher:
         self._expected: dict[Signal, str] = {}
         self.needed_since = 0.0
         """When `needed` last became True, by `monotonic`."""
-        self.is_crowded = False
+        self.is_far_behind = False
         """Whether the latest wait is behind more processes than one tick checks."""
         # Any thread may append, and only `tick` takes items out. Only `tick` uses the attributes below, so they need no
         # mutex.
@@ -49,7 +49,7 @@ class ProcessWatcher:
         """
         if not self._expected:
             self.needed_since = monotonic()
-        self.is_crowded = len(inboxes) > CHECKS_PER_TICK
+        self.is_far_behind = len(inboxes) > CHECKS_PER_TICK
         self._expected[waiter] = address
         self._changes.append((address, waiter, inboxes))
 

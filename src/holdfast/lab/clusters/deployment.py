@@ -58,8 +58,8 @@ class StormCluster[S: ServerProcess]:
         self.absent: set[S] = set()
         """The members that are dead, hung or cut off."""
 
-    def url(self, turn: int) -> str:
-        """Return holdfast's URL. Each ``turn`` names another server first."""
+    def url(self, offset: int) -> str:
+        """Return holdfast's URL. Each ``offset`` names another server first."""
         raise NotImplementedError
 
     def version(self) -> str:
@@ -152,9 +152,9 @@ class StormCluster[S: ServerProcess]:
         folder.mkdir()
         return folder
 
-    def addresses(self, servers: Sequence[ServerProcess], turn: int) -> str:
-        """Return the addresses of ``servers`` for a URL, rotated by ``turn``."""
-        first = turn % len(servers)
+    def addresses(self, servers: Sequence[ServerProcess], offset: int) -> str:
+        """Return the addresses of ``servers`` for a URL, rotated by ``offset``."""
+        first = offset % len(servers)
         return ",".join(f"127.0.0.1:{self.front(server.port)}" for server in [*servers[first:], *servers[:first]])
 
     def sleep(self, seconds: float) -> None:

@@ -56,9 +56,9 @@ class EtcdMembers(StormCluster[_AdvertisingEtcd]):
             self.primary().require_login(USER, self._password)
 
     @override
-    def url(self, turn: int) -> str:
+    def url(self, offset: int) -> str:
         login = f"{USER}:{self._password}@" if self._password else ""
-        return f"etcd://{login}{self.addresses(self.members, turn)}"
+        return f"etcd://{login}{self.addresses(self.members, offset)}"
 
     @override
     def version(self) -> str:

@@ -40,8 +40,8 @@ class ReplicaSet(StormCluster[MongoServer]):
         self._command(self.members[0], "replSetInitiate", {"_id": "rs0", "members": members, "settings": settings})
 
     @override
-    def url(self, turn: int) -> str:
-        return f"mongodb://{self.addresses(self.members, turn)}/test?replicaSet=rs0"
+    def url(self, offset: int) -> str:
+        return f"mongodb://{self.addresses(self.members, offset)}/test?replicaSet=rs0"
 
     @override
     def version(self) -> str:

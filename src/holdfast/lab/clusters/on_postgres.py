@@ -61,8 +61,8 @@ class PostgresPair(StormCluster[PostgresServer]):
         member.sql("SELECT pg_reload_conf()")
 
     @override
-    def url(self, turn: int) -> str:
-        return f"postgresql://postgres@{self.addresses(self.members, turn)}/postgres"
+    def url(self, offset: int) -> str:
+        return f"postgresql://postgres@{self.addresses(self.members, offset)}/postgres"
 
     @override
     def version(self) -> str:

@@ -74,7 +74,7 @@ class SingleRedis(_OnRedis[RedisServer]):
         super().start()
 
     @override
-    def url(self, turn: int) -> str:
+    def url(self, offset: int) -> str:
         return self._proxy.url
 
     @override
@@ -149,8 +149,8 @@ class Sentinels(_OnRedis[RedisServer]):
         self.settle()
 
     @override
-    def url(self, turn: int) -> str:
-        return f"redis+sentinel://{self.addresses(self.sentinels, turn)}/{SERVICE}{self.options}"
+    def url(self, offset: int) -> str:
+        return f"redis+sentinel://{self.addresses(self.sentinels, offset)}/{SERVICE}{self.options}"
 
     @override
     def leads(self, member: RedisServer) -> bool:
@@ -288,8 +288,8 @@ class RedisShards(_OnRedis[ClusterNode]):
         self.wait("the replica to meet its primary", lambda: replica.ask("CLUSTER", "REPLICATE", primary.id))
 
     @override
-    def url(self, turn: int) -> str:
-        return f"redis+cluster://{self.addresses(self.members, turn)}"
+    def url(self, offset: int) -> str:
+        return f"redis+cluster://{self.addresses(self.members, offset)}"
 
     @override
     def ports(self, server: ServerProcess) -> list[int]:
@@ -369,8 +369,8 @@ class IndependentRedis(_OnRedis[RedisServer]):
         self.members = [self.own(RedisServer(self.new_folder(str(number)), *SYNCED)) for number in range(3)]
 
     @override
-    def url(self, turn: int) -> str:
-        return f"redis+quorum://{self.addresses(self.members, turn)}"
+    def url(self, offset: int) -> str:
+        return f"redis+quorum://{self.addresses(self.members, offset)}"
 
     @override
     def leads(self, member: RedisServer) -> bool:

@@ -35,8 +35,8 @@ class ZooKeeperMembers(StormCluster[ZooKeeperServer]):
                 member.options += ("-Dzookeeper.forceSync=yes",)
 
     @override
-    def url(self, turn: int) -> str:
-        return f"zookeeper://{self.addresses(self.members, turn)}?ttl_s={self.ground.ttl_s:g}"
+    def url(self, offset: int) -> str:
+        return f"zookeeper://{self.addresses(self.members, offset)}?ttl_s={self.ground.ttl_s:g}"
 
     @override
     def version(self) -> str:

@@ -134,7 +134,7 @@ def _keep_logs(data: Path, raw: Path) -> None:
 
 def _play(servers: StormCluster[Any], kind: ClusterEvent, found: ClusterFindings, folder: Path) -> None:
     ground = servers.ground
-    urls = [servers.url(turn) for turn in range(CLIENTS)]
+    urls = [servers.url(offset) for offset in range(CLIENTS)]
     if kind.has_recovery:
         urls = [f"{url}{'&' if '?' in url else '?'}recovery_s={ground.ttl_s:g}" for url in urls]
     # `recovery_s` promises that no lease is longer.

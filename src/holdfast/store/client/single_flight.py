@@ -188,26 +188,26 @@ class _TaskQueue:
     """A lock for tasks, each of which waits for a future of its own. The first in the queue holds the lock."""
 
     def __init__(self) -> None:
-        self._turns: deque[asyncio.Future[None]] = deque()
+        self._waiters: deque[asyncio.Future[None]] = deque()
         self._chose_newest = False
 
     def join(self) -> asyncio.Future[None]:
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        if not self._turns:
-            turn.set_result(None)
-        self._turns.append(turn)
-        return turn
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        if not self._waiters:
+            waiter.set_result(None)
+        self._waiters.append(waiter)
+        return waiter
 
-    def leave(self, turn: asyncio.Future[None], *, was_cancelled: bool = False) -> None:
-        self._turns.remove(turn)
-        if turn.done() and self._turns:
+    def leave(self, waiter: asyncio.Future[None], *, was_cancelled: bool = False) -> None:
+        self._waiters.remove(waiter)
+        if waiter.done() and self._waiters:
             # If a deadline has cancelled the holder, the oldest waiter's is probably next, and the newest has the most
             # time left. But the oldest may be the only one whose deadline is long enough, so the two alternate.
             # The work is not shielded instead, since it may use resources that end with its caller.
             self._chose_newest = was_cancelled and not self._chose_newest
             if self._chose_newest:
-                self._turns.rotate()
-            self._turns[0].set_result(None)
+                self._waiters.rotate()
+            self._waiters[0].set_result(None)
 
 
 class AsyncSingleFlight(_Flights[_TaskQueue]):
@@ -218,22 +218,22 @@ class AsyncSingleFlight(_Flights[_TaskQueue]):
         """Hold the lock of ``key``. The block runs without the lock once `FlightCaller.timeouts_s` has ended."""
         with self._using(key, _TaskQueue) as caller:
             queue = caller.flight.lock
-            turn = queue.join()
+            waiter = queue.join()
             is_queued = True
             was_cancelled = False
             try:
                 for timeout_s in caller.timeouts_s(wait_s, extra_s):
-                    if turn.done():
+                    if waiter.done():
                         break
-                    await asyncio.wait([turn], timeout=timeout_s)
-                caller.has_lock = turn.done()
+                    await asyncio.wait([waiter], timeout=timeout_s)
+                caller.has_lock = waiter.done()
                 if not caller.has_lock:
                     is_queued = False
-                    queue.leave(turn)
+                    queue.leave(waiter)
                 yield caller
             except asyncio.CancelledError:
                 was_cancelled = True
                 raise
             finally:
                 if is_queued:
-                    queue.leave(turn, was_cancelled=was_cancelled)
+                    queue.leave(waiter, was_cancelled=was_cancelled)

@@ -1,6 +1,6 @@
 """Keeps the beats of nodes that sync every write, and reads from them which nodes were restarted or put back.
 
-A node stores a beat first, and its witnesses get a copy only afterwards. So a copy is never later than the node's own
+A node stores a beat first, and other nodes get a copy only afterwards. So a copy is never later than the node's own
 beat, unless the node has lost writes.
 """
 
@@ -15,7 +15,7 @@ from .sending import send_all
 BEAT_MS = 2_000
 """The interval between two beats of a node, however many clients there are."""
 
-WITNESSES = 3
+BEAT_COPIES = 3
 """How many other nodes keep a copy of a node's beat."""
 
 WITHIN_S = 1.0
@@ -55,8 +55,8 @@ def keep_beats(map: StoreMap, replies: Mapping[str, ProbeReply], markers: Mappin
     for name, beat in due.items():
         if answers[name] == [True]:
             at = names.index(name)
-            for witness in (names[at + 1 :] + names[:at])[:WITNESSES]:
-                copies.setdefault(witness, {})[name] = beat
+            for keeper in (names[at + 1 :] + names[:at])[:BEAT_COPIES]:
+                copies.setdefault(keeper, {})[name] = beat
     yield from send_all({name: [KeepBeats(map.origin, beats)] for name, beats in copies.items()}, WITHIN_S)
 
 

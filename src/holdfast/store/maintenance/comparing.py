@@ -10,9 +10,9 @@ from .access import StoreAccess
 from .bookmark import Bookmark, identities
 from .diagnosis import REPAIR, counts, to_compare
 from .eviction import EvictionRules
+from .monitor import NodeMonitor
 from .repair import PAGE, CopyJob, CopyPage, copy_page
 from .sending import send
-from .survey import NodeSurvey
 
 
 class Compared(NamedTuple):
@@ -27,21 +27,26 @@ class Compared(NamedTuple):
 
 
 class Comparison:
-    """One client's work on a comparison of the nodes. It begins from the last probe of ``survey``."""
+    """One client's work on a comparison of the nodes. It begins from the last probe of ``monitor``."""
 
     def __init__(
-        self, access: StoreAccess, survey: NodeSurvey, *, effort: float, between: Callable[[CopyPage], Awaitable[None]]
+        self,
+        access: StoreAccess,
+        monitor: NodeMonitor,
+        *,
+        effort: float,
+        between: Callable[[CopyPage], Awaitable[None]],
     ) -> None:
         self._access = access
-        self._survey = survey
+        self._monitor = monitor
         self._effort = effort
         self._between = between
         self._map = access.map
-        self._probed_at = survey.probed_at
-        self._ages = survey.diagnosis.ages
-        markers = survey.diagnosis.markers
-        self._markers = {name: markers[name] for name in survey.writable if counts(markers[name])}
-        self._nodes = identities(self._markers, survey.replies)
+        self._probed_at = monitor.probed_at
+        self._ages = monitor.diagnosis.ages
+        markers = monitor.diagnosis.markers
+        self._markers = {name: markers[name] for name in monitor.writable if counts(markers[name])}
+        self._nodes = identities(self._markers, monitor.replies)
         self._bookmark = Bookmark(access, REPAIR, self._map, self._nodes)
 
     async def run(self, *, resumes: bool, before_end: Callable[[], Awaitable[None]] | None = None) -> Compared:
@@ -95,9 +100,9 @@ class Comparison:
 
     async def _unchanged(self, names: set[str]) -> list[str]:
         """Probe again, and return those of ``names`` that have neither restarted nor lost data during the pass."""
-        await self._survey.probe()
-        markers = {name: marker for name, marker in self._survey.diagnosis.markers.items() if counts(marker)}
-        nodes = identities(markers, self._survey.replies)
+        await self._monitor.probe()
+        markers = {name: marker for name, marker in self._monitor.diagnosis.markers.items() if counts(marker)}
+        nodes = identities(markers, self._monitor.replies)
         return [name for name in sorted(names) if nodes.get(name) == self._nodes[name]]
 
     async def note_missed_writes(self, name: str) -> None:

@@ -14,29 +14,29 @@ from .comparing import Compared, Comparison
 from .diagnosis import DELIVER, PURGE, counts
 from .filling import NodeFill
 from .list_repair import ListRepair
+from .monitor import NodeMonitor
 from .node_states import fall_behind
 from .purging import Purge
 from .repair import CopyJob, CopyPage, deliver_page
-from .repair_turn import RepairTurn
+from .repair_lease import RepairLease
 from .strays import CLEAN_UP, clean_up
-from .survey import NodeSurvey
 
 PURGE_WITHOUT = "purge-without"
 """The task of a purge that leaves nodes out. Only an operator's next command goes on with it."""
 
 
 class NodeCopier:
-    """One piece of slow maintenance. It begins from the last probe of ``survey``, and renews ``turn`` as it goes."""
+    """One piece of slow maintenance. It begins from the last probe of ``monitor``, and renews ``lease`` as it goes."""
 
-    def __init__(self, access: StoreAccess, survey: NodeSurvey, turn: RepairTurn, effort: float) -> None:
+    def __init__(self, access: StoreAccess, monitor: NodeMonitor, lease: RepairLease, effort: float) -> None:
         self._access = access
-        self._survey = survey
-        self._turn = turn
+        self._monitor = monitor
+        self._lease = lease
         self._effort = effort
         self._map = access.map
-        self._before = survey.diagnosis
-        self._replies = survey.replies
-        self._reachable = survey.reachable
+        self._before = monitor.diagnosis
+        self._replies = monitor.replies
+        self._reachable = monitor.reachable
 
     async def deliver(self, name: str) -> None:
         """Deliver the writes that other nodes have kept for the node ``name``."""
@@ -61,11 +61,11 @@ class NodeCopier:
         """Fill the node if it still has this incarnation. `NodeFill.run` has the rest."""
         marker = self._before.markers.get(name)
         if marker is not None and marker.incarnation == incarnation and not counts(marker):
-            await NodeFill(self._access, self._survey, name, pause=self._pause, effort=self._effort).run(save_map)
+            await NodeFill(self._access, self._monitor, name, pause=self._pause, effort=self._effort).run(save_map)
 
     async def fit_to_list(self) -> None:
         """Repair a cache whose list of servers was edited."""
-        await ListRepair(self._access, self._survey, pause=self._pause, effort=self._effort).run()
+        await ListRepair(self._access, self._monitor, pause=self._pause, effort=self._effort).run()
 
     async def purge(self, without: Collection[str] = ()) -> None:
         """Purge the keys of a strict store whose grace is over, and do not wait for the nodes ``without``."""
@@ -97,7 +97,7 @@ class NodeCopier:
         await bookmark.load()
         names = [name for name, marker in self._reachable.items() if counts(marker)]
         await clean_up(bookmark, self._map, names, effort=self._effort, between=lambda _: self._pause(0))
-        if not self._survey.closing:
+        if not self._monitor.closing:
             await bookmark.drop()
 
     async def is_unfinished(self, task: str) -> bool:
@@ -118,7 +118,7 @@ class NodeCopier:
         return Bookmark(self._access, task, self._map, identities(markers, self._replies))
 
     def _comparison(self) -> Comparison:
-        return Comparison(self._access, self._survey, effort=self._effort, between=lambda _: self._pause(0))
+        return Comparison(self._access, self._monitor, effort=self._effort, between=lambda _: self._pause(0))
 
     async def _pages(self, page: Callable[[int], Operation[CopyPage]]) -> None:
         async def do_page(cursor: int) -> CopyPage:
@@ -127,16 +127,16 @@ class NodeCopier:
         await all_pages(self._access, do_page, effort=self._effort, between=lambda _: self._pause(0))
 
     async def _pause(self, for_s: float) -> None:
-        """Wait for ``for_s``. Meanwhile, and at least once, go on with the probes, and renew the turn."""
+        """Wait for ``for_s``. Meanwhile, and at least once, go on with the probes, and renew the lease."""
         access = self._access
-        survey = self._survey
+        monitor = self._monitor
         until = access.now() + for_s
         while True:
-            if survey.closing:
+            if monitor.closing:
                 raise Unavailable("this client is closed")
-            if access.now() - survey.probed_at > PROBE_S:
-                await survey.probe()
-            await self._turn.renew(survey.reachable)
+            if access.now() - monitor.probed_at > PROBE_S:
+                await monitor.probe()
+            await self._lease.renew(monitor.reachable)
             if access.now() >= until - 0.001:
                 return
             await access.sleep(min(PROBE_S / 2, until - access.now()))

@@ -23,48 +23,48 @@ from ..data.requests import DropRecords, Operation, ScanRecords, ScanReply
 from .access import StoreAccess
 from .bookmark import Bookmark, identities
 from .diagnosis import NEW_LIST, counts
+from .monitor import NodeMonitor
 from .repair import PAGE, CopyJob, CopyPage, copy_page, read_heads, with_heads
 from .sending import send, send_each
-from .survey import NodeSurvey
 
 
 class ListRepair:
-    """One client's work on that repair. It begins from the last probe of ``survey``."""
+    """One client's work on that repair. It begins from the last probe of ``monitor``."""
 
     def __init__(
-        self, access: StoreAccess, survey: NodeSurvey, *, pause: Callable[[float], Awaitable[None]], effort: float
+        self, access: StoreAccess, monitor: NodeMonitor, *, pause: Callable[[float], Awaitable[None]], effort: float
     ) -> None:
         self._access = access
-        self._survey = survey
+        self._monitor = monitor
         self._pause = pause
         self._effort = effort
         self._map = access.map
-        self._other_use_ms = survey.lists.other_use_ms
-        self._markers = {name: marker for name, marker in survey.reachable.items() if counts(marker)}
+        self._other_use_ms = monitor.lists.other_use_ms
+        self._markers = {name: marker for name, marker in monitor.reachable.items() if counts(marker)}
 
     async def run(self) -> None:
         """Do the repair, or the rest of an interrupted one. Raise `Unavailable` if it has to be tried again."""
-        survey = self._survey
-        bookmark = Bookmark(self._access, NEW_LIST, self._map, identities(self._markers, survey.replies))
+        monitor = self._monitor
+        bookmark = Bookmark(self._access, NEW_LIST, self._map, identities(self._markers, monitor.replies))
         facts = {"other_use_ms": self._other_use_ms}
         if await bookmark.load() and bookmark.facts != facts:
             bookmark.restart()
         bookmark.facts = facts
         scan = partial(bookmark.scan, effort=self._effort, between=self._between)
-        for name in survey.lists.unrepaired(self._markers):
+        for name in monitor.lists.unrepaired(self._markers):
             await scan(f"sift {name}", partial(self._sift_page, name))
-        writable = survey.writable
+        writable = monitor.writable
         sources = {partition: self._owners(partition) for partition in self._map.unproven}
         targets = {partition: [name for name in names if name in writable] for partition, names in sources.items()}
         job = CopyJob(replace(self._map, unproven={}, is_history_lost=False), sources, targets, self._access)
         for name in job.scanned:
             await scan(f"copy {name}", partial(copy_page, job, name))
-        await survey.lists.note_repair(self._markers, self._other_use_ms)
+        await monitor.lists.note_repair(self._markers, self._other_use_ms)
         await bookmark.drop()
 
     async def _between(self, _: CopyPage) -> None:
         await self._pause(0)
-        if self._survey.lists.other_use_ms != self._other_use_ms:
+        if self._monitor.lists.other_use_ms != self._other_use_ms:
             raise Unavailable("a program uses the cache with another list of servers again")
 
     def _owners(self, partition: int) -> list[str]:

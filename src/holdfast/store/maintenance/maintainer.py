@@ -1,11 +1,11 @@
 """Schedules the maintenance of a store's nodes.
 
 Every client runs a `StoreMaintainer`, and does the quick steps as soon as it sees that they are needed. Slow work,
-which goes through all records, is done by the one client that gets the `RepairTurn` for it. It does no harm if two
+which goes through all records, is done by the one client that gets the `RepairLease` for it. It does no harm if two
 clients do the same after all, because each request names the epoch and the incarnation that it is meant for.
 
 All nodes are probed about once a second, and ``diagnose`` decides what they need: to join, to be filled, to get their
-hints, or to be compared. The turn is a lease of five seconds, so only the probes grow with the number of clients.
+hints, or to be compared. The lease lasts five seconds, so only the probes grow with the number of clients.
 
 Nodes are compared by a checksum of every partition, at least every ten minutes, and each gets only what it lacks. A
 node is compared within seconds if it is known to have missed a write, has hints waiting, or was restarted. One that was
@@ -48,11 +48,11 @@ from .diagnosis import (
     counts,
     to_fill,
 )
+from .monitor import NodeMonitor
 from .node_states import begin_again, fall_behind, join, serve_all
-from .repair_turn import TURN_S, RepairTurn
+from .repair_lease import LEASE_S, RepairLease
 from .sending import MapOutdated
 from .strays import CLEAN_UP
-from .survey import NodeSurvey
 
 log = get_logger("holdfast.store")
 
@@ -64,7 +64,7 @@ _JOINS = {
 """What the log says of a node that joins, by how it begins."""
 
 MOST_DELAY_S = 2.0
-"""The longest random delay before a client asks for the turn at slow work, so that clients rarely ask together."""
+"""The longest random delay before a client asks for the lease on slow work, so that clients rarely ask together."""
 
 MOST_REST_S = 30.0
 """The longest pause between two attempts at work that does not help."""
@@ -79,7 +79,7 @@ TROUBLE = (Unavailable, OutcomeUnknown, MapOutdated)
 """Errors after which the maintenance tries again later."""
 
 AT_ONCE = (JOIN, FOUND, FORGOT, PUT_BACK, AGED, MISSED, REFRESH_MAP)
-"""The quick steps, which need no turn."""
+"""The quick steps, which need no lease."""
 
 _LOSES_VOTE = {
     FORGOT: (
@@ -96,15 +96,15 @@ _LOSES_VOTE = {
 
 
 class _Rest(NamedTuple):
-    """A pause after work that did not help. The client keeps its turn, so that the pause holds for all clients."""
+    """A pause after work that did not help. The client keeps its lease, so that the pause holds for all clients."""
 
-    turn: RepairTurn
+    lease: RepairLease
     until: float
     nodes: frozenset[str]
     """The nodes that could help. The pause ends when they change."""
 
 
-class StoreMaintainer(NodeSurvey):
+class StoreMaintainer(NodeMonitor):
     """A client's background worker, which probes the nodes of a store and does what they need."""
 
     def __init__(self, access: StoreAccess, *, effort: float = EFFORT, founds: bool = True) -> None:
@@ -116,7 +116,7 @@ class StoreMaintainer(NodeSurvey):
         self._needed_since: dict[str, float] = {}
         self._rests: dict[str, _Rest] = {}
         self._purge_at = 0.0  # repairs for missed writes can be so frequent that none is ever overdue
-        self._look_at = access.now() + TURN_S  # by then, the turn of a program that this one replaces is over
+        self._look_at = access.now() + LEASE_S  # by then, the lease of a program that this one replaces is over
 
     async def begin(self) -> None:
         """Do the first round, with the quick steps such as founding the store. Slow work is left to `run`.
@@ -198,9 +198,9 @@ class StoreMaintainer(NodeSurvey):
         self._needed_since = {_task(need): since.get(_task(need), now) for need in slow}
         for task, rest in list(self._rests.items()):
             if task in self._needed_since and now < rest.until and rest.nodes == self._helpers():
-                await rest.turn.renew(self.reachable)
+                await rest.lease.renew(self.reachable)
             else:
-                await self._rests.pop(task).turn.end()
+                await self._rests.pop(task).lease.end()
                 self._due |= {need: now + self._delay_s(need) for need in slow if _task(need) == task}
 
     def _delay_s(self, need: NodeNeed) -> float:
@@ -218,45 +218,45 @@ class StoreMaintainer(NodeSurvey):
         return frozenset(name for name in self.writable if counts(self.diagnosis.markers[name]))
 
     async def _work(self, need: NodeNeed) -> None:
-        """Do slow work, unless another client has the turn or has just done it."""
+        """Do slow work, unless another client has the lease or has just done it."""
         access = self._access
         task = _task(need)
-        turn = RepairTurn(access, task)
-        if not await turn.take(self.reachable):
-            self._due[need] = access.now() + max(TURN_S / 2, self._delay_s(need))
+        lease = RepairLease(access, task)
+        if not await lease.take(self.reachable):
+            self._due[need] = access.now() + max(LEASE_S / 2, self._delay_s(need))
             return
         await self.probe()
         if need in self.diagnosis.needs:
-            await self._try(need, self._copy(need, turn))
+            await self._try(need, self._copy(need, lease))
             await self.probe()
         if need in self.diagnosis.needs:
             rest_s = min(MOST_REST_S, (access.now() - self._needed_since[task]) / 2)
-            self._rests[task] = _Rest(turn, access.now() + rest_s, self._helpers())
+            self._rests[task] = _Rest(lease, access.now() + rest_s, self._helpers())
         else:
             del self._due[need]
-            await turn.end()
+            await lease.end()
 
-    async def _copy(self, need: NodeNeed, turn: RepairTurn) -> None:
+    async def _copy(self, need: NodeNeed, lease: RepairLease) -> None:
         if need.what == FILL:
-            await self._copier(turn).fill(need.node, need.detail)
+            await self._copier(lease).fill(need.node, need.detail)
         elif need.what == DELIVER:
-            await self._copier(turn).deliver(need.node)
+            await self._copier(lease).deliver(need.node)
         elif need.what == NEW_LIST:
-            await self._deliver_all(turn)  # afterwards, a hint could bring back a value that the repair has deleted
-            await self._copier(turn).fit_to_list()
+            await self._deliver_all(lease)  # afterwards, a hint could bring back a value that the repair has deleted
+            await self._copier(lease).fit_to_list()
         else:
             if need.what == REPAIR:
-                await self._finish_purge(turn)
+                await self._finish_purge(lease)
             purges = need.what == PURGE or need.detail == OVERDUE or self._access.now() >= self._purge_at
             if need.what == REPAIR:
-                await self._compare(turn, precedes_purge=purges)
+                await self._compare(lease, precedes_purge=purges)
             if purges:
-                await self._purge(turn)
+                await self._purge(lease)
 
-    async def _finish_purge(self, turn: RepairTurn) -> None:
+    async def _finish_purge(self, lease: RepairLease) -> None:
         """Finish an interrupted purge. Otherwise a node that keeps falling behind could take all programs' time."""
-        if await self._copier(turn).is_unfinished(PURGE):
-            await self._try(NodeNeed(PURGE), self._purge(turn))
+        if await self._copier(lease).is_unfinished(PURGE):
+            await self._try(NodeNeed(PURGE), self._purge(lease))
             await self.probe()
 
     async def _go_on_with_unfinished(self) -> None:
@@ -266,12 +266,12 @@ class StoreMaintainer(NodeSurvey):
             return
         self._look_at = self._access.now() + LOOK_S
         for task in (CLEAN_UP, PURGE):
-            # A purge runs under the turn of the repair that it follows.
-            turn = RepairTurn(self._access, _task(NodeNeed(REPAIR if task == PURGE else task)))
-            if await self._copier(turn).is_unfinished(task) and await turn.take(self.reachable):
-                work = self._purge(turn) if task == PURGE else self._copier(turn).clean_up()
+            # A purge runs under the lease of the repair that it follows.
+            lease = RepairLease(self._access, _task(NodeNeed(REPAIR if task == PURGE else task)))
+            if await self._copier(lease).is_unfinished(task) and await lease.take(self.reachable):
+                work = self._purge(lease) if task == PURGE else self._copier(lease).clean_up()
                 await self._try(NodeNeed(task), work)
-                await turn.end()
+                await lease.end()
 
     async def _try(self, need: NodeNeed, step: Awaitable[None]) -> bool:
         try:
@@ -322,7 +322,7 @@ class StoreMaintainer(NodeSurvey):
         """Fill the nodes that only the mover can, since it alone knows that their partitions have not moved yet."""
         await self.round()
         for need in [need for need in self.diagnosis.needs if need.what == FILL and not self._can_be_filled(need)]:
-            copier = self._copier(RepairTurn(self._access, _task(need)))
+            copier = self._copier(RepairLease(self._access, _task(need)))
             await self._try(need, copier.fill(need.node, need.detail, save_map))
 
     def _can_be_filled(self, need: NodeNeed) -> bool:
@@ -330,51 +330,51 @@ class StoreMaintainer(NodeSurvey):
         return need.what == FILL and to_fill(map, need.node, self.reachable) is not None
 
     async def repair(self, *, purges: bool = True, without: Collection[str] = ()) -> int:
-        """Compare the nodes now, whoever has the turn, and return the number of partitions that differed.
+        """Compare the nodes now, whoever has the lease, and return the number of partitions that differed.
 
         What earlier programs have begun is finished first, so that calls which are cut short still get it done.
         """
-        turn = RepairTurn(self._access, _task(NodeNeed(REPAIR)))
-        await turn.take(self.reachable)
-        if purges and await self._copier(turn).is_unfinished(CLEAN_UP):
-            await self._copier(turn).clean_up()
+        lease = RepairLease(self._access, _task(NodeNeed(REPAIR)))
+        await lease.take(self.reachable)
+        if purges and await self._copier(lease).is_unfinished(CLEAN_UP):
+            await self._copier(lease).clean_up()
         if purges and not without:
-            await self._finish_purge(turn)
+            await self._finish_purge(lease)
         if NodeNeed(NEW_LIST) in self.diagnosis.needs:
-            await self._copy(NodeNeed(NEW_LIST), turn)
+            await self._copy(NodeNeed(NEW_LIST), lease)
         differed = 0
         for resumes in (True, False):
-            compared = await self._compare(turn, resumes=resumes, precedes_purge=purges and not without)
+            compared = await self._compare(lease, resumes=resumes, precedes_purge=purges and not without)
             differed = max(differed, compared.differed)
             if purges:
-                await self._purge(turn, without)
+                await self._purge(lease, without)
             if not compared.was_resumed:
                 break
-        await turn.end()
+        await lease.end()
         return differed
 
-    async def _purge(self, turn: RepairTurn, without: Collection[str] = ()) -> None:
+    async def _purge(self, lease: RepairLease, without: Collection[str] = ()) -> None:
         self._purge_at = self._access.now() + REPAIR_MS / 1000
-        await self._copier(turn).purge(without)
+        await self._copier(lease).purge(without)
 
-    async def _deliver_all(self, turn: RepairTurn) -> None:
+    async def _deliver_all(self, lease: RepairLease) -> None:
         deliveries = {need.node: need for need in self.diagnosis.needs if need.what == DELIVER}
         for delivery in deliveries.values():
-            await self._try(delivery, self._copy(delivery, turn))
+            await self._try(delivery, self._copy(delivery, lease))
         if deliveries and self._access.health.evicting:
             await self.probe()  # a delivery marks its node as behind, which the `EvictionRules` have to know
 
-    async def _compare(self, turn: RepairTurn, *, resumes: bool = True, precedes_purge: bool) -> Compared:
+    async def _compare(self, lease: RepairLease, *, resumes: bool = True, precedes_purge: bool) -> Compared:
         # Hints come first, since a delivery afterwards would call for another comparison.
-        await self._deliver_all(turn)
+        await self._deliver_all(lease)
         began_at = self.probed_at
-        compared = await self._copier(turn).compare(resumes=resumes, precedes_purge=precedes_purge)
+        compared = await self._copier(lease).compare(resumes=resumes, precedes_purge=precedes_purge)
         if not compared.was_resumed:
             self.compared_at |= dict.fromkeys(compared.complete, began_at)
         return compared
 
-    def _copier(self, turn: RepairTurn) -> NodeCopier:
-        return NodeCopier(self._access, self, turn, self._effort)
+    def _copier(self, lease: RepairLease) -> NodeCopier:
+        return NodeCopier(self._access, self, lease, self._effort)
 
 
 def _task(need: NodeNeed) -> str:

@@ -115,7 +115,7 @@ class DataMover:
         await self._move()
         before = self._storage.map
         finished = self._storage.map.finished()
-        _, nodes = await self._survey(before)
+        _, nodes = await self._usable_nodes(before)
         staying = {name: identity for name, identity in nodes.items() if name in finished.servers}
         bookmark = Bookmark(self._access, CLEAN_UP, finished, staying)
         await bookmark.save()  # first, since nothing else shows afterwards that the clean-up is still to do
@@ -218,7 +218,7 @@ class DataMover:
     async def _move_once(self, pending: Sequence[int]) -> None:
         map = self._storage.map
         await self._tell_epoch(map, map.servers)
-        markers, nodes = await self._survey(map)
+        markers, nodes = await self._usable_nodes(map)
         job = to_move(map, pending, markers, self._access)
         await self._pass_floors_on(job, markers)
         scanned: set[str] = set()
@@ -257,7 +257,7 @@ class DataMover:
         ]
         if not ready:
             return
-        _, after = await self._survey(job.map)
+        _, after = await self._usable_nodes(job.map)
         unchanged = {name for name, identity in after.items() if before.get(name) == identity}
         moved = [
             partition for partition in ready if unchanged.issuperset((*job.sources[partition], *job.targets[partition]))
@@ -278,7 +278,7 @@ class DataMover:
         answers = await self._access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in names}))
         return {name for name, answer in answers.items() if _was_done(name, answer)}
 
-    async def _survey(self, map: StoreMap) -> tuple[dict[str, NodeMarker], dict[str, str]]:
+    async def _usable_nodes(self, map: StoreMap) -> tuple[dict[str, NodeMarker], dict[str, str]]:
         """Return the markers and the `identities` of the nodes that can take part in a copy."""
         replies = await self._access.execute(probe(map))
         # A node with an earlier epoch still accepts the writes of outdated clients, which a copy from it would miss.

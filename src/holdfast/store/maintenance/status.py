@@ -9,8 +9,8 @@ from ..protocol.cache_rules import is_only_copy
 from .diagnosis import AGED, MISSED, counts, to_fill
 from .eviction import eviction_trouble
 from .map_cell import ChangeProgress
+from .monitor import NodeMonitor
 from .probing import clock_trouble
-from .survey import NodeSurvey
 
 WITHOUT_MARKER = "lost its memory, or is new"
 """The state that is shown for a node that answers, but has not joined the store."""
@@ -124,24 +124,24 @@ class StoreStatus(NamedTuple):
         }
 
 
-def status_of(survey: NodeSurvey, map: StoreMap, progress: ChangeProgress | None) -> StoreStatus:
-    """Return the status by the latest probe of ``survey``."""
-    markers = survey.diagnosis.markers
+def status_of(monitor: NodeMonitor, map: StoreMap, progress: ChangeProgress | None) -> StoreStatus:
+    """Return the status by the latest probe of ``monitor``."""
+    markers = monitor.diagnosis.markers
     empty = [name for name, marker in markers.items() if marker.state == EMPTY]
-    lost = tuple(name for name in empty if survey.keeps_strictly(name) and to_fill(map, name, markers) is None)
-    nodes = [_node_status(survey, map, name, server) for name, server in map.servers.items()]
-    present = {name for name, marker in survey.reachable.items() if counts(marker)}
+    lost = tuple(name for name in empty if monitor.keeps_strictly(name) and to_fill(map, name, markers) is None)
+    nodes = [_node_status(monitor, map, name, server) for name, server in map.servers.items()]
+    present = {name for name, marker in monitor.reachable.items() if counts(marker)}
     holding_up = tuple(name for name, server in map.nodes.items() if server.weight and name not in present)
     return StoreStatus(map, nodes, progress, lost, () if map.is_cache else holding_up)
 
 
-def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
+def unready_nodes(monitor: NodeMonitor, map: StoreMap) -> dict[str, str]:
     """Return the nodes that were down, refused writes or lacked data at the latest probe, each with the reason.
 
     An empty result is not enough to stop the next node: only a comparison finds writes that nobody reported as missed.
     """
-    diagnosis = survey.diagnosis
-    replies = survey.replies
+    diagnosis = monitor.diagnosis
+    replies = monitor.replies
     found: dict[str, str] = {}
     for name, server in map.servers.items():
         reply = replies.get(name)
@@ -149,12 +149,12 @@ def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
         if server.weight == 0 and not map.moving:
             continue  # it keeps no data
         if reply is None:
-            found[name] = f"does not answer: {str(survey.silent.get(name, '')).removeprefix(f'node {name}: ')}"
+            found[name] = f"does not answer: {str(monitor.silent.get(name, '')).removeprefix(f'node {name}: ')}"
         elif name in diagnosis.unusable:
             found[name] = diagnosis.unusable[name]
         elif reply.refuses:
             found[name] = f"takes no writes: {reply.refuses}"
-        elif _is_aged(survey, name):
+        elif _is_aged(monitor, name):
             found[name] = AWAY_TOO_LONG
         elif is_unfounded_cache(map, reply):
             continue
@@ -167,7 +167,7 @@ def unready_nodes(survey: NodeSurvey, map: StoreMap) -> dict[str, str]:
             )
         elif marker.state == EMPTY:
             found[name] = "is getting its data back from the other nodes"
-        elif _state(survey, map, name) != SERVING:
+        elif _state(monitor, map, name) != SERVING:
             found[name] = "gets the writes that it missed"
     return found
 
@@ -180,36 +180,40 @@ def is_unfounded_cache(map: StoreMap, reply: ProbeReply) -> bool:
     return map.strict and map.is_cache and reply.marker is None
 
 
-def _state(survey: NodeSurvey, map: StoreMap, name: str) -> str:
+def _state(monitor: NodeMonitor, map: StoreMap, name: str) -> str:
     """Return the state of a node that has a marker. The marker may not show yet that the node has missed writes."""
-    marker = survey.diagnosis.markers[name]
+    marker = monitor.diagnosis.markers[name]
     state = marker.state
     if state == EMPTY and map.strict and is_only_copy(map, marker):
         return SERVING
-    missed = any((need.what, need.node) == (MISSED, name) for need in survey.diagnosis.needs)
-    hinted = any(name in survey.replies[holder].hinted for holder in survey.diagnosis.markers)
+    missed = any((need.what, need.node) == (MISSED, name) for need in monitor.diagnosis.needs)
+    hinted = any(name in monitor.replies[holder].hinted for holder in monitor.diagnosis.markers)
     return BEHIND if state == SERVING and (missed or hinted) else state
 
 
-def _is_aged(survey: NodeSurvey, name: str) -> bool:
-    return any((need.what, need.node) == (AGED, name) for need in survey.diagnosis.needs)
+def _is_aged(monitor: NodeMonitor, name: str) -> bool:
+    return any((need.what, need.node) == (AGED, name) for need in monitor.diagnosis.needs)
 
 
-def _node_status(survey: NodeSurvey, map: StoreMap, name: str, server: Server) -> NodeStatus:
-    diagnosis = survey.diagnosis
-    reply = survey.replies.get(name)
+def _node_status(monitor: NodeMonitor, map: StoreMap, name: str, server: Server) -> NodeStatus:
+    diagnosis = monitor.diagnosis
+    reply = monitor.replies.get(name)
     marker = diagnosis.markers.get(name)
     if reply is None:
-        trouble = str(survey.silent.get(name, "")).removeprefix(f"node {name}: ")
+        trouble = str(monitor.silent.get(name, "")).removeprefix(f"node {name}: ")
         return NodeStatus(name, server.url, server.weight, server.zone, SILENT, trouble=trouble)
     refuses = f"takes no writes: {reply.refuses}" if reply.refuses else ""
-    troubles = refuses, eviction_trouble(reply, strict=survey.keeps_strictly(name)), clock_trouble(name, survey.replies)
+    troubles = (
+        refuses,
+        eviction_trouble(reply, strict=monitor.keeps_strictly(name)),
+        clock_trouble(name, monitor.replies),
+    )
     status = NodeStatus(
         name,
         server.url,
         server.weight,
         server.zone,
-        AWAY_TOO_LONG if _is_aged(survey, name) else diagnosis.unusable.get(name, WITHOUT_MARKER),
+        AWAY_TOO_LONG if _is_aged(monitor, name) else diagnosis.unusable.get(name, WITHOUT_MARKER),
         trouble="; ".join(filter(None, troubles)),
         synced=reply.run_id == SYNCED,
         evicts=reply.evicts,
@@ -218,4 +222,4 @@ def _node_status(survey: NodeSurvey, map: StoreMap, name: str, server: Server) -
         return status._replace(state=SERVING) if is_unfounded_cache(map, reply) else status
     age_s = diagnosis.ages[name] / 1000
     hinted = tuple(reply.hinted)
-    return status._replace(state=_state(survey, map, name), epoch=marker.epoch, age_s=age_s, hinted=hinted)
+    return status._replace(state=_state(monitor, map, name), epoch=marker.epoch, age_s=age_s, hinted=hinted)

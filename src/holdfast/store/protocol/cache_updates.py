@@ -320,7 +320,7 @@ class _ReplicaWrite(WriteTally):
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
         self.votes[0].count(self._accepted_by, KEPT, None, has_vote=True)
-        self.votes[0].stored_by[self._accepted_by] = True  # so no other witness is waited for
+        self.votes[0].stored_by[self._accepted_by] = True  # so no other node is waited for
 
     @property
     @override

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from ..._transport.redis.nodes.async_connections import AsyncNodeConnection, AsyncNodeConnections
 
 
-DELIVERY_TURNS = 3
-"""The turns of the event loop that a reply takes from its socket to its future, to the callback, and to the task."""
+DELIVERY_ITERATIONS = 3
+"""The event loop iterations that a reply takes from its socket to its future, to the callback, and to the task."""
 
 FINISH_S = 1.0
 """How long closing waits for the calls in flight."""
@@ -88,7 +88,7 @@ class AsyncRoundProgress(RoundProgress):
         """Let the loop deliver the replies that have arrived, so that no node is blamed for a busy loop."""
         # Most of the time stays for other nodes, in case this one hangs.
         until = self._began_at + (self._operation_until - self._began_at) / 3
-        for _ in range(DELIVERY_TURNS):
+        for _ in range(DELIVERY_ITERATIONS):
             if self._health.now() >= until or self._round.enough(self.answers):
                 return
             await asyncio.sleep(0)

@@ -39,13 +39,13 @@ def holder(state: QueueState) -> QueueEntry:
     [
         (BY_EXACT, Renewal(200), 200),
         (BY_EXACT, Renewal(200, ((ROUGH, 4996),)), 200),
-        (BY_EXACT, Renewal(200, ((EXACT, 4996),), is_witnessed=True), 106),
+        (BY_EXACT, Renewal(200, ((EXACT, 4996),), is_fresh=True), 106),
         (BY_EXACT, Renewal(105, ((EXACT, 4996),)), 105),
         (BY_EXACT, Renewal(200, ((EXACT, 5000.2),)), 110.2),
         (BY_EXACT, Renewal(200, ((EXACT, 5000.3),)), 200),
         (BY_ROUGH, Renewal(200, ((ROUGH, 4990), (ROUGH, 4996), (ROUGH, 4993), (ROUGH, 5026))), 106 + SKEW_S),
         (BY_ROUGH, Renewal(200, ((ROUGH, 5025),)), 135 + SKEW_S),
-        (BY_ROUGH, Renewal(200, ((ROUGH, 4996),), is_witnessed=True), 200),
+        (BY_ROUGH, Renewal(200, ((ROUGH, 4996),), is_fresh=True), 200),
     ],
 )
 def test_a_claim_ends_by_its_latest_credible_stamp_or_by_watching(

@@ -121,7 +121,7 @@ def test_a_lease_that_ends_early_is_a_loss_unless_history_shows_it(
     assert not me.state.vanished
 
 
-def test_a_lease_without_a_witness_cannot_be_explained_and_others_stay(etcd: Etcd, me: EtcdClient) -> None:
+def test_a_lease_without_a_proof_cannot_be_explained_and_others_stay(etcd: Etcd, me: EtcdClient) -> None:
     me.enter("long", ttl_s=80.0)
     lease = etcd.run(me.state.lease(TTL_S))
     etcd.revoke(lease.id)

@@ -254,7 +254,7 @@ def test_a_claim_that_cannot_be_moved_is_gone(
     me.assert_nothing_is_left()
 
 
-def test_a_move_without_a_reply_is_repeated_and_is_no_witness_before_it_is_read(
+def test_a_move_without_a_reply_is_repeated_and_is_no_proof_before_it_is_read(
     etcd: Etcd, me: EtcdClient, other: EtcdClient
 ) -> None:
     other.enter("a")
@@ -263,9 +263,9 @@ def test_a_move_without_a_reply_is_repeated_and_is_no_witness_before_it_is_read(
         me.renew("a")
     me.renew("a")
     own = me.own("a")
-    assert (etcd.claims[0].lease, own.lease.witness) == (own.lease.id, None)
+    assert (etcd.claims[0].lease, own.lease.proof) == (own.lease.id, None)
     me.renew("a")
-    assert own.lease.witness == (own.key, etcd.header.revision)
+    assert own.lease.proof == (own.key, etcd.header.revision)
 
 
 @pytest.mark.parametrize(("queue", "keys_read"), [(LOCK, [2, 0, 1]), (PAIR, [2, 3, 3]), (PARTY, [0, 0, 1])])
@@ -323,11 +323,11 @@ def test_the_first_waiter_looks_after_all_holders_and_others_after_the_one_ahead
     assert [EtcdClient(etcd, PAIR).renew(id).check_in_s for id in "cd"] == [4, 12]
 
 
-def test_a_renewal_without_news_keeps_the_witness_ahead_of_compaction(etcd: Etcd, me: EtcdClient) -> None:
+def test_a_renewal_without_news_keeps_the_proof_ahead_of_compaction(etcd: Etcd, me: EtcdClient) -> None:
     me.enter("a")
     EtcdClient(etcd, PAIR).enter("elsewhere")
     me.renew("a")
-    assert me.own("a").lease.witness == (me.own("a").key, etcd.header.revision)
+    assert me.own("a").lease.proof == (me.own("a").key, etcd.header.revision)
 
 
 @pytest.mark.parametrize(("ttl_s", "labels"), [(8, ["read"]), (4, ["read", "grant", "mark", "write"])])

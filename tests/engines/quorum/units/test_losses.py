@@ -15,7 +15,7 @@ from holdfast.errors import OutcomeUnknown
 from tests.support.quorum_rig import arguments, play
 
 
-class Witness:
+class Observer:
     """A client that has connected to three nodes at the time 100."""
 
     def __init__(self, recovery_s: float | None = None) -> None:
@@ -52,7 +52,7 @@ class Witness:
     ],
 )
 def test_a_loss_counts_from_the_earlier_restart_of_a_majority(fields: dict[str, Any], loss: Any) -> None:
-    client = Witness()
+    client = Observer()
     assert client.continuity.is_reached
     client.now = 200
     client.restart(0, **fields)
@@ -63,7 +63,7 @@ def test_a_loss_counts_from_the_earlier_restart_of_a_majority(fields: dict[str, 
 
 
 def test_a_young_quorum_pauses_only_a_client_with_recovery_s() -> None:
-    client = Witness(recovery_s=30)
+    client = Observer(recovery_s=30)
     assert (client.lost_at, client.losses.unposted, client.nodes.longest_stop_s) == (pytest.approx(95), None, 30)
 
 
@@ -71,7 +71,7 @@ def test_a_young_quorum_pauses_only_a_client_with_recovery_s() -> None:
 def test_synced_nodes_that_serve_between_their_restarts_were_not_restored_together(
     is_synced: bool, lost_at: Any
 ) -> None:
-    client = Witness()
+    client = Observer()
     client.now = 200
     client.restart(0, is_synced=is_synced)
     play(client.nodes.with_readmission(Mock(return_value=[]), lambda: False), "")
@@ -83,7 +83,7 @@ def test_synced_nodes_that_serve_between_their_restarts_were_not_restored_togeth
 
 
 def test_nodes_are_stamped_in_intervals_and_their_highest_counts_are_remembered() -> None:
-    client = Witness()
+    client = Observer()
     client.restart(2, history=None)
     for client.now, dialogue in [(100, "stamp . . -"), (100.5, ""), (101, "stamp . . -")]:
         play(client.board.stamp(), dialogue)
@@ -102,21 +102,21 @@ def test_nodes_are_stamped_in_intervals_and_their_highest_counts_are_remembered(
 def test_a_posted_loss_counts_unless_the_reply_is_old_or_an_operator_has_ended_it(
     sent: float, loss_age_s: float, end_age_s: float, lost_at: Any
 ) -> None:
-    client = Witness()
+    client = Observer()
     client.losses.stamped(Stamped(b"old0", 6, sent, b"name", loss_age_s, end_age_s))
     assert client.lost_at == lost_at
 
 
 @pytest.mark.parametrize(("end_age_s", "lost_at"), [(ENDED_KEPT_S - 1, None), (ENDED_KEPT_S, 100)])
 def test_an_end_also_counts_for_a_client_that_notices_the_loss_a_little_later(end_age_s: float, lost_at: Any) -> None:
-    client = Witness()
+    client = Observer()
     client.continuity.lost("it was replaced")
     client.losses.stamped(Stamped(b"old0", 6, 100, b"-", math.inf, end_age_s))
     assert client.lost_at == lost_at
 
 
 def test_a_loss_is_posted_until_a_majority_has_it_and_counts_from_their_latest_date() -> None:
-    client = Witness()
+    client = Observer()
     client.now = 200
     for node in (0, 1):
         client.restart(node, uptime_s=500)

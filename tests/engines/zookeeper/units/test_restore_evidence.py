@@ -25,7 +25,7 @@ def stat(zxid: int, created_ms: int = 1000) -> SimpleNamespace:
 def history() -> SeenWrites:
     history = SeenWrites()
     history.start_from(WRITTEN)
-    run(history.write_witness(STATE, WRITTEN, "life"), lambda _: [stat(WRITTEN)])
+    run(history.write_canary(STATE, WRITTEN, "life"), lambda _: [stat(WRITTEN)])
     return history
 
 
@@ -55,17 +55,17 @@ def test_a_restore_that_one_session_has_reported_is_not_reported_by_another(hist
         assert not run(history.shows_restore(STATE, seen, 1, "life"), lambda _: [None])
 
 
-def test_a_throttled_creation_is_retried_instead_of_going_on_without_a_witness(history: SeenWrites) -> None:
+def test_a_throttled_creation_is_retried_instead_of_going_on_without_a_canary(history: SeenWrites) -> None:
     missing = exceptions.NoNodeError()
     replies = iter([[missing], [exceptions.ThrottledOpError(), missing]])
     with pytest.raises(Overloaded):
-        run(history.write_witness(STATE, NEXT_EPOCH, "life"), lambda _: next(replies))
+        run(history.write_canary(STATE, NEXT_EPOCH, "life"), lambda _: next(replies))
 
 
-def test_a_broken_connection_proves_nothing_and_keeps_the_witness(history: SeenWrites) -> None:
+def test_a_broken_connection_proves_nothing_and_keeps_the_canary(history: SeenWrites) -> None:
     seen = history.seen()
     with pytest.raises(Unavailable):
         run(history.shows_restore(STATE, seen, NEXT_EPOCH, "life"), lambda _: [exceptions.ConnectionLoss()])
     with pytest.raises(Unavailable):
-        run(history.write_witness(STATE, NEXT_EPOCH, "life"), lambda _: [exceptions.ConnectionLoss()])
+        run(history.write_canary(STATE, NEXT_EPOCH, "life"), lambda _: [exceptions.ConnectionLoss()])
     assert history.seen() == seen

@@ -2,23 +2,23 @@
 -- next. turnstile.sql explains the terms.
 --
 -- NOTIFY wakes every session that listens on any channel of the database. When many clients compete for one lock, that
--- costs more than everything else. So waiters use PostgreSQL advisory locks instead, called turn locks here. A waiter's
--- session takes the turn lock of its own claim, and holds it until the claim is released. It then blocks on the turn
--- lock of the claim ahead. So each release wakes only one session.
+-- costs more than everything else. So waiters use PostgreSQL advisory locks instead, as wakeup locks. A waiter's
+-- session takes the wakeup lock of its own claim, and holds it until the claim is released. It then blocks on the
+-- wakeup lock of the claim ahead. So each release wakes only one session.
 --
--- A claim's `inbox` has SqlTurn.INBOX_PREFIX if its client waits in this way. Others are woken by NOTIFY. If a waiter
--- leaves the queue before its turn, the one behind it is switched to NOTIFY. A turn lock only wakes a client, which
+-- A claim's `inbox` has SqlWakeup.INBOX_PREFIX if its client waits in this way. Others are woken by NOTIFY. If a waiter
+-- leaves the queue before its turn, the one behind it is switched to NOTIFY. A wakeup lock only wakes a client, which
 -- then reads the tables to learn whether it holds the lock.
 --
--- SqlTurn.KEY_SHIFT describes the key of a turn lock. PostgreSQL writes XOR as #.
+-- SqlWakeup.KEY_SHIFT describes the key of a wakeup lock. PostgreSQL writes XOR as #.
 --
 -- An assignment to `ignored` calls a function for its effect. PERFORM would start a query, which is slower.
 
--- Call this when the waiter with the token `p_token` has gone. Switch the next claim from waiting on a turn lock to
+-- Call this when the waiter with the token `p_token` has gone. Switch the next claim from waiting on a wakeup lock to
 -- being woken by NOTIFY. It now follows another claim, so also tell it to check again as `settle` does.
 CREATE OR REPLACE FUNCTION @schema@.notify_next(p_turnstile bigint, p_token bigint) RETURNS void LANGUAGE sql AS $$
-  UPDATE @schema@.claim SET inbox = ltrim(inbox, SqlTurn.INBOX_PREFIX)
-    WHERE turnstile = p_turnstile AND left(inbox, 1) = SqlTurn.INBOX_PREFIX AND token = (
+  UPDATE @schema@.claim SET inbox = ltrim(inbox, SqlWakeup.INBOX_PREFIX)
+    WHERE turnstile = p_turnstile AND left(inbox, 1) = SqlWakeup.INBOX_PREFIX AND token = (
       SELECT token FROM @schema@.claim WHERE turnstile = p_turnstile AND token > p_token ORDER BY token LIMIT 1
     );
   SELECT pg_notify(SqlSignal.CHANNEL_PREFIX || follower.inbox, SqlSignal.CHECK || encode(follower.id, 'hex'))
@@ -30,7 +30,7 @@ CREATE OR REPLACE FUNCTION @schema@.notify_next(p_turnstile bigint, p_token bigi
 $$;
 
 -- Return the token of an existing claim whose client has retried `enter`. Also switch the claim to NOTIFY, because the
--- session that held its turn lock may have ended. Restore a lease that `shorten_absent` has shortened.
+-- session that held its wakeup lock may have ended. Restore a lease that `shorten_absent` has shortened.
 CREATE OR REPLACE FUNCTION @schema@.sent_again(p_turnstile bigint, p_id bytea) RETURNS bigint LANGUAGE sql AS $$
   UPDATE @schema@.claim SET inbox = ltrim(inbox, SqlAbsence.ALL_PREFIXES),
       ends = CASE WHEN left(inbox, 1) = SqlAbsence.PREFIX THEN @schema@.now_us() + ttl ELSE ends END
@@ -183,14 +183,14 @@ BEGIN
   RETURN existed;
 END $$;
 
--- Acquire an exclusive lock or join its queue, like `enter`. If the claim has to wait, also take its turn lock.
+-- Acquire an exclusive lock or join its queue, like `enter`. If the claim has to wait, also take its wakeup lock.
 --
--- The reply for a waiting claim is SqlTurn.WAITING. With SqlTurn.NOBODY ahead, the client will be woken by NOTIFY.
+-- The reply for a waiting claim is SqlWakeup.WAITING. With SqlWakeup.NOBODY ahead, the client will be woken by NOTIFY.
 --
 -- The client sends `await_turn` without waiting for this reply. So the reply is passed to that function in the session
 -- setting holdfast.turn.
 --
--- It does no harm if the turn lock is not free, or if nobody holds that of the claim ahead. The wait then ends too
+-- It does no harm if the wakeup lock is not free, or if nobody holds that of the claim ahead. The wait then ends too
 -- early or at its timeout, and only the tables say who is admitted.
 CREATE OR REPLACE FUNCTION @schema@.enter_in_turn(
   p_address bytea, p_id bytea, p_ttl bigint, p_inbox text, p_owner bytea, p_payload bytea
@@ -205,7 +205,7 @@ DECLARE
   ignored boolean;
 BEGIN
   IF current_setting('transaction_isolation') <> 'read committed' THEN PERFORM @schema@.refuse_isolation(); END IF;
-  -- Fast path for joining waiters, as in `enter`. Only this path makes a claim wait on a turn lock.
+  -- Fast path for joining waiters, as in `enter`. Only this path makes a claim wait on a wakeup lock.
   -- RETURNING gives only new values, but the old `tail_end` and `last` are needed. So copy them to `since` and `ttl`,
   -- which are unused while there is no inline claim.
   UPDATE @schema@.turnstile SET
@@ -218,13 +218,13 @@ BEGIN
   IF FOUND THEN
     INSERT INTO @schema@.claim (turnstile, token, id, weight, ttl, since, ends, inbox, tied, owner, payload, capacity)
       VALUES (
-        queue_id, new_token, p_id, 1, p_ttl, now, now + p_ttl, SqlTurn.INBOX_PREFIX || p_inbox, false, p_owner,
+        queue_id, new_token, p_id, 1, p_ttl, now, now + p_ttl, SqlWakeup.INBOX_PREFIX || p_inbox, false, p_owner,
         p_payload, 1
       )
       ON CONFLICT (turnstile, id) DO NOTHING;
     IF FOUND THEN
-      ignored := pg_try_advisory_lock(new_token # (queue_id << SqlTurn.KEY_SHIFT));
-      reply := pg_catalog.format(SqlTurn.WAITING, new_token, greatest(0, check_at - now), queue_id, token_ahead);
+      ignored := pg_try_advisory_lock(new_token # (queue_id << SqlWakeup.KEY_SHIFT));
+      reply := pg_catalog.format(SqlWakeup.WAITING, new_token, greatest(0, check_at - now), queue_id, token_ahead);
       RETURN set_config('holdfast.turn', reply, false);
     END IF;
     -- The claim already exists, so this call is a retry. Do not count the waiter twice.
@@ -236,17 +236,17 @@ BEGIN
   );
   IF starts_with(reply, SqlReply.WAITING_PREFIX) THEN
     SELECT queue.id INTO queue_id FROM @schema@.turnstile queue WHERE queue.address = p_address;
-    new_token := split_part(reply, ' ', SqlTurn.TOKEN_WORD)::bigint;
-    ignored := pg_try_advisory_lock(new_token # (queue_id << SqlTurn.KEY_SHIFT));
-    reply := reply || ' ' || queue_id || ' ' || SqlTurn.NOBODY;
+    new_token := split_part(reply, ' ', SqlWakeup.TOKEN_WORD)::bigint;
+    ignored := pg_try_advisory_lock(new_token # (queue_id << SqlWakeup.KEY_SHIFT));
+    reply := reply || ' ' || queue_id || ' ' || SqlWakeup.NOBODY;
   END IF;
   ignored := set_config('holdfast.turn', '', false) IS NULL;
   RETURN reply;
 END $$;
 
--- Wait until the turn lock of the claim ahead is released, for at most `p_wait` milliseconds. Call this after
+-- Wait until the wakeup lock of the claim ahead is released, for at most `p_wait` milliseconds. Call this after
 -- `enter_in_turn`, in the same session. Return the SqlSignal of the admission, or '' if this client does not hold the
--- lock or had no turn lock to wait for.
+-- lock or had no wakeup lock to wait for.
 --
 -- The admission may come from an asynchronous commit, which a crash can undo. The claim itself is durable (see
 -- FLUSH_CLAIM in schema.py), so it is then next in the queue again, behind a claim that its holder has released.
@@ -260,15 +260,15 @@ BEGIN
   ignored := set_config('lock_timeout', p_wait, true) IS NULL;
   BEGIN
     ignored := pg_advisory_xact_lock_shared(
-      split_part(turn, ' ', SqlTurn.AHEAD_WORD)::bigint
-        # (split_part(turn, ' ', SqlTurn.QUEUE_WORD)::bigint << SqlTurn.KEY_SHIFT)
+      split_part(turn, ' ', SqlWakeup.AHEAD_WORD)::bigint
+        # (split_part(turn, ' ', SqlWakeup.QUEUE_WORD)::bigint << SqlWakeup.KEY_SHIFT)
     ) IS NULL;
   EXCEPTION WHEN lock_not_available OR query_canceled OR deadlock_detected THEN
     -- Ignore the error. However the wait ended, the query below finds out who holds the lock.
   END;
   -- The client would rely on its whole lease. So the claim must not have been shortened, or have expired after that.
   SELECT queue.waiting INTO waiters FROM @schema@.turnstile queue
-    WHERE queue.address = p_address AND queue.frontier = split_part(turn, ' ', SqlTurn.TOKEN_WORD)::bigint
+    WHERE queue.address = p_address AND queue.frontier = split_part(turn, ' ', SqlWakeup.TOKEN_WORD)::bigint
       AND (SELECT left(inbox, 1) FROM @schema@.claim WHERE turnstile = queue.id AND token = queue.frontier)
         <> SqlAbsence.PREFIX;
   RETURN CASE
@@ -278,7 +278,7 @@ BEGIN
   END;
 END $$;
 
--- Remove a claim, like `leave`, and release its turn lock. Call this in the session that holds that turn lock.
+-- Remove a claim, like `leave`, and release its wakeup lock. Call this in the session that holds that wakeup lock.
 -- Releasing it wakes the next waiter, so the fast path here sends no NOTIFY.
 --
 -- No claim can come to lie between this one and the next. Tokens are given out under the row lock, so each claim is
@@ -288,19 +288,19 @@ CREATE OR REPLACE FUNCTION @schema@.pass_on(
 ) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
   now bigint := @schema@.now_us();
-  turn_lock bigint := p_token # (p_queue << SqlTurn.KEY_SHIFT);
+  turn_lock bigint := p_token # (p_queue << SqlWakeup.KEY_SHIFT);
   next_token bigint;
   next_inbox text;
   ignored boolean;
 BEGIN
   IF current_setting('transaction_isolation') <> 'read committed' THEN PERFORM @schema@.refuse_isolation(); END IF;
-  -- Convert the session-level turn lock to a transaction-level one. It is then released only after the commit, so the
+  -- Convert the session-level wakeup lock to a transaction-level one. It is then released only after the commit, so the
   -- next waiter sees the change when it wakes.
   ignored := pg_advisory_xact_lock(turn_lock) IS NULL;
   ignored := pg_advisory_unlock(turn_lock);
   IF NOT p_bury THEN
-    -- Fast path from the holder to a waiter on a turn lock. The capacity and all weights are 1, so `settle` would admit
-    -- just the next claim, and `load` and `admitted` stay. `await_turn` tells that claim whether others wait.
+    -- Fast path from the holder to a waiter on a wakeup lock. The capacity and all weights are 1, so `settle` would
+    -- admit just the next claim, and `load` and `admitted` stay. `await_turn` tells that claim whether others wait.
     -- The capacity and the channel need no check. They change only while the queue is empty, so they are still as
     -- `enter_in_turn` found them.
     SELECT token, inbox INTO next_token, next_inbox FROM @schema@.claim
@@ -316,7 +316,7 @@ BEGIN
       DELETE FROM @schema@.claim WHERE turnstile = p_queue AND token = p_token AND id = p_id AND EXISTS (
         SELECT FROM @schema@.claim follower
         WHERE follower.turnstile = p_queue AND follower.token = next_token
-          AND left(follower.inbox, 1) = SqlTurn.INBOX_PREFIX
+          AND left(follower.inbox, 1) = SqlWakeup.INBOX_PREFIX
       );
       IF FOUND THEN
         IF now - next_token > Micros.SHORT_WAIT THEN PERFORM @schema@.note_admission(p_queue, next_token, now); END IF;

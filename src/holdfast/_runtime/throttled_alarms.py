@@ -1,4 +1,4 @@
-"""Ends the waits of a crowd of asyncio tasks a few at a time, and leaves most of the time to other work.
+"""Ends the waits of many asyncio tasks a few at a time, and leaves most of the time to other work.
 
 A timer for each would put thousands of timeouts into one round of the event loop, ahead of the lock's holder and of all
 renewals. And callers that come again at once would keep the processors busy with nothing but refusals.
@@ -28,8 +28,8 @@ MOST_OVERDUE_S = 2.0
 """The rests shrink as the waits become overdue, and end at this delay. So a backlog cannot grow without a bound."""
 
 
-class CrowdAlarms:
-    """The deadlines of one event loop's crowds."""
+class ThrottledAlarms:
+    """The deadlines of the throttled waits on one event loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, now: Callable[[], float]) -> None:
         self._loop = loop

@@ -2,12 +2,12 @@
 
 A primary does not know that it was replaced. But a replica stops listening to it in the very step that promotes it. So
 if all replicas acknowledge a write, none of them had taken over by then, and each has the write if it does so later.
-If some do not, a third party has to say, after the write, that the server still leads: the sentinels, or another
+If some do not, an arbiter has to say, after the write, that the server still leads: the sentinels, or another
 primary of the cluster. The successor may lack such a write, which `succession` finds out after a failover.
 
 A read or a refusal writes nothing, and WAIT would then count acknowledgements from before the request. Which requests
 write is known only from their replies, so every WAIT follows an *echo*: a script that gives the replicas something new
-to acknowledge. Where the echo fails, the third party is asked. `headcount` says how many replicas are all of them.
+to acknowledge. Where the echo fails, the arbiter is asked. `headcount` says how many replicas are all of them.
 """
 
 import math
@@ -32,7 +32,7 @@ CHECK_S = 1.0
 """How often a busy client checks the marker. Others do so with each request."""
 
 ACK_S = 0.1
-"""How long the replicas have to acknowledge a write before the third party is asked."""
+"""How long the replicas have to acknowledge a write before the arbiter is asked."""
 
 
 SEALED_S = LONGEST_RECOVERY_DELAY_S * 2 / 3
@@ -49,7 +49,7 @@ GRANT_NOTHING = (
 
 
 class Group(NamedTuple):
-    """What an overseer knows of a primary and its replicas."""
+    """What an arbiter knows of a primary and its replicas."""
 
     others: Sequence[RedisTarget] | None
     """All its servers but the primary, or None if one of them is unknown or down."""
@@ -73,8 +73,8 @@ class Replaced(Switching):
     """The server that replied is no longer the primary."""
 
 
-class Overseer(Protocol):
-    """The third party that knows which server leads."""
+class Arbiter(Protocol):
+    """The third party that knows which server leads: the sentinels, or the other primaries of a cluster."""
 
     @property
     def replicas(self) -> int:
@@ -93,11 +93,11 @@ class Overseer(Protocol):
         ...
 
 
-class Witness:
-    """What a link adds to its requests to one primary. Without an ``overseer``, that is only the marker's check."""
+class ReplyVerifier:
+    """Checks that one primary still leads and has lost no data. Without an ``arbiter``, it checks only the marker."""
 
-    def __init__(self, markers: Markers, overseer: Overseer | None = None) -> None:
-        self.overseer = overseer
+    def __init__(self, markers: Markers, arbiter: Arbiter | None = None) -> None:
+        self.arbiter = arbiter
         self.due_at = -math.inf
         """Until this time, a request needs nothing added."""
         self._markers = markers
@@ -108,7 +108,7 @@ class Witness:
         self._check_at = -math.inf
         self._headcount = Headcount()
         self._may_scripts_ask_info = False
-        self._awaited = 0 if overseer is None else overseer.replicas
+        self._awaited = 0 if arbiter is None else arbiter.replicas
         self._known_echo: _Echo | None = None
 
     def slots(self) -> Collection[int] | None:
@@ -136,11 +136,11 @@ class Witness:
         self, bodies: Sequence[Command], where: str, timeout_s: float
     ) -> Generator[Query, list[Any], list[Any]]:
         """Send ``bodies``. Return their replies, with an error in place of each that does not count."""
-        overseer = self.overseer
+        arbiter = self.arbiter
         awaited = self._awaited
         echo = self._echo() if awaited else None
         waits: list[Command] = [] if echo is None else [echo.call]
-        if overseer is not None:
+        if arbiter is not None:
             waits.append(wait_command(awaited, min(ACK_S, timeout_s / 4)))
         roll_keeper = self._roll_keeper
         must_discount = roll_keeper.roll is not None and roll_keeper.must_discount(bodies)
@@ -152,7 +152,7 @@ class Witness:
         if error is not None and waits:
             error = OutcomeUnknown(f"the primary has replied, but not said whether its replicas confirm that: {error}")
         is_answer = [not isinstance(reply, (ErrorReply, Exception)) for reply in replies]
-        if error is None and overseer is not None and any(is_answer):
+        if error is None and arbiter is not None and any(is_answer):
             acknowledged = added[-1] if type(added[-1]) is int else 0
             if must_discount:
                 replies = roll_keeper.discount(bodies, replies, acknowledged, role)
@@ -163,15 +163,15 @@ class Witness:
             attachments = added[-2] if echo is not None and echo.asks_info and is_echoed else census.attachments
             if attachments != census.attachments:
                 self._check_again_at(-math.inf)  # only a check finds out how many replicas are connected now
-            expected = self._headcount.expected(overseer.replicas, attachments)
+            expected = self._headcount.expected(arbiter.replicas, attachments)
             is_behind = acknowledged < expected
             if is_behind or (expected and not is_echoed):
                 is_heir = self._heir[0] == where and monotonic() < self._heir[1]
-                error = yield from overseer.vouch(where, is_heir=is_heir)
+                error = yield from arbiter.vouch(where, is_heir=is_heir)
                 if error is None and is_behind:  # a grant is a write, so WAIT covers it even without the echo
                     error = yield from self._count_vouched(where, bodies)
                 if error is None:
-                    self._headcount.settle(census, overseer.replicas)
+                    self._headcount.settle(census, arbiter.replicas)
         if error is None and roll_keeper.must_announce and any(is_answer) and any(map(_may_grant, bodies)):
             error = yield from roll_keeper.announce(where)
         if error is None:
@@ -240,11 +240,11 @@ class Witness:
         now = monotonic()
         size = len(before)
         place = Place(where, self._peer, slots, part)
-        # A client that knows of no replica asks no overseer, and so notes nothing.
-        check = self._markers.check(place, is_careless=self.overseer is None or not self.overseer.replicas)
+        # A client that knows of no replica asks no arbiter, and so notes nothing.
+        check = self._markers.check(place, is_careless=self.arbiter is None or not self.arbiter.replicas)
         commands = next(check)
         # This comes after the check has read the last sighting, which another thread may just be making elsewhere.
-        if slots is None and where != self._checked and (replaced := (yield from self._turn_to(where))):
+        if slots is None and where != self._checked and (replaced := (yield from self._switch_to(where))):
             self._check_again_at(-math.inf)
             return [replaced] * (size + 1 + len(after))
         replies = yield Query(None, [*before, *commands, *after])
@@ -263,32 +263,32 @@ class Witness:
         if found is not None:
             self._roll_keeper.see(found)
         self._check_again_at(-math.inf if found is None else now + CHECK_S)
-        if self.overseer is not None:
+        if self.arbiter is not None:
             connected = -1 if found is None else found.replicas
-            self._awaited = self.overseer.replicas if connected < 0 else connected
+            self._awaited = self.arbiter.replicas if connected < 0 else connected
             if found is not None:
                 self._headcount.see(Census(found.run, self._awaited, found.attachments))
                 self._may_scripts_ask_info = bool(found.run) and not found.is_info_plain
-                yield from self._judge_promotion(self.overseer, place, found)
+                yield from self._judge_promotion(self.arbiter, place, found)
                 if self._roll_keeper.is_due(found):
-                    group = yield from self.overseer.group(place.where)
+                    group = yield from self.arbiter.group(place.where)
                     yield from self._roll_keeper.write(place, found, group.listing)
         return replies
 
-    def _turn_to(self, where: str) -> Generator[Query, list[Any], Replaced | None]:
+    def _switch_to(self, where: str) -> Generator[Query, list[Any], Replaced | None]:
         """Note that another server gets the checks from now on. Return the error instead if that was replaced.
 
         A connection that was busy or being opened during a failover still leads to the former primary. Compared with
         the marker of its successor, that server's marker would look like a restored copy.
         """
-        if self.overseer is not None and self._checked:
-            verdict = yield from self.overseer.vouch(where)
+        if self.arbiter is not None and self._checked:
+            verdict = yield from self.arbiter.vouch(where)
             if isinstance(verdict, Replaced):
                 return verdict
         self._checked = where
         return None
 
-    def _judge_promotion(self, overseer: Overseer, place: Place, found: Sighting) -> Generator[Query, list[Any]]:
+    def _judge_promotion(self, arbiter: Arbiter, place: Place, found: Sighting) -> Generator[Query, list[Any]]:
         """End the recovery delay after a promotion that lost nothing. Without a proof, the next check asks again."""
         age_s = found.age_s(found.promoted)
         if age_s >= LONGEST_RECOVERY_DELAY_S:
@@ -296,7 +296,7 @@ class Witness:
         since_sent_s = clock.now() - found.sent
         noticed_at = monotonic() - since_sent_s - age_s
         if found.promoted != found.intact:
-            group = yield from overseer.group(place.where)
+            group = yield from arbiter.group(place.where)
             self._markers.date_promotion(place, found, group.promoted_s)
             if not (yield from self._prove_intact(place, found, group)):
                 if age_s < SETTLING_S:  # the former primary may be just stepping down
@@ -319,7 +319,7 @@ class Witness:
 
     def _check_again_at(self, at: float) -> None:
         self._check_at = at
-        if self.overseer is None:
+        if self.arbiter is None:
             # The client announces itself in `exchange`, so until then every request has to go through it.
             self.due_at = -math.inf if self._roll_keeper.must_announce else at
 

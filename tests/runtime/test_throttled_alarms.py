@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
-from holdfast._runtime import crowd_alarms
+from holdfast._runtime import throttled_alarms
 from tests.support.slow_server import VirtualLoop
 
 
 def ends_of(deadlines, cost_s=0.0, step_s=0.0):
     """Return when each wait ends, if each task then takes ``cost_s``, and other work ``step_s`` of each round."""
     loop = VirtualLoop()
-    alarms = crowd_alarms.CrowdAlarms(loop, loop.time)
+    alarms = throttled_alarms.ThrottledAlarms(loop, loop.time)
 
     async def wait(deadline):
         alarms.add(deadline, waiter := loop.create_future())
@@ -46,13 +46,13 @@ def test_a_crowd_leaves_most_of_the_time_to_other_work():
 def test_a_stream_that_needs_most_of_the_time_gets_it_before_it_is_two_seconds_late():
     deadlines = [number / 800 for number in range(16_000)]
     ends = ends_of(deadlines, cost_s=0.001)
-    assert max(end - deadline for end, deadline in zip(ends, deadlines, strict=True)) < crowd_alarms.MOST_OVERDUE_S
+    assert max(end - deadline for end, deadline in zip(ends, deadlines, strict=True)) < throttled_alarms.MOST_OVERDUE_S
 
 
 def test_long_rounds_of_other_work_delay_a_crowd_only_by_two_seconds():
-    assert max(ends_of([1] * 6000, step_s=0.02)) < 1 + crowd_alarms.MOST_OVERDUE_S + 0.1
+    assert max(ends_of([1] * 6000, step_s=0.02)) < 1 + throttled_alarms.MOST_OVERDUE_S + 0.1
 
 
 def test_a_stall_delays_the_next_wait_only_by_itself():
     _, second = ends_of([1, 2], cost_s=1)
-    assert second == pytest.approx(3, abs=2 * crowd_alarms.LONGEST_REST_S)
+    assert second == pytest.approx(3, abs=2 * throttled_alarms.LONGEST_REST_S)

@@ -1,4 +1,4 @@
-"""Turn locks on PostgreSQL: a client wakes only the next one, and nobody waits in vain where one leaves out of turn."""
+"""Wakeup locks on PostgreSQL: a client wakes only the next one, and nobody waits in vain if one leaves early."""
 
 import socket
 from collections.abc import Callable, Iterator
@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from holdfast._runtime.threads import ThreadMailbox
-from holdfast.engines.postgres import turn_locks as turns
+from holdfast.engines.postgres import wakeup_locks
 from holdfast.engines.postgres.connecting import ready_sockets
 from holdfast.engines.postgres.system import REAL, System
 from holdfast.errors import HoldfastError
@@ -35,16 +35,17 @@ def queue(
         yield queue
 
 
-def test_clients_use_turn_locks_and_give_them_back(queue: Queue) -> None:
+def test_clients_use_wakeup_locks_and_give_them_back(queue: Queue) -> None:
     pass_through(queue.join())
-    # A turn lock has one key, and the lock of a listening connection has two.
+    # A wakeup lock has one key, and the lock of a listening connection has two.
     assert queue.server.sql("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1") == [(0,)]
 
 
 def test_a_client_whose_connections_end_keeps_its_place(queue: Queue) -> None:
     leases = queue.join()
     queue.server.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'third'")
-    eventually(lambda: not any(queue.turn_locks()), PATIENCE_S)  # the fourth one would wait for the third one's session
+    # The fourth one would wait for the third one's session.
+    eventually(lambda: not any(queue.wakeup_locks()), PATIENCE_S)
     pass_through(leases)
 
 
@@ -57,9 +58,9 @@ def test_a_client_that_leaves_the_queue_holds_up_nobody(queue: Queue) -> None:
 
 
 def test_a_client_that_waits_for_long_is_notified(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "WAIT_S", 0.01)
+    monkeypatch.setattr(wakeup_locks, "WAIT_S", 0.01)
     leases = queue.join()
-    eventually(lambda: not any(queue.turn_locks()), PATIENCE_S)
+    eventually(lambda: not any(queue.wakeup_locks()), PATIENCE_S)
     pass_through(leases)
 
 
@@ -83,10 +84,10 @@ def test_a_client_whose_request_was_rolled_back_is_not_told_of_an_earlier_turn(q
 
 def test_a_signal_handler_wakes_the_waiting_thread_that_it_runs_in(monkeypatch: pytest.MonkeyPatch) -> None:
     system = System()
-    waits, mailbox, signal = turns.TurnWaits(Mock(), system), ThreadMailbox(), Signal(NUDGE, "claim")
-    turn = waits._turns[""] = turns.TurnWait(REAL.thread_id())
+    waits, mailbox, signal = wakeup_locks.WakeupWaits(Mock(), system), ThreadMailbox(), Signal(NUDGE, "claim")
+    wait = waits._waits[""] = wakeup_locks.WakeupWait(REAL.thread_id())
     silent, other_end = socket.socketpair()
-    turn.connection = Mock(fileno=silent.fileno(), closed=False)
+    wait.connection = Mock(fileno=silent.fileno(), closed=False)
     woken: list[bool] = []
 
     def interrupted_wait(until: float, *sockets: int) -> Any:
@@ -107,7 +108,7 @@ def test_another_thread_gets_the_connection_from_a_waiter_which_keeps_its_place(
     eventually(lambda: queue.server.sql(blocked), PATIENCE_S)
     ((pid,),) = queue.server.sql(blocked)
     queue.clients[-1].client.ping()
-    eventually(lambda: queue.turn_locks() == [False, False, True, False], PATIENCE_S)
+    eventually(lambda: queue.wakeup_locks() == [False, False, True, False], PATIENCE_S)
     assert queue.server.sql("SELECT 1 FROM pg_stat_activity WHERE pid = %s AND query ~ 'now_us|renew'", pid)
     pass_through(leases)
 

@@ -1,4 +1,4 @@
-"""`NodeSurvey`: what one client knows about the nodes of a store from its probes, and what they need."""
+"""`NodeMonitor`: probes the nodes of a store for one client, and diagnoses what they need."""
 
 from ..._util.messages import get_logger
 from ..data.marker import EMPTY, NEW, NodeMarker, unpack
@@ -33,7 +33,7 @@ ASIDE_S = 3 * PROBE_S
 """For how long a probe sets a node aside. Each later probe extends that, and may come late."""
 
 
-class NodeSurvey:
+class NodeMonitor:
     """The results of a client's probes. It passes them on to the client's `NodeHealth`, and changes no record."""
 
     def __init__(self, access: StoreAccess, *, founds: bool) -> None:
