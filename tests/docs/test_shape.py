@@ -27,6 +27,12 @@ def test_the_english_pages_that_are_written_by_hand_have_at_most_36000_words():
     assert sum(len(page.read_text("utf-8").split()) for page in pages) <= 36_000
 
 
+def test_the_guides_have_fewer_than_28000_words():
+    guides = [*DOCS.glob("*.md"), *DOCS.glob("integrations/*.md")]
+    assert DOCS / "locks.md" in guides
+    assert sum(len(page.read_text("utf-8").split()) for page in guides) < 28_000
+
+
 def test_no_example_opens_a_file_at_the_root_of_the_file_system():
     """SQLAlchemy reads ``sqlite:///locks.db`` as a relative path, but holdfast reads it as ``/locks.db``."""
     at_root = re.compile(r"""(?:connect\(f?"|HOLDFAST_URL=|--engine )sqlite:///[\w.-]+\.db""")

@@ -49,6 +49,11 @@ A block may end out of order or in another task, as with ``AsyncExitStack``. A l
 the block. On trio, wrap a generator that holds a lock in ``contextlib.aclosing``. trio raises ``RuntimeError`` if the
 cancellation leaves an enclosing cancel scope or nursery while the block is open.
 
+### Cancellation with trio and anyio
+
+A cancelled task first finishes the request that it has sent, which can take up to 2.5 s if the server is silent.
+With anyio on asyncio, use ``anyio.CancelScope(shield=True)`` to close a client inside a cancelled scope.
+
 ### SIGTERM with trio
 
 Do not use ``handle_sigterm`` with trio. If the handler interrupts the event loop, trio abandons its tasks without any

@@ -92,7 +92,9 @@ class Batched:
     - If the function returns anything but a list or tuple with one result for each item, all callers get `Misuse`.
 
     **In Django**, the function has its own database connections, which are closed as those of a request are. A call
-    inside ``atomic()`` raises `Misuse`, unless the transaction is that of a ``TestCase``.
+    inside ``atomic()`` raises `Misuse`, unless the transaction is that of a ``TestCase``. A batch neither sees a
+    ``TestCase``'s rows nor is rolled back with them. With ``CONN_MAX_AGE``, close the client after the last test, or a
+    batch's connection keeps the test database from being dropped.
 
     A call by the lock's holder raises `Misuse`, and so does a call by the function itself. When the client is closed,
     the callers of a running batch get `LeaseLost`, and waiting callers get `Misuse`.

@@ -29,6 +29,7 @@ suits a few locks that are held for a long time. The rules for [document stores]
 Other servers must support ``If-Match`` and ``If-None-Match`` on writes. MinIO is tested, with
 ``?endpoint=http://127.0.0.1:9000&region=us-east-1&addressing=path``. Ceph and Cloudflare R2 document that support. R2
 allows one write a second to each object, so its shortest lease is 10 s. Google Cloud Storage does not work.
+If a client is cut off in the middle of a large write, MinIO blocks that object for 30 s.
 """
 
 import base64
