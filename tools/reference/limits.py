@@ -30,7 +30,7 @@ Input that exceeds a limit raises [`Misuse`](errors.md#holdfastmisuse). Text is 
 ## Work that runs once
 
 Keys and arguments are checked before the function runs. A result that is too large raises no error: the run counts and
-its caller gets the result, but a warning is logged and duplicates raise [`NoResult`](errors.md#holdfastnoresult).
+its caller gets the result, but a warning is logged and duplicates raise [`NoResult`](once.md#holdfastnoresult).
 
 | what | limit |
 | --- | --- |
