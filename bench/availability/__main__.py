@@ -1,8 +1,8 @@
-"""Measure a service under faults: ``python -m bench.availability``, or `make bench-availability`.
+"""Measure a service under faults: ``python -m bench availability``.
 
 A full run writes bench/results/availability.md. Each fault is a part. ``--quick`` watches too briefly for a lease to
 expire. `bench.common.parts` has the options. ``--part locks --publish`` writes all tables of locks, and needs no
-results of hashing. ``--part safety``, ``--part pairs`` and ``--part hashing`` can also be published alone.
+results of hashing. ``--part safety``, ``pairs``, ``hashing`` and ``node`` can also be published alone.
 """
 
 import argparse
@@ -54,7 +54,7 @@ def _hashing(fault: hashing.Fault, options: argparse.Namespace) -> dict[str, lis
 
 BENCH = parts.Bench(
     "availability",
-    "make bench-availability",
+    "python -m bench availability",
     {
         **{f"locks-{name}": partial(_side_by_side, trial.measure, CONTENDERS, fault) for name, fault in FAULTS.items()},
         **{
@@ -62,20 +62,13 @@ BENCH = parts.Bench(
             for name, fault in safety.FAULTS.items()
         },
         **{f"pairs-{name}": partial(_pair, pair) for name, pair in pairs.PAIRS.items()},
-        **{f"hashing-{name}": partial(_hashing, fault) for name, fault in hashing.FAULTS.items()},
+        **{page.hashing_part(name): partial(_hashing, fault) for name, fault in hashing.FAULTS.items()},
     },
     page.report,
     page.publish,
     lambda: parts.versions("redis", "psycopg", "psycopg-pool", "kazoo"),
+    section_of=page.section_of,
 )
 
-
-def narrowed(words: Sequence[str]) -> parts.Bench:
-    """Return the bench without the sections that ``--part`` does not touch. A section is only published whole."""
-    sections = {page.section_of(part) for part in parts.named(BENCH, words)}
-    return BENCH._replace(parts={name: part for name, part in BENCH.parts.items() if page.section_of(name) in sections})
-
-
 if __name__ == "__main__":
-    arguments = parts.parser(BENCH).parse_args()
-    sys.exit(parts.run(narrowed(arguments.part) if arguments.part else BENCH, arguments))
+    sys.exit(parts.run(BENCH, parts.parser(BENCH).parse_args()))

@@ -1,6 +1,6 @@
 """The tables of bench/results/availability.md."""
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from ..common import aims, pages
 from ..common.parts import Origin, Results
@@ -18,6 +18,8 @@ from .trial import Outcome
 AIM_FACTOR = 1.25
 AIM_MARGIN_S = 1.0
 """The router and the cache should lose at most AIM_FACTOR times a bare ring's seconds, plus this margin."""
+NODE_FAULTS = ("slow", "death")
+"""The README quotes these faults of the router, so they have a section that can be measured alone."""
 
 
 def cell(downtime: Downtime) -> str:
@@ -71,18 +73,24 @@ def _pairs_table(results: Results) -> str:
     return table(head, rows, words=2)
 
 
-def _hashing_table(results: Results, titles: Collection[str], cell_of: Callable[[Sequence[Downtime]], str]) -> str:
+def hashing_part(fault: str) -> str:
+    """Return the name of the part that measures this fault of the router and the store."""
+    return f"hashing-node-{fault}" if fault in NODE_FAULTS else f"hashing-{fault}"
+
+
+def _hashing_table(results: Results, section: str, cell_of: Callable[[Sequence[Downtime]], str]) -> str:
     rows = []
     for name, fault in HASHING_FAULTS.items():
-        if trials := results.get(f"hashing-{name}"):
-            rows.append([fault.title, *(cell_of(trials[title]) if title in trials else "–" for title in titles)])
-    return table(["fault", *titles], rows)
+        if trials := results.get(f"{section}-{name}"):
+            cells = [cell_of(trials[title]) if title in trials else "–" for title in HASHING_CONTENDERS]
+            rows.append([fault.title, *cells])
+    return table(["fault", *HASHING_CONTENDERS], rows)
 
 
 def _hashing_aims(results: Results) -> Iterator[aims.Aim]:
     for title, bare_ring in BARE_RINGS.items():
         for name, fault in HASHING_FAULTS.items():
-            trials = results.get(f"hashing-{name}", {})
+            trials = results.get(hashing_part(name), {})
             if title in trials and bare_ring in trials:
                 limit_s = AIM_FACTOR * median(trials[bare_ring]).total_s + AIM_MARGIN_S
                 middle = median(trials[title])
@@ -92,7 +100,7 @@ def _hashing_aims(results: Results) -> Iterator[aims.Aim]:
 
 
 def section_of(part: str) -> str:
-    """Return "locks", "locks-safety", "pairs" or "hashing"."""
+    """Return "locks", "locks-safety", "pairs", "hashing" or "hashing-node"."""
     return part.rpartition("-")[0]
 
 
@@ -108,9 +116,9 @@ def _tables(results: Results) -> dict[str, str]:
         tables["safety-seconds"] = _safety_table(results, lambda harm: cell(harm.downtime))
     if "pairs" in sections:
         tables["pairs"] = _pairs_table(results)
-    if "hashing" in sections:
-        tables["hashing"] = _hashing_table(results, HASHING_CONTENDERS, lambda trials: cell(median(trials)))
-        tables["hashing-ranges"] = _hashing_table(results, HASHING_CONTENDERS, _range)
+    for section in sorted(sections & {"hashing", "hashing-node"}):
+        tables[section] = _hashing_table(results, section, lambda trials: cell(median(trials)))
+        tables[f"{section}-ranges"] = _hashing_table(results, section, _range)
     return tables
 
 

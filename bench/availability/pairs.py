@@ -1,12 +1,13 @@
 """Put holdfast and one peer through the same fault, on the same kind of server, often enough to take a median."""
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple, cast
 from urllib.parse import urlsplit
 
 import redis
 
-from .contenders import Advisory, Contender, Holdfast, Kazoo, RedisPy
+from .contenders import Advisory, Contender, Holdfast, Kazoo, Library, RedisPy
 from .engines import DURABLE_REDIS, POSTGRES, REDIS, ZOOKEEPER, Engine, Server
 from .faults import FAULTS, Fault
 from .rehearsal import settings
@@ -22,10 +23,11 @@ class Pair(NamedTuple):
     title: str
     fault: Fault
     peer: Contender
+    connect: Callable[[str], Library] = Holdfast
 
     @property
     def holdfast(self) -> Contender:
-        return Contender(self.peer.engine, "holdfast", Holdfast)
+        return Contender(self.peer.engine, "holdfast", self.connect)
 
 
 class _Sentinels(Sentinels):
@@ -39,6 +41,12 @@ class _Sentinels(Sentinels):
 def _sentinels(folder: Path) -> Server:
     # A service uses only the URL and the folder, unless its fault or a guard needs a single server.
     return cast("Server", _Sentinels(folder))
+
+
+def holdfast_for_production(url: str) -> Holdfast:
+    """Connect with the guide's variables. The URL has the guide's options already."""
+    fail_fast_s = float(settings.read().variables["HOLDFAST_FAIL_FAST_S"])
+    return Holdfast(url, fail_fast_s=fail_fast_s, liveness_dir="liveness")
 
 
 class RedisPyWithSentinel(RedisPy):
@@ -72,6 +80,9 @@ PAIRS = {
     ),
     "volatile": Pair("Redis restarts, without persistence", FAULTS["restart"], Contender(REDIS, "redis-py", RedisPy)),
     "sentinel": Pair(
-        "Sentinel: the primary is killed", _FAILOVER, Contender(SENTINEL, "redis-py", RedisPyWithSentinel)
+        title="Sentinel: the primary is killed",
+        fault=_FAILOVER,
+        peer=Contender(SENTINEL, "redis-py", RedisPyWithSentinel),
+        connect=holdfast_for_production,
     ),
 }

@@ -1,4 +1,4 @@
-"""Compare a sale with group commit: ``python -m bench.batched_sale``.
+"""Compare a sale with group commit: ``python -m bench batched-sale``.
 
 A full run writes bench/results/batched_sale.md. A fault or an error of any subject fails its part, and thereby the run.
 `bench.common.parts` has the options that all benches share.
@@ -31,7 +31,7 @@ def _measure(part: Callable[[str, Choice], Iterator[Cell]], engine: str, options
 
 BENCH = parts.Bench(
     "batched-sale",
-    "python -m bench.batched_sale",
+    "python -m bench batched-sale",
     {
         f"{name}-{engine}": functools.partial(_measure, part, engine)
         for name, part in (("sale", plan.sale), ("lone", plan.lone))

@@ -1,4 +1,4 @@
-"""Compare one busy lock: ``python -m bench.busy_lock``, or `make bench-busy-lock`.
+"""Compare one busy lock: ``python -m bench busy-lock``.
 
 A full run writes bench/results/busy_lock.md. A fault or an error of any subject fails its part, and thereby the run.
 `bench.common.parts` has the options that all benches share.
@@ -32,17 +32,19 @@ def _measure(part: Callable[[Choice], Iterator[Comparison]], options: argparse.N
 
 
 _PARTS = {
+    "summary": plan.summary,
     **{f"crowd-{engine}": functools.partial(plan.crowd, engine) for engine in peers.TITLES},
     "loop-redis": plan.loop,
     "http-redis": plan.http,
 }
 BENCH = parts.Bench(
     "busy-lock",
-    "make bench-busy-lock",
+    "python -m bench busy-lock",
     {name: functools.partial(_measure, part) for name, part in _PARTS.items()},
     page.report,
     page.publish,
     lambda: parts.versions("redis", "hiredis", "kazoo", "psycopg", "fastapi", "uvicorn", "uvloop", "httptools"),
+    section_of=lambda part: part,
 )
 
 

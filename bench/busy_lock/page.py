@@ -25,7 +25,8 @@ def report(results: Results) -> str:
 
 
 def publish(results: Results, origin: Origin) -> None:
-    pages.write("busy_lock", {part: figures(comparisons) for part, comparisons in results.items()} | {"run": origin})
+    blocks = {part: f"{figures(comparisons)}\n{origin}" for part, comparisons in results.items()}
+    pages.write("busy_lock", blocks, owns=blocks.__contains__)
 
 
 def figures(comparisons: Sequence[Comparison]) -> str:

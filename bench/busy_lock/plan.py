@@ -1,11 +1,11 @@
-"""The three parts of the bench. In each round, every subject runs once, and only those runs are compared."""
+"""The parts of the bench. In each round, every subject runs once, and only those runs are compared."""
 
 import contextlib
 import itertools
 import statistics
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,6 +29,8 @@ CROWD_S = 0.5
 LARGE_CROWD = 100
 LARGE_CROWD_S = 1.5
 """So many callers may time out, which a round shorter than their timeout would not show."""
+SUMMARY_THREADS = 4
+"""The smallest load that is measured, and the one at which holdfast gains least over the peers."""
 LOOP_S = 1.0
 HTTP_S = 2.0
 WARM_UP_S = 0.5
@@ -123,6 +125,15 @@ def crowd(engine: str, choice: Choice) -> Iterator[Comparison]:
                     seconds = choice.seconds or (LARGE_CROWD_S if callers >= LARGE_CROWD else CROWD_S)
                     rounds = in_loops(compared, setting, choice.rounds, seconds)
                     yield Comparison(engine, f"{delay_ms:g} ms, {api}, 2 × {callers}", rounds, delay_ms=delay_ms)
+
+
+def summary(choice: Choice) -> Iterator[Comparison]:
+    """Compare the plain and the sticky lock with each engine's peer, in processes with a few threads."""
+    kinds = choice.kinds or ("peer", "lock", "sticky")
+    usual = replace(choice, apis=("threads",), callers=(SUMMARY_THREADS,), kinds=kinds)
+    for engine in peers.TITLES:
+        for comparison in crowd(engine, usual):
+            yield comparison._replace(condition=f"{ENGINES[engine].title}, {comparison.delay_ms:g} ms")
 
 
 def loop(choice: Choice) -> Iterator[Comparison]:

@@ -1,1 +1,1 @@
-"""The figures behind `holdfast choose lock`: `make bench-choosing`."""
+"""The figures behind `holdfast choose lock`: `python -m bench choosing`."""

@@ -1,6 +1,6 @@
 """Benchmark a lock on each server setup that `holdfast choose lock` can recommend, with the recommended settings.
 
-`make bench-choosing` writes choose/measured/deployments.json, which ships with the package, and the table of
+`python -m bench choosing` writes choose/measured/deployments.json, which ships with the package, and the table of
 bench/results/choosing.md. It uses `choose.measure_locks`, the same code that ``--measure`` runs on a user's own server.
 """
 
@@ -155,7 +155,7 @@ def publish(results: parts.Results, origin: parts.Origin) -> None:
 
 
 BENCH = parts.Bench(
-    "choosing", "make bench-choosing", {key: functools.partial(_rounds, key) for key in BY_KEY}, report, publish
+    "choosing", "python -m bench choosing", {key: functools.partial(_rounds, key) for key in BY_KEY}, report, publish
 )
 
 

@@ -47,10 +47,12 @@ class Bench(NamedTuple):
     report: Callable[[Results], str]
     """Returns the full tables and the aims of any of the parts."""
     publish: Callable[[Results, Origin], None]
-    """Writes the pages, from the results of all parts but the extras."""
+    """Writes the pages, from the results of whole sections without the extras."""
     libraries: Callable[[], list[str]] = list
     extras: Sequence[str] = ()
     """The parts that run only if they are named."""
+    section_of: Callable[[str], str] = lambda part: "all"
+    """Returns a part's section. A section's tables are published together, with the Python and the machine."""
 
 
 class Saved(NamedTuple):
@@ -84,7 +86,7 @@ def parser(bench: Bench) -> argparse.ArgumentParser:
     made.add_argument("--part", action="append", help="only this part, or all with this word in their names")
     made.add_argument("--quick", action="store_true", help="measure briefly, for a first look")
     made.add_argument("--resume", action="store_true", help="measure only the parts that have no saved results")
-    made.add_argument("--publish", action="store_true", help="write the pages, with the other parts' saved results")
+    made.add_argument("--publish", action="store_true", help="write these parts' sections, using saved results too")
     return made
 
 
@@ -104,8 +106,10 @@ def run(bench: Bench, options: argparse.Namespace, root: Path = SAVED) -> int:
     folder = root / (f"{bench.name}-quick" if options.quick else bench.name)
     folder.mkdir(parents=True, exist_ok=True)
     files = {part: folder / f"{part}.pickle" for part in bench.parts}
-    needed = [part for part in bench.parts if part not in bench.extras]
-    chosen = named(bench, options.part) if options.part else needed
+    usual = [part for part in bench.parts if part not in bench.extras]
+    chosen = named(bench, options.part) if options.part else usual
+    sections = {bench.section_of(part) for part in chosen}
+    needed = [part for part in usual if bench.section_of(part) in sections]
     for part in chosen:
         if not (options.resume and files[part].exists()):
             _measure(bench, part, options, files[part])
@@ -118,10 +122,9 @@ def run(bench: Bench, options: argparse.Namespace, root: Path = SAVED) -> int:
         say(f"no page was written; these parts have no results: {', '.join(missing)}. Run again with --resume")
         return 1
     if publishes:
-        command = f"{bench.command} BENCH_ARGS=--quick" if options.quick else bench.command
-        machines = " and ".join(dict.fromkeys(one.machine for one in saved.values()))
-        libraries = list(dict.fromkeys(name for one in saved.values() for name in one.libraries))
-        bench.publish(results, Origin(command, machines, libraries))
+        command = f"{bench.command} --quick" if options.quick else bench.command
+        for section in sorted(sections):
+            _publish(bench, command, {part: one for part, one in saved.items() if bench.section_of(part) == section})
         say("the pages are written")
     return 0
 
@@ -144,6 +147,12 @@ def named(bench: Bench, words: Iterable[str]) -> list[str]:
             raise SystemExit(f"there is no part {word!r}: choose from {', '.join(bench.parts)}")
         found.update(some)
     return [part for part in bench.parts if part in found]
+
+
+def _publish(bench: Bench, command: str, saved: Mapping[str, Saved]) -> None:
+    machines = " and ".join(dict.fromkeys(one.machine for one in saved.values()))
+    libraries = list(dict.fromkeys(name for one in saved.values() for name in one.libraries))
+    bench.publish({part: one.result for part, one in saved.items()}, Origin(command, machines, libraries))
 
 
 def _measure(bench: Bench, part: str, options: argparse.Namespace, file: Path) -> None:

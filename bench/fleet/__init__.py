@@ -1,4 +1,4 @@
-"""A benchmark of how soon work is taken over when processes are killed: ``python -m bench.fleet``.
+"""A benchmark of how soon work is taken over when processes are killed: ``python -m bench fleet``.
 
 It runs a group of worker processes, called members. They elect a leader, or divide numbered
 partitions of work among themselves.

@@ -1,4 +1,4 @@
-"""Measure a fleet of ten processes: ``python -m bench.fleet``, or `make bench-fleet`.
+"""Measure a fleet of ten processes: ``python -m bench fleet``.
 
 A full run writes bench/results/fleet.md. The storms run only with ``--part storm``.
 `bench.common.parts` has the options.
@@ -60,7 +60,7 @@ def _found(results: parts.Results) -> page.Found:
 
 BENCH = parts.Bench(
     "fleet",
-    "make bench-fleet",
+    "python -m bench fleet",
     {f"{kind}-{name}": functools.partial(part, name) for kind, (part, names) in KINDS.items() for name in names},
     lambda results: page.report(_found(results)),
     lambda results, origin: pages.write("fleet", page.blocks(_found(results), origin)),

@@ -1,4 +1,4 @@
-"""The results of `make bench-fleet`: the full tables and aims that it prints, and the tables of its page."""
+"""The results of `python -m bench fleet`: the full tables and aims that it prints, and the tables of its page."""
 
 import math
 import statistics
@@ -22,7 +22,7 @@ CHANGES = {"start": "All start", "killed": "One is killed", "joined": "One joins
 
 
 class Found(NamedTuple):
-    """All results of `make bench-fleet`. Each field is keyed by the engine's name, and has no entry for an
+    """All results of `python -m bench fleet`. Each field is keyed by the engine's name, and has no entry for an
     engine that was not measured.
     """
 

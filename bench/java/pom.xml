@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Redisson, Curator and ShedLock for the bench: `make bench` builds this where there are JDK 25 and Maven 3.10. -->
+<!-- Redisson, Curator and ShedLock for the bench: `python -m bench locks` builds this where there are JDK 25 and Maven 3.10. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>holdfast</groupId>

@@ -1,4 +1,4 @@
-"""Compare holdfast's locks with those of other libraries: ``python -m bench.locks``, or `make bench`.
+"""Compare holdfast's locks with those of other libraries: ``python -m bench locks``.
 
 A full run writes locks.md, servers.md and waiting.md in bench/results, and the figures of other locks that
 `holdfast choose` shows. `bench.common.parts` has the options.
@@ -12,13 +12,13 @@ import sys
 from collections.abc import Callable
 
 from .. import rate_limits
-from ..common import aims, pages, parts, shipped
+from ..common import aims, pages, parts
 from ..common.parts import Origin, Results, say
 from ..peers import ENGINES, NOT_HERE, engine, java
 from ..server_cost import costs
 from ..server_cost import page as server_page
 from ..server_cost.servers import KINDS
-from . import distant, kubernetes, leases, new_names, report, slow_commits, targets, waiting
+from . import distant, for_choose, kubernetes, leases, new_names, report, slow_commits, targets, waiting
 from . import page as lock_page
 from .workloads import QUICK, Effort, available, contests, pairs, round_trips
 
@@ -94,6 +94,16 @@ def _distant(results: Results) -> str:
     return distant.page(engines) if engines else ""
 
 
+def _for_choose(results: Results) -> dict[str, for_choose.Contest]:
+    return {name: results[f"choose-{name}"] for name in for_choose.ENGINES if f"choose-{name}" in results}
+
+
+def section_of(part: str) -> str:
+    """Return "choose", "servers", "waiting" or "locks"."""
+    kind = part.partition("-")[0]
+    return kind if kind in ("choose", "servers", "waiting") else "locks"
+
+
 def full_report(results: Results) -> str:
     """Return all tables of these parts, and then the aims."""
     sections = [report.section(found) for found in _engines(results)]
@@ -108,6 +118,8 @@ def full_report(results: Results) -> str:
     if "elections" in results:
         sections.append(f"## Elections on Kubernetes\n\n{kubernetes.takeovers(results['elections'])}")
         judged += targets.of_elections(results["elections"])
+    if quoted := _for_choose(results):
+        sections.append(f"## For `holdfast choose`\n\n{for_choose.figures(quoted)}")
     if "waiting" in results:
         sections.append(f"## Ways of waiting\n\n{waiting.rates(results['waiting'].rows)}")
     if "leases" in results:
@@ -118,7 +130,19 @@ def full_report(results: Results) -> str:
 
 
 def publish(results: Results, origin: Origin) -> None:
-    engines, bare = _engines(results), origin._replace(libraries=())
+    """Write the sections that have results."""
+    bare = origin._replace(libraries=())
+    if _engines(results):
+        _publish_locks(results, origin)
+    if quoted := _for_choose(results):
+        for_choose.publish(quoted, origin)
+    if servers := _servers(results):
+        pages.write("servers", {"costs": server_page.ratios(servers), "run": bare})
+    if "waiting" in results:
+        waiting.publish(results["waiting"], bare)
+
+
+def _publish_locks(results: Results, origin: Origin) -> None:
     elections = kubernetes.takeovers(results["elections"])
     others = {
         "distant": _distant(results),
@@ -127,10 +151,8 @@ def publish(results: Results, origin: Origin) -> None:
         "rate-limit": results["rate-limit"],
         slow_commits.PLACE: results[slow_commits.PLACE],
     }
-    pages.write("locks", {**lock_page.blocks(engines, origin), **others})
-    pages.write("servers", {"costs": server_page.ratios(_servers(results)), "run": bare})
-    shipped.ship("locks", origin, "\n".join(map(lock_page.for_choose, engines)))
-    waiting.publish(results["waiting"], bare)
+    blocks = {**lock_page.blocks(_engines(results), origin), **others}
+    pages.write("locks", blocks, owns=lambda place: place != for_choose.PLACE)
 
 
 def _libraries() -> list[str]:
@@ -140,6 +162,7 @@ def _libraries() -> list[str]:
 
 PARTS: dict[str, Callable[[Effort], object]] = {
     **{name: functools.partial(measure, name) for name in ENGINES},
+    **{f"choose-{name}": functools.partial(for_choose.measure, name) for name in for_choose.ENGINES},
     **{f"servers-{name}": functools.partial(_costs, name) for name in KINDS},
     **{f"distant-{name}": functools.partial(distant.measure, name) for name in distant.ENGINES},
     slow_commits.PLACE: slow_commits.measure,
@@ -149,7 +172,13 @@ PARTS: dict[str, Callable[[Effort], object]] = {
     "rate-limit": lambda effort: rate_limits.measure(1000, 6, 20) if effort is QUICK else rate_limits.measure(),
 }
 BENCH = parts.Bench(
-    "locks", "make bench", {name: _part(one) for name, one in PARTS.items()}, full_report, publish, _libraries
+    "locks",
+    "python -m bench locks",
+    {name: _part(one) for name, one in PARTS.items()},
+    full_report,
+    publish,
+    _libraries,
+    section_of=section_of,
 )
 
 

@@ -1,7 +1,7 @@
 """Compare leader election on Kubernetes between holdfast and client-go: how long does it take to replace a leader?
 
 Each library runs one leader and two standby processes, with leases of 15 s. Run
-``python -m bench.locks.kubernetes [--kills N]``. `make bench` includes this benchmark too.
+``python -m bench.locks.kubernetes [--kills N]``. `python -m bench locks` includes this benchmark too.
 """
 
 import argparse

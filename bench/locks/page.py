@@ -8,7 +8,7 @@ from ..common.pages import either
 from ..common.parts import Origin
 from ..common.tables import table
 from ..peers import engine
-from .report import Found, brief, contest_title, median, ratio
+from .report import Found, brief, median, ratio
 from .workloads import MANY, Figures
 
 FEW = (8, 0.001)
@@ -34,13 +34,6 @@ def blocks(engines: Sequence[Found], origin: Origin) -> dict[str, str]:
     tables = {found.name: f"{found.version}.\n\n{_locks(found)}" for found in engines}
     named = new_names_table({found.name: found.new_names for found in engines})
     return {**tables, "new-names": named, "run": run + left_out}
-
-
-def for_choose(found: Found) -> str:
-    """Return the table of an engine that `holdfast choose lock` quotes from."""
-    columns = ("hand-overs/s", "max ms")
-    rows = [[name, *(median(row, one) for one in columns)] for name, row in found.contests.get(FEW, {}).items()]
-    return f"## {engine(found.name).title}\n\n### {contest_title(*FEW)}\n\n{table(['', *columns], rows)}"
 
 
 def _locks(found: Found) -> str:

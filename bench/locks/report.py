@@ -1,4 +1,4 @@
-"""The full tables that `make bench` prints for each engine."""
+"""The full tables that `python -m bench locks` prints for each engine."""
 
 import statistics
 from collections.abc import Mapping, Sequence

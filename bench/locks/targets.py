@@ -1,4 +1,4 @@
-"""The aims of `make bench`."""
+"""The aims of `python -m bench locks`."""
 
 import statistics
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""The two lock benchmarks of `make bench`.
+"""The two lock benchmarks of `python -m bench locks`.
 
 One times acquiring and releasing an uncontended lock. In the other, called a contest, many
 processes compete for one lock.

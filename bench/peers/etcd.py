@@ -1,4 +1,4 @@
-"""The lock implementations that `make bench` compares on a single etcd server."""
+"""The lock implementations that `python -m bench locks` compares on a single etcd server."""
 
 import contextlib
 import json

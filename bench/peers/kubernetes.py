@@ -1,4 +1,4 @@
-"""The lock implementations that `make bench` compares on a single Kubernetes API server."""
+"""The lock implementations that `python -m bench locks` compares on a single Kubernetes API server."""
 
 import contextlib
 import functools

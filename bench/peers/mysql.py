@@ -1,4 +1,4 @@
-"""The lock implementations that `make bench` compares on a single MySQL or MariaDB server.
+"""The lock implementations that `python -m bench locks` compares on a single MySQL or MariaDB server.
 
 Here commits do not wait for the disk, just as MySQL's in-memory GET_LOCK never does. The module `mysql_disk` benchmarks
 a server whose commits do wait.

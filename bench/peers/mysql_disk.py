@@ -1,4 +1,4 @@
-"""The lock implementations that `make bench` compares on a MySQL or MariaDB server that flushes each commit
+"""The lock implementations that `python -m bench locks` compares on a MySQL or MariaDB server that flushes each commit
 to disk, as is the default.
 
 Only uncontended locks are measured.

@@ -1,4 +1,4 @@
-"""The lock implementations that `make bench` compares on a single PostgreSQL server.
+"""The lock implementations that `python -m bench locks` compares on a single PostgreSQL server.
 
 Here fsync is off, so no lock waits for the disk. That puts all of them on a par with PostgreSQL's advisory locks, which
 live only in memory. The module `postgres_disk` benchmarks a server with fsync on.

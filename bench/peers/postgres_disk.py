@@ -1,4 +1,4 @@
-"""The lock implementations that `make bench` compares on a PostgreSQL server with fsync on.
+"""The lock implementations that `python -m bench locks` compares on a PostgreSQL server with fsync on.
 
 holdfast's locks survive a server crash, so each acquire waits for the disk. Only uncontended locks are measured here.
 A contest would follow the speed of this machine's disk, so `bench.locks.slow_commits` runs it with a fixed delay.

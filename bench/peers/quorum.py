@@ -1,4 +1,4 @@
-"""The lock implementations that `make bench` compares on a quorum of five independent Redis servers."""
+"""The lock implementations that `python -m bench locks` compares on a quorum of five independent Redis servers."""
 
 import contextlib
 import tempfile

@@ -1,4 +1,4 @@
-"""The lock implementations that `make bench` compares on a single Redis server.
+"""The lock implementations that `python -m bench locks` compares on a single Redis server.
 
 The list also has one lock that does not use Redis, as a yardstick: PostgreSQL's advisory lock. It is the fastest
 first-come, first-served lock on any engine.

@@ -1,4 +1,4 @@
-"""The lock implementations that `make bench` compares on a single ZooKeeper server."""
+"""The lock implementations that `python -m bench locks` compares on a single ZooKeeper server."""
 
 import contextlib
 import re

@@ -1,1 +1,1 @@
-"""Consistent hashing beside other libraries: `make bench-placement`."""
+"""Consistent hashing beside other libraries: `python -m bench placement`."""

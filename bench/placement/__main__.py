@@ -131,7 +131,7 @@ def _algorithms(size: int, _: argparse.Namespace) -> algorithms.Report:
 
 BENCH = parts.Bench(
     "placement",
-    "make bench-placement",
+    "python -m bench placement",
     {
         **{f"lookups-{nodes}": functools.partial(_lookups, nodes) for nodes in NODES},
         **{f"hot-{nodes}": functools.partial(_hot_batches, nodes) for nodes in HOT_NODES},
@@ -143,6 +143,7 @@ BENCH = parts.Bench(
     placement_report.report,
     placement_report.publish,
     lambda: parts.versions("uhashring", "tooz", "pymemcache", "jump-consistent-hash", "numpy", "xxhash"),
+    section_of=placement_report.section_of,
 )
 
 

@@ -1,4 +1,4 @@
-"""The results of `make bench-placement`: the full tables and aims that it prints, and the tables of its page."""
+"""The results of `python -m bench placement`: the full tables and aims that it prints, and the tables of its page."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
@@ -61,26 +61,38 @@ def report(results: Results) -> str:
     return "\n".join([*sections, aims.section(judged)])
 
 
+def section_of(part: str) -> str:
+    """Return "lookups", "algorithms" or "batches", which also has the changes."""
+    kind = part.partition("-")[0]
+    return {"lookups": "lookups", "speeds": "algorithms", "algorithms": "algorithms"}.get(kind, "batches")
+
+
 def publish(results: Results, origin: Origin) -> None:
-    lookups, speeds = _by_size(results, "lookups"), _by_size(results, "speeds")
-    joined = {
-        size: [[*speed, *rest] for speed, (_, *rest) in zip(speeds[size], one.rows, strict=True)]
-        for size, one in _by_size(results, "algorithms").items()
-    }
+    """Write the sections that have results, each with its origin."""
+    tables = {}
+    if lookups := _by_size(results, "lookups"):
+        tables["lookups"] = _lookups(lookups)
+    if "cold" in results:
+        cold = {"holdfast, `locate`": "holdfast locate", "xxhash and numpy's `searchsorted`": "numpy, both"}
+        tables["batches"] = _least(dict(reversed(results["cold"].items())), cold)
+    if "changes" in results:
+        changes = [[who, *map(brief, one[:4])] for who, one in results["changes"].items()]
+        tables["changes"] = table(["", "build, ms", "add a node, ms", "remove one, ms", "bytes per point"], changes)
+    if speeds := _by_size(results, "speeds"):
+        joined = {
+            size: [[*speed, *rest] for speed, (_, *rest) in zip(speeds[size], one.rows, strict=True)]
+            for size, one in _by_size(results, "algorithms").items()
+        }
+        tables["algorithms"] = _algorithms(joined[SHOWN_SIZE])
+        shipped.ship("placement", origin, algorithms.tables("All algorithms", algorithms.HEAD, joined))
+    pages.write("placement", {place: f"{text}\n{origin}" for place, text in tables.items()}, owns=tables.__contains__)
+
+
+def _lookups(lookups: Mapping[int, Mapping[str, Times]]) -> str:
     columns = {
-        f"{nodes:,} nodes, {keys}": times for nodes in HOT_NODES for keys, times in reversed(lookups[nodes].items())
+        f"{nodes:,} nodes, {keys}": times for nodes in HOT_NODES for keys, times in reversed([*lookups[nodes].items()])
     }
-    cold = {"holdfast, `locate`": "holdfast locate", "xxhash and numpy's `searchsorted`": "numpy, both"}
-    changes = [[who, *map(brief, one[:4])] for who, one in results["changes"].items()]
-    blocks = {
-        "lookups": _least(columns, {who: who for who in lookups[100]["ids"] if who not in NOT_SHOWN}),
-        "batches": _least(dict(reversed(results["cold"].items())), cold),
-        "changes": table(["", "build, ms", "add a node, ms", "remove one, ms", "bytes per point"], changes),
-        "algorithms": _algorithms(joined[SHOWN_SIZE]),
-        "run": origin,
-    }
-    pages.write("placement", blocks)
-    shipped.ship("placement", origin, algorithms.tables("All algorithms", algorithms.HEAD, joined))
+    return _least(columns, {who: who for who in lookups[100]["ids"] if who not in NOT_SHOWN})
 
 
 def _least(columns: Mapping[str, Times], rows: Mapping[str, str]) -> str:

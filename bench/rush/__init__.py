@@ -1,4 +1,4 @@
-"""Measure locks under more callers than they can serve: `make bench-rush`.
+"""Measure locks under more callers than they can serve: `python -m bench rush`.
 
 `load` describes a crowd, and `plan` lists the crowds that run on the `engines`. `crew` starts the processes, in which
 `threads` or `tasks` call one of the `subjects` and keep a `tally`. `outcome` turns the tallies into figures, which

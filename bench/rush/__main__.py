@@ -1,4 +1,4 @@
-"""Measure locks under overload: ``python -m bench.rush``, or `make bench-rush`.
+"""Measure locks under overload: ``python -m bench rush``.
 
 A full run writes bench/results/rush.md and its picture. ``--quick`` runs fewer crowds, not shorter ones, because a
 lock only jams after the first timeouts. `bench.common.parts` has the options.
@@ -31,7 +31,7 @@ def _parts(engine: RushEngine) -> Iterator[tuple[str, Callable[[argparse.Namespa
 
 BENCH = parts.Bench(
     "rush",
-    "make bench-rush",
+    "python -m bench rush",
     {f"{kind}-{name}": part for name, engine in ENGINES.items() for kind, part in _parts(engine)},
     page.report,
     page.publish,

@@ -1,4 +1,4 @@
-"""The results of `make bench-rush`: the full tables and aims that it prints, and the tables of its page."""
+"""The results of `python -m bench rush`: the full tables and aims that it prints, and the tables of its page."""
 
 from collections.abc import Mapping, Sequence
 

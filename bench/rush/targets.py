@@ -1,4 +1,4 @@
-"""The aims of `make bench-rush`. Peers are not judged."""
+"""The aims of `python -m bench rush`. Peers are not judged."""
 
 from collections.abc import Iterator, Sequence
 

@@ -1,4 +1,4 @@
-"""Measure each engine's costs, and write its capacities into bench/results/choosing.md: ``python -m bench.scale``.
+"""Measure each engine's costs, and write its capacities into bench/results/choosing.md: ``python -m bench scale``.
 
 It takes about two minutes, and also prints the costs, and two predictions beside real runs.
 """

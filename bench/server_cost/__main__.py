@@ -2,7 +2,8 @@
 with a minimal hand-written lock.
 
 ``python -m bench.server_cost postgres etcd`` measures the named engines. Without arguments, it measures all.
-`make bench` writes holdfast's costs to bench/results/servers.md, as multiples of the hand-written lock's costs.
+`python -m bench locks` writes holdfast's costs to bench/results/servers.md, as multiples of the hand-written
+lock's costs.
 """
 
 import sys

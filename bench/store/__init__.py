@@ -1,6 +1,6 @@
 """Benchmark holdfast's key-value store against redis-py's RedisCluster and pymemcache's HashClient.
 
-The benchmark includes node failures. Run it with ``python -m bench.store``. The package has these modules:
+The benchmark includes node failures. Run it with ``python -m bench store``. The package has these modules:
 
 - `clients` wraps each library, and starts separate servers for it.
 - `speed` measures the latency of individual calls.

@@ -1,4 +1,4 @@
-"""Measure the key-value store beside its peers: ``python -m bench.store``, or `make bench-store`.
+"""Measure the key-value store beside its peers: ``python -m bench store``.
 
 A full run writes bench/results/store.md. `bench.common.parts` has the options.
 """
@@ -43,7 +43,7 @@ def _publish(results: parts.Results, origin: parts.Origin) -> None:
 
 BENCH = parts.Bench(
     "store",
-    "make bench-store",
+    "python -m bench store",
     {
         "speed": lambda options: speed.measure(options.rounds),
         **{part: functools.partial(_death, *key) for part, key in DEATHS.items()},

@@ -1,6 +1,7 @@
 """Measure what Django's cache API costs on `ShardedCache`, beside Django's RedisCache and django-redis's ShardClient.
 
-This is the part "django" of `make bench-store`. ``python -m bench.store.django_cache --publish`` runs it alone, and
+This is the part "django" of `python -m bench store`.
+``python -m bench.store.django_cache --publish`` runs it alone, and
 writes only its section of bench/results/store.md.
 
 Each backend has its own servers and processes, so that no backend pays for the background threads of another.

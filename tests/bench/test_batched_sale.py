@@ -1,4 +1,4 @@
-"""`python -m bench.batched_sale` finds saturation, runs each subject, notices wrong stock, and fills its page."""
+"""`python -m bench batched-sale` finds saturation, runs each subject, notices wrong stock, and fills its page."""
 
 import asyncio
 import threading
@@ -17,6 +17,7 @@ from bench.busy_lock.crew import Round, Subject
 from bench.busy_lock.job import Api, Setting
 from bench.busy_lock.peers import AsyncPeer, Peer
 from bench.busy_lock.plan import BATCHED, LOCK, Comparison
+from bench.common import machine
 from bench.common.parts import Origin
 from bench.rush.tally import Refused
 from tools import summary_tables
@@ -74,7 +75,7 @@ def test_each_aim_can_be_missed(part: str, cell: Cell, expected: list[str]) -> N
 
 def test_the_page_gets_all_its_tables(measured: Path) -> None:
     results = {"sale-redis": [sale(400, 500)], "lone-redis": [lone("threads", selling(800, cpu_s=1.5e-4))]}
-    page.publish(results, Origin("make it", "this machine"))
+    page.publish(results, Origin("make it", machine()))
     text = (measured / "batched_sale.md").read_text("utf-8")
     assert "| Redis | 0 ms | 90 | 400 | 100 | 500 |" in summary_tables.page("docs/performance.md")
     assert "| Redis, HTTP | 100 | **200** | 210 | 190 | – |" in text

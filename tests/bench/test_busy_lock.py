@@ -1,4 +1,4 @@
-"""`make bench-busy-lock` runs each subject, fails on a fault, compares within rounds, and fills its page."""
+"""`python -m bench busy-lock` runs each subject, fails on a fault, compares within rounds, and fills its page."""
 
 from collections import Counter
 from pathlib import Path
@@ -12,6 +12,7 @@ from bench.busy_lock.crew import Round, Subject
 from bench.busy_lock.job import Api, Setting
 from bench.busy_lock.plan import LIMIT, LOCK, STICKY, Choice, Comparison
 from bench.common.parts import Origin
+from tools import summary_tables
 
 USUAL = Round(sales_per_s=100, longest_s=0.5, in_a_row=2, cpu_s=1e-4, has_tokens=True, faults=Counter())
 ONE_CELL = ["--part", "crowd-redis", "--delay", "0", "--callers", "4", "--rounds", "1", "--seconds", "0.1"]
@@ -77,6 +78,22 @@ def test_the_page_has_a_table_for_each_part(measured: Path) -> None:
     page.publish({part: [comparison] for part in BENCH.parts}, Origin("make it", "this machine"))
     row = "| near | holdfast | 325 | 2.00 (1.50–2.50) | 500 | 2 | 100 | yes | 0 |"
     assert (measured / "busy_lock.md").read_text().count(row) == len(BENCH.parts)
+
+
+def test_the_readme_quotes_the_summary_with_a_delay_and_names_its_python(measured: Path) -> None:
+    def on_redis(condition: str, sales_per_s: int) -> Comparison:
+        rounds = {"redis-py": selling(100), LOCK: selling(sales_per_s), STICKY: selling(2 * sales_per_s)}
+        return Comparison("redis", condition, rounds)
+
+    origin = Origin("make it", "Python 3.99.1, Linux x86_64, 8 cores of Z80, 2030-01-02")
+    page.publish({"summary": [on_redis("Redis, 0 ms", 400), on_redis("Redis, 0.5 ms", 150)]}, origin)
+    readme = summary_tables.page("README.md")
+    assert "(longest wait) | redis-py | 150/s (500 ms) | 100/s (500 ms) |" in readme
+    assert "`sticky=True` | redis-py | 300/s (500 ms) | 100/s (500 ms) |" in readme
+    assert " and 3.99." in readme
+    performance = summary_tables.page("docs/performance.md")
+    assert "| Redis, loopback | 400/s (500 ms) | 800/s (500 ms) | 100/s (500 ms) |" in performance
+    assert "| busy locks | Python 3.99.1, 8 cores of Z80 |" in performance
 
 
 @pytest.mark.parametrize("words", [["--tree", "old=no-such-folder"], ["--mixed"], ["--rounds", "1", "--publish"]])

@@ -1,6 +1,7 @@
-"""A bench keeps what it has measured, and writes its page only from the results of all parts."""
+"""A bench keeps what it has measured, and writes its page only from the results of whole sections."""
 
 import functools
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -11,8 +12,9 @@ from bench.common import pages, parts
 class Trial:
     """A bench of three parts and an extra one. Each returns how many parts have been measured so far."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, section_of: Callable[[str], str] = lambda part: "all") -> None:
         self.root = root
+        self.section_of = section_of
         self.broken: set[str] = set()
         self.measured: list[str] = []
         self.published: list[tuple[dict[str, int], str]] = []
@@ -31,6 +33,7 @@ class Trial:
             str,
             lambda results, origin: self.published.append((dict(results), origin.command)),
             extras=["storm"],
+            section_of=self.section_of,
         )
         return parts.run(bench, parts.parser(bench).parse_args(words), self.root)
 
@@ -61,13 +64,20 @@ def test_named_parts_are_published_only_on_request(tmp_path: Path) -> None:
         trial.run("--part", "mysql")
 
 
+def test_a_part_is_published_with_its_whole_section_and_no_other(tmp_path: Path) -> None:
+    trial = Trial(tmp_path, section_of=lambda part: part.partition("-")[0])
+    assert (trial.run("--part", "sale-etcd", "--publish"), trial.published) == (1, [])
+    assert trial.run("--part", "sale-redis", "--publish") == 0
+    assert trial.published == [({"sale-redis": 2, "sale-etcd": 1}, "make trial")]
+
+
 def test_a_quick_run_leaves_the_full_results_alone_and_is_named_on_the_page(tmp_path: Path) -> None:
     trial = Trial(tmp_path)
     for words in ([], ["--quick"], ["--quick", "--resume", "--publish"], ["--resume"]):
         assert trial.run(*words) == 0
     full, quick, again = trial.published
     assert again == full
-    assert quick == ({"redis": 4, "sale-redis": 5, "sale-etcd": 6}, "make trial BENCH_ARGS=--quick")
+    assert quick == ({"redis": 4, "sale-redis": 5, "sale-etcd": 6}, "make trial --quick")
 
 
 def test_a_page_gets_all_its_tables_anew_or_stays_as_it_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""CI's share of `make rehearsal`. It asserts only what holds on a busy machine, and leaves the seconds to the bench."""
+"""CI's share of the rehearsal. It asserts only what holds on a busy machine, and leaves the seconds to the bench."""
 
 import contextlib
 import shutil

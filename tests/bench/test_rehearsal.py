@@ -68,7 +68,7 @@ def test_the_two_benches_of_the_page_keep_each_others_tables(measured: Path) -> 
     publish({("sentinel", "planned"): {"host": AT_THE_LIMITS}})
     text = (measured / "availability.md").read_text()
     assert "Made by `the other bench`" in text
-    assert "Made by `make rehearsal`" in text
+    assert "Made by `python -m bench rehearsal`" in text
     assert "| Sentinel: a planned failover | 1.0 | 3.0 / 5.0 | none |" in text
     page.publish({"locks-deploy": {}}, Origin("the other bench", "machine"))
     assert (measured / "availability.md").read_text() == text

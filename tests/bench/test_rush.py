@@ -1,4 +1,4 @@
-"""`make bench-rush` counts what becomes of each caller, notices harm, and fills its page."""
+"""`python -m bench rush` counts what becomes of each caller, notices harm, and fills its page."""
 
 import math
 import multiprocessing

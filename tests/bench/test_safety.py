@@ -8,13 +8,14 @@ import pytest
 
 import holdfast
 from bench.availability import page, safety, stock
-from bench.availability.__main__ import narrowed
+from bench.availability.__main__ import BENCH
 from bench.availability.contenders import SAFETY_CONTENDERS, Guard, Held
 from bench.availability.service import running
 from bench.availability.tally import Downtime, Step, second_holders
 from bench.availability.worker import Kind, Notice
+from bench.common import machine
 from bench.common.pages import PLACE
-from bench.common.parts import Origin
+from bench.common.parts import Origin, named
 from holdfast.lab.servers import eventually
 from tools import summary_tables
 
@@ -101,10 +102,9 @@ def test_the_readme_compares_unfenced_writes_with_unfenced_ones_and_fenced_with_
         "Redis: redis-py, own token": 4,
     }
     harms = {title: safety.Harm(0, counts.get(title, 9), Downtime(0, 0, 0, is_back=True)) for title in BY_TITLE}
-    page.publish({"locks-safety-forgets": harms}, Origin("command", "machine"))
+    page.publish({"locks-safety-forgets": harms}, Origin("command", machine()))
     readme = summary_tables.page("README.md")
-    assert "without fencing | redis-py | 1 | 2 |" in readme
-    assert "with fencing | redis-py + hand-written tokens | 3 | 4 |" in readme
+    assert "without / with fencing | redis-py / with hand-written tokens | 1 / 3 | 2 / 4 |" in readme
     assert summary_tables.SECOND_HOLDER["en"] not in readme
 
 
@@ -115,5 +115,7 @@ def test_a_service_that_stays_down_does_not_count_as_safe(stale_writes: int, cel
 
 
 def test_a_part_is_published_with_its_whole_section_and_no_other() -> None:
-    assert list(narrowed(["paused"]).parts) == [f"locks-safety-{name}" for name in safety.FAULTS]
-    assert set(map(page.section_of, narrowed(["locks"]).parts)) == {"locks", "locks-safety"}
+    section = BENCH.section_of("locks-safety-paused")
+    in_section = [part for part in BENCH.parts if BENCH.section_of(part) == section]
+    assert in_section == [f"locks-safety-{name}" for name in safety.FAULTS]
+    assert set(map(BENCH.section_of, named(BENCH, ["locks"]))) == {"locks", "locks-safety"}

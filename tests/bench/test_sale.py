@@ -1,4 +1,4 @@
-"""`python -m bench.rush.sale` counts sales and waits, judges the bounded service, and fills its table."""
+"""`python -m bench flash-sale` counts sales and waits, judges the bounded service, and fills its table."""
 
 import math
 import time
@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 import holdfast
+from bench.common import machine
 from bench.common.parts import Origin
 from bench.rush.sale import customers, page, plan, shop
 from bench.rush.sale.customers import Order
@@ -75,7 +76,7 @@ def test_the_pairs_are_reported_with_their_range() -> None:
 
 def test_the_page_and_the_readme_show_the_record(measured: Path) -> None:
     trial = USUAL._replace(sales_per_s=80, waits_s=[0.1] * 98 + [math.inf] * 2)
-    page.publish({page.PART: record(trial)}, Origin("make it", "this machine"))
+    page.publish({page.PART: record(trial)}, Origin("make it", machine()))
     written = (measured / "rush.md").read_text()
     assert "| holdfast, bounded | 100 | 80 | 100 | 0.50 | unanswered | 0.50 | 0/0 |" in written
     assert "1.00, 0.80, 1.00 times" in written

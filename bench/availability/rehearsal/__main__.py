@@ -1,4 +1,4 @@
-"""Rehearse the guide's settings for production: ``python -m bench.availability.rehearsal``, or `make rehearsal`.
+"""Rehearse the guide's settings for production: ``python -m bench rehearsal``.
 
 A full run writes its table into bench/results/availability.md. The exit code is 1 if a verdict falls short:
 if a host has one of that table's errors, if its pages lose over 5 s, or if a planned failover, a restart, a killed
@@ -20,13 +20,13 @@ from .hosts import HOSTS
 
 def publish(results: verdicts.Results) -> None:
     libraries = parts.versions("redis", "kazoo", "gunicorn", "uvicorn", "uwsgi", "celery")
-    origin = parts.Origin("make rehearsal", machine(), libraries)
+    origin = parts.Origin("python -m bench rehearsal", machine(), libraries)
     blocks = {"rehearsal-run": origin, "rehearsal": verdicts.figures(results)}
     pages.write("availability", blocks, owns=lambda place: place in PLACES)
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("python -m bench.availability.rehearsal", description=__doc__)
+    parser = argparse.ArgumentParser("python -m bench rehearsal", description=__doc__)
     parser.add_argument("--engine", nargs="+", choices=DEPLOYMENTS, help="only these engines")
     parser.add_argument("--fault", nargs="+", choices=FAULTS, help="only these faults")
     parser.add_argument("--host", nargs="+", choices=HOSTS, help="only these hosts")

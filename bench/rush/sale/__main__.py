@@ -15,7 +15,7 @@ def _publish(results: parts.Results, origin: parts.Origin) -> None:
 
 BENCH = parts.Bench(
     "rush-sale",
-    "python -m bench.rush.sale",
+    "python -m bench flash-sale",
     {
         page.PART: lambda options: plan.run(plan.SHOPS, 1 if options.quick else plan.ROUNDS),
         page.PAIRS: lambda options: plan.run(plan.PAIRED_SHOPS, 1 if options.quick else plan.PAIRED_ROUNDS),

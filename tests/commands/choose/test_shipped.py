@@ -30,13 +30,13 @@ def test_the_data_and_its_page_are_of_one_run(name: str) -> None:
 
 
 def test_the_figures_of_other_locks_are_those_of_the_page() -> None:
-    shown = converter.tables(MADE["locks"].read_text())
-    for engine in {one.engine for one in DEPLOYMENTS}:
-        on_page = next(one for one in shown if one["section"] == engine)
-        column = on_page["columns"].index("8: hand-overs/s")
+    tables = converter.tables(MADE["locks"].read_text())
+    (on_page,) = (one for one in tables if one["section"] == "For `holdfast choose`")
+    assert {title.partition(": ")[0] for title in on_page["rows"]} == {one.engine for one in DEPLOYMENTS}
+    for title, row in on_page["rows"].items():
+        engine, _, name = title.partition(": ")
         table = shipped.table("locks", engine, "One key, 8 processes, 1 ms inside")
-        for name, row in on_page["rows"].items():
-            assert table.figure(name, "hand-overs/s") == row[column]
+        assert [table.figure(name, column) for column in on_page["columns"]] == row
 
 
 def test_what_is_written_is_what_was_parsed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

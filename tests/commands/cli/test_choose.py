@@ -58,7 +58,7 @@ def test_a_lock_by_flags_comes_with_its_code_its_reasons_and_its_runner_up(on: C
         "polling is not recommended",
         "Other locks on this engine, in hand-overs per second when 8 processes",
         "--survive restart,node --sites 1 --site-loss stop --running etcd",
-        "Figures: make bench-choosing",
+        "Figures: python -m bench choosing",
     ):
         assert told in done.out
 
@@ -93,7 +93,7 @@ def test_a_ring_by_flags_and_by_a_file_that_knows_its_weights(on: Commands) -> N
     assert (done.code, done.err) == (0, "")
     assert done.out.startswith("Anchor: ")
     assert "ring = Anchor(nodes, capacity=2000)" in done.out
-    assert "Figures of 1,000 nodes: make bench-placement" in done.out
+    assert "Figures of 1,000 nodes: python -m bench placement" in done.out
     (on.folder / "nodes").write_text("a weight=2 zone=x\nb zone=y\nc zone=y\n")
     found = chosen(on, "choose", "ring", "-n", "nodes", "--prefer", "even")
     assert (found["best"], found["asked"]["weights"], found["asked"]["zones"]) == ("rendezvous", "yes", "yes")
@@ -230,7 +230,7 @@ def test_measured_on_a_redis_that_runs_and_nothing_stays_there(on: Commands, red
     assert done.code == 0, done.err
     assert done.out.startswith("Redis, default settings; ")
     assert "Figures of redis and redis-synced: measured now: Python 3." in done.out
-    assert "Figures of the others: make bench-choosing" in done.out
+    assert "Figures of the others: python -m bench choosing" in done.out
     assert "--running redis " in done.out, "what is measured runs already"
     with holdfast.connect(redis_url) as client:
         assert not listed(lambda request: drive(client.session.call(request)), client.session.engine)
