@@ -9,10 +9,6 @@ from ...common import parts
 from . import page, plan
 
 
-def _publish(results: parts.Results, origin: parts.Origin) -> None:
-    page.publish(results, origin._replace(command=origin.command.replace("BENCH_ARGS=", "")))
-
-
 BENCH = parts.Bench(
     "rush-sale",
     "python -m bench flash-sale",
@@ -21,7 +17,7 @@ BENCH = parts.Bench(
         page.PAIRS: lambda options: plan.run(plan.PAIRED_SHOPS, 1 if options.quick else plan.PAIRED_ROUNDS),
     },
     page.report,
-    _publish,
+    page.publish,
     lambda: parts.versions("fastapi", "uvicorn", "uvloop", "httptools", "redis", "psycopg", "psycopg-pool"),
     extras=[page.PAIRS],
 )
