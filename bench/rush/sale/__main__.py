@@ -8,7 +8,6 @@ import sys
 from ...common import parts
 from . import page, plan
 
-
 BENCH = parts.Bench(
     "rush-sale",
     "python -m bench flash-sale",
