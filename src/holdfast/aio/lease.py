@@ -13,12 +13,17 @@ from .tasks import AsyncLeaseBase
 
 
 class Lease(AsyncLeaseBase, Released):
-    """A lock, semaphore permit or group membership that this client holds. Leaving its ``async with`` block releases
-    it.
+    """The right to hold a lock, a semaphore permit or a group membership. It expires unless it is renewed.
 
-    A lease is renewed in the background until you release it, close the client or exit, even if you discard this
-    object. If the holder dies, others get the lock after the following times, which ``liveness_dir`` of `connect`
-    shortens:
+    You get a lease by acquiring a lock. Leaving the lease's ``async with`` block releases it. Until you release it,
+    close the client or exit, the lease is renewed in the background, even if you discard this object.
+
+    A lease is *lost* if it ends before you release it, as in a long pause or outage. Check for that with
+    `ensure_held` between the steps of your work. A check can be out of date at once, so also send the lease's `token`
+    with your writes, to a resource that refuses older tokens.
+
+    **If the holder dies**, others get the lock after the following times. ``liveness_dir`` of `connect` shortens
+    them.
 
     - Redis and PostgreSQL: after ``ttl_s``. With PostgreSQL's ``ends_with_connection``, at once.
     - SQLite: at once, or after ``ttl_s`` if the process is only paused.
@@ -31,15 +36,16 @@ class Lease(AsyncLeaseBase, Released):
     keep up with its renewals protects its leases by acquiring no more: ``acquire()`` waits, and eventually raises
     `Unavailable`.
 
-    **How the holder learns of a loss.** A lease ends by the client's own clock, before the engine can pass the lock on.
-    A request that hangs does not delay the callbacks or the cancellation. But the process must be running and able to
-    start a thread, so code that holds the GIL delays them. So does a hook or log handler that blocks, although
-    ``is_held`` stays correct.
+    **How the holder learns of a loss.** The client ends a lease by its own clock, before the engine can pass the lock
+    on. It then runs the `on_lost` callbacks, and a client of ``holdfast.aio`` by default cancels the lock's block. A
+    request that hangs does not delay this notification. The notification is late if the process is paused or cannot
+    start a thread, if other code holds the GIL, or if a hook or log handler blocks. ``is_held`` stays correct
+    meanwhile.
 
-    A server that resumes after a pause may still execute a renewal that has timed out, and so keep a lost lease for
-    another ``ttl_s``. Such a lease is normally left to expire. If it belongs to an election's leader, the client
-    removes it once the leader has had ``stop_s`` seconds to stop, unless the client is closed by then or the election
-    has ``on_unsure="keep_until_deadline"``.
+    **After a server's pause**, the server may still execute a renewal that has timed out. A lost lease then blocks
+    others for another ``ttl_s``. Only a leader's lease is removed sooner, once the leader has had ``stop_s`` seconds
+    to stop. Even that lease is left to expire if the client is closed by then, or if the election has
+    ``on_unsure="keep_until_deadline"``.
     """
 
     __slots__ = ()
@@ -54,10 +60,10 @@ class Lease(AsyncLeaseBase, Released):
         when the leases of all its acquisitions are released. A transaction of Django may keep a blocking client's lock
         until its commit: see the option ``transaction`` of `LockOptions`.
 
-        A release does not wait for a replica, so a failover can lose it. A client that notices a failover or data
-        loss repeats its last 1,024 releases of leases with a ``ttl_s`` of up to 15 seconds, and as many of longer
-        leases. An idle client checks for a failover once, 5 seconds after it has released a longer lease. If the
-        client has ended or notices nothing, the lock stays taken until it expires or you evict it.
+        A release does not wait for a replica, so a failover can undo it. The lock then stays taken until it expires
+        or you evict it, unless the client still runs and notices the failover or data loss. In that case, the client
+        repeats its last 1,024 releases of leases with a ``ttl_s`` of up to 15 seconds, and its last 1,024 of longer
+        leases. An idle client checks for a failover once, 5 seconds after it has released a longer lease.
         """
         if self._follower is not None:
             self._follower.before_release(self)

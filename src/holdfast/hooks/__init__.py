@@ -136,13 +136,10 @@ def opentelemetry(
     The metrics of leases have the attributes ``holdfast.engine`` and ``holdfast.kind``. The histograms add
     ``error.type`` after a failure. A fence has no client, so the hook counts the refusals of the whole process.
 
-    Without this hook, requests to Redis, PostgreSQL, MySQL and SQLite make no spans under ``opentelemetry-instrument``,
-    ``ddtrace-run`` or Sentry. Your calls to MongoDB, DynamoDB and S3 make their driver's spans. Background work, such
-    as renewals, is not traced. With gevent, call ``monkey.patch_all()`` before OpenTelemetry or Sentry starts.
-
-    Under ``ddtrace-run``, Datadog's SIGTERM handler ends the process at once, so open leases last until they expire. To
-    release them, install a handler that calls ``sys.exit(143)``. If gevent is installed but your asyncio program does
-    not use it, set ``DD_UNLOAD_MODULES_FROM_SITECUSTOMIZE=false``, or ``ddtrace-run`` can break ``asyncio.timeout``.
+    Without this hook, requests to Redis, PostgreSQL, MySQL and SQLite make no spans under
+    ``opentelemetry-instrument``, ``ddtrace-run`` or Sentry. Your calls to MongoDB, DynamoDB and S3 make their
+    driver's spans. Background work, such as renewals, is not traced. There are
+    [special rules](platforms.md#tracing-agents) for ``ddtrace-run`` and gevent.
 
     Pass a function as ``label=`` to group locks in the metrics. For example, it could turn the lock name "invoice:42"
     into "invoice". Its result becomes the attribute ``holdfast.name``, so keep the number of different results small.

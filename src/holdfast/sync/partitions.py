@@ -30,13 +30,16 @@ from .threads import new_lock
 class Partitions:
     """Work that is split into numbered partitions, and divided among live processes. Made by `Client.partitions`.
 
+    Each process calls `join`, and then passes its work to `Share.run`. `running` does both in the background.
+
     A process that has joined is a *member*. Each partition has at most one owner at a time. When a member joins, it
-    takes an even share from the other members, and no other partitions move.
+    takes an even share from the other members, and no other partitions move. An owner can save its progress as a
+    *checkpoint*, from which the partition's next owner continues: see `PartitionLease`.
 
     To change ``count``, you must stop all members, and holdfast does not redistribute the checkpoints. So choose at
     least as many partitions as you will ever have processes.
 
-    Any process can read a checkpoint. That of partition 0 of ``log`` is ``hf.cell("partition:log/0").read().value``.
+    Any process can read a checkpoint. For partition 0 of ``log``, read the cell ``hf.cell("partition:log/0")``.
     """
 
     __slots__ = ("__dict__", "_client", "_ttl_s", "_turnstile")

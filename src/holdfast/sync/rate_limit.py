@@ -14,16 +14,19 @@ from .lifetime import ClientBase
 class RateLimit:
     """A limit on the calls that all processes together make in a period of time. Made by `Client.rate_limit`.
 
-    The limit holds in any period of ``per_s`` seconds, even if processes crash. Refused calls do not count. The limit
-    can be exceeded if the server loses its data, or if its clock steps forward. Network delays and slow hooks can make
-    calls arrive closer together than they were allowed, so lengthen ``per_s`` by the longest delay that you expect.
+    Use `wait` to slow callers down, as for another service's API. Use `take` to refuse them, as for logins.
+
+    The window slides: the limit holds in any period of ``per_s`` seconds, even if processes crash. Refused calls do
+    not count. The limit can be exceeded if the server loses its data, or if its clock steps forward. Network delays
+    and slow hooks can make calls arrive closer together than they were allowed, so lengthen ``per_s`` by the longest
+    delay that you expect.
 
     A call with a ``weight`` counts as that many calls. The weight is a whole number from 1 to the limit's ``calls``.
     Any other raises `Misuse`. Light calls do not overtake a heavy call that waits. If a heavy waiter crashes, it keeps
     its place for about a minute at most. A crashed waiter of weight 1 may count as a call.
 
-    **Cost.** A rate limit suits thousands of calls a minute, but not the traffic of a public web server. A `take` that
-    is allowed needs the following. Conflicts between clients and the cleanup of unused names add more.
+    **Cost.** A rate limit suits thousands of calls a minute, but not the traffic of a public web server. A successful
+    `take` needs these requests, and more if clients conflict or unused names are cleaned up:
 
     - Redis, PostgreSQL and SQLite: one request.
     - ZooKeeper: one request while only this client uses the limit, and otherwise three. The first call of a new or
@@ -59,8 +62,7 @@ class RateLimit:
         drive(rate_limit.wait(self._client.session, self._rules, in_seconds(timeout_s), weight))
 
     def take(self, *, weight: int = 1, timeout_s: float | timedelta | None = None) -> bool:
-        """Return whether the rate limit allows another call now, without waiting. If so, that call counts towards the
-        limit.
+        """Count a call and return True if the limit allows one now. Otherwise return False, without waiting.
 
         To apply two limits, ask the one with the shorter period first, because a call that the second refuses has
         already counted for the first. To limit failed logins, call this before you check the password, so that parallel

@@ -43,7 +43,6 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
 
     ``client`` is a blocking holdfast client, and ``name`` is the name of the election. Each application needs its own
     name. ``pause()`` gives up the leadership, so a process that only adds jobs uses ``start(paused=True)``.
-    ``GeventScheduler`` needs ``gevent.monkey.patch_all()``.
 
     **Failover.** If the leader dies, another scheduler takes over when its lease expires: after ``ttl_s`` seconds, or
     later on etcd and ZooKeeper. The default is 15, or follows from ZooKeeper's session timeout.

@@ -54,8 +54,13 @@ def locked[**P, R](
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
     """Decorate the function of a Celery task, so that each run holds the lock ``name``. Put it below ``@app.task``.
 
-    ``{argument}`` in the name is replaced by the value of that argument. A task whose lease was lost fails with
-    `LeaseLost`. Decorate the task itself: on a function that the task calls, a busy lock retries the whole task.
+        @app.task
+        @locked(hf, "invoice:{number}")
+        def send_invoice(number): ...
+
+    ``{argument}`` in the name is replaced by the value of that argument. `current_lease` returns the lease inside the
+    task. A task whose lease was lost fails with `LeaseLost`. Decorate the task itself: on a function that the task
+    calls, a busy lock retries the whole task.
 
     ``on_busy`` says what a task does if the lock is taken:
 

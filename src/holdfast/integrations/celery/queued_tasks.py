@@ -48,11 +48,16 @@ def queued_once(
 ) -> Any:
     """Return a class for ``@app.task(base=…)``, whose task is not queued again while it waits for a worker.
 
-    ``{argument}`` in ``name`` is that argument's value, as in `OncePer.__call__`, and each task has its own keys. For a
-    duplicate, ``delay`` and ``apply_async`` return the ``AsyncResult`` of the waiting task. Pass your application's
-    task class as ``base``, or the task lacks Flask's application context and Django's ``delay_on_commit``.
-    That class is ``app.Task``. A ``@shared_task`` has no ``app`` yet, so pass Celery's ``DjangoTask``, or a Flask task
-    class that you define outside the application factory.
+        @app.task(base=queued_once(hf, "reindex:{product}", base=app.Task))
+        def reindex(product): ...
+
+    ``{argument}`` in ``name`` is that argument's value, as in `OncePer.__call__`. The result is the call's *key*, and
+    each task has its own keys. If a task with that key is already waiting, ``delay`` and ``apply_async`` send
+    nothing, and return the ``AsyncResult`` of the waiting task.
+
+    Pass your application's task class, ``app.Task``, as ``base``. Otherwise the task lacks Flask's application
+    context and Django's ``delay_on_commit``. A ``@shared_task`` has no ``app`` yet, so pass Celery's ``DjangoTask``,
+    or a Flask task class that you define outside the application factory.
 
     A call that passes data which ``name`` lacks raises `Misuse`, because it could be dropped in favor of a task with
     other data. Add a placeholder, or pass ``same_arguments=False`` if any one of those tasks does the work of all.
