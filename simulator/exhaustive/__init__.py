@@ -1,8 +1,8 @@
 """Explores every order of events for a few real clients and the reference engine. See simulator/README.md.
 
 It runs the ``Session``, the renewer, ``ClaimState``, ``Queue``, the asyncio ``Lease`` and the engine in memory as they
-ship. Only the runtime and the network are its own. A client with several callers (`crowds.py`) passes claims on
-among them: admitted ones, waiting ones, and the lease of a sticky lock.
+ship. Only the runtime and the network are its own. A client with several callers (`several_callers.py`) passes claims
+on among them: admitted ones, waiting ones, and the lease of a sticky lock.
 
 It does not cover:
 

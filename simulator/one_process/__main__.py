@@ -4,7 +4,7 @@ import argparse
 import sys
 import time
 
-from .drawing import BATCH_WORDS, CROWD_WORDS, HOSTS, NOTHING_ELSE, PASSING_WORDS, WORDS, draw
+from .drawing import BATCH_WORDS, HOSTS, NOTHING_ELSE, OVERLOAD_WORDS, PASSING_WORDS, WORDS, draw
 from .finder import Finder
 from .story import explain, tell, verdict
 
@@ -17,7 +17,9 @@ def _seeds(text: str) -> range:
 
 
 def _parser() -> argparse.ArgumentParser:
-    vocabulary = HOSTS | WORDS | PASSING_WORDS | CROWD_WORDS | BATCH_WORDS | {NOTHING_ELSE: "no other words are drawn"}
+    vocabulary = (
+        HOSTS | WORDS | PASSING_WORDS | OVERLOAD_WORDS | BATCH_WORDS | {NOTHING_ELSE: "no other words are drawn"}
+    )
     parser = argparse.ArgumentParser(
         prog="python -m simulator.one_process",
         description="Run random programs with threads, tasks and signals on holdfast, and check its promises.",

@@ -52,7 +52,7 @@ PASSING_WORDS = {
 }
 """More words, about acquisitions that are passed on. A seed that draws none keeps the program that `WORDS` give it."""
 
-CROWD_WORDS = {"crowd": "several callers ask at once, and so few count as overload"}
+OVERLOAD_WORDS = {"crowd": "several callers ask at once, and so few count as overload"}
 """This word is drawn by itself too, and more rarely, since its programs take longer."""
 
 BATCH_WORDS = {"batched": "callers submit items to batched; other words add only disturbances, crowd and close"}
@@ -87,7 +87,7 @@ def draw(seed: int, *, needs: Collection[str] = ()) -> Plan:
     words = {word for word in WORDS if random.random() < (0.45 if word in _ONLY_WITH else 0.3)}
     passing = Random(f"passing {seed}")
     words |= {word for word in PASSING_WORDS if passing.random() < 0.25}
-    words |= {word for word in CROWD_WORDS if Random(f"{word} {seed}").random() < 0.1}
+    words |= {word for word in OVERLOAD_WORDS if Random(f"{word} {seed}").random() < 0.1}
     words = {word for word in words if host in _ONLY_WITH.get(word, HOSTS) and NOTHING_ELSE not in needs}
     if "batched" in needs:
         return batches.draw(seed, frozenset({*words, host, *needs}))

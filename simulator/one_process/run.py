@@ -13,7 +13,7 @@ import holdfast
 from holdfast import aio
 
 from ..backends.real_redis import Database
-from . import crowds, interruptions, primitives
+from . import interruptions, overload, primitives
 from .actors import Actor, Stage, close, describe, drive, new_lock, result_of
 from .event_loop import EventLoop
 from .ledger import Ledger
@@ -48,7 +48,7 @@ def run(plan: Plan, database: Database, url: str, finish: Callable[[Outcome], No
     connect: Any = aio.connect if plan.is_async else holdfast.connect
     stage = Stage(plan, scheduler, ledger, [connect(url, owner=f"hf{number}") for number in range(2)])
     if "crowd" in plan.words:
-        crowds.lower_thresholds(plan.seed)
+        overload.lower_thresholds(plan.seed)
     scheduler.may_switch = True
     scheduler.trace()
     if plan.has_tasks:

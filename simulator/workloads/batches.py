@@ -20,7 +20,7 @@ from holdfast.model import NEVER_S
 
 from ..checks import batches
 from ..checks.agreement import Difference, Queues, check_acquired, settle_s
-from ..constants import CROWDS
+from ..constants import OVERLOAD
 from ..host import Exposed, Host, Interrupted
 from ..plan import Plan
 from ..scheduler import Task
@@ -65,7 +65,7 @@ class Batches(Application):
         work_s = random.choice((0.01, 0.05, 0.2))
         lasts_s = plan.rounds * plan.hosts * MOST_CALLERS / 3 * (work_s + 8 * plan.base_s)
         faults = [fault._replace(at=round(random.uniform(0, lasts_s), 6)) for fault in plan.faults]
-        thresholds = [(key, random.choice(values)) for key, values in CROWDS.items()]
+        thresholds = [(key, random.choice(values)) for key, values in OVERLOAD.items()]
         return plan.but(
             work_s=work_s,
             think_s=random.choice((0.0, 0.0, 2.0)),

@@ -73,7 +73,7 @@ SURVIVED_OUTAGE_S = 17.0
 QUEUEING_S = 3.0
 """The time that a successor gets to join the queue. If it needs longer, the case is only easier to pass."""
 
-CROWD = string.ascii_lowercase
+MANY_NAMES = string.ascii_lowercase
 """A lock or a key for each of many callers."""
 OPENED_PER_S = {"sync": 5, "aio": 15}
 """How many connections a hung server may get. The gate allows two, and signals and probes have their own.
@@ -293,7 +293,7 @@ def hung_server_gets_few_connections(scene: Scene) -> None:
     host, program = connected(scene)
     program.do("limit_attempts", timeout_s=1)
     with stand_ins.hanging(host) as accepted:
-        calls = [program.begin("insist", name=name) for name in CROWD]
+        calls = [program.begin("insist", name=name) for name in MANY_NAMES]
         time.sleep(6)  # until the first requests have timed out, and the gate's free attempts are used
         began = time.monotonic()
         before = len(accepted)
@@ -338,7 +338,7 @@ def callers_share_the_last_connections(scene: Scene) -> None:
         clients = server.info("clients")
         server.config_set("maxclients", clients["connected_clients"] + clients.get("cluster_connections", 0) + 3)
     with contextlib.nullcontext() if servers else stand_ins.hanging_up(host):
-        program.use(CROWD)
+        program.use(MANY_NAMES)
 
 
 def server_without_connections_is_used_again(scene: Scene) -> None:
@@ -352,12 +352,12 @@ def server_without_connections_is_used_again(scene: Scene) -> None:
 def idle_client_gives_connections_back(scene: Scene) -> None:
     host, program = connected(scene, patience_s=AMPLE_S)
     host.drop(SERVER)  # so that the calls overlap
-    calls = [program.begin("insist", name=name) for name in CROWD]
+    calls = [program.begin("insist", name=name) for name in MANY_NAMES]
     time.sleep(0.3)
     host.restore(SERVER)
     for call in calls:
         program.finish(call)
-    program.use(CROWD)
+    program.use(MANY_NAMES)
     busy = host.most_connections()
     kept_s = LONG_SPARE_S if scene.engine in ("etcd", "store") else 0
     wait_for(

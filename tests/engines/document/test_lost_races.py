@@ -22,7 +22,7 @@ KEPT_S = 600.0
 """The length of leases that outlast the test without a renewal."""
 
 
-class CrowdedStore(MemoryStore):
+class ContendedStore(MemoryStore):
     """A backend that passes each write of a queue to ``on_write``, which returns whether to refuse it."""
 
     def __init__(self) -> None:
@@ -35,7 +35,7 @@ class CrowdedStore(MemoryStore):
         return super().write(key, text, version, timeout_s)
 
     @contextlib.contextmanager
-    def crowded(self, on_write: Callable[[str, str, Any], bool] = lambda key, text, version: True) -> Iterator[None]:
+    def contended(self, on_write: Callable[[str, str, Any], bool] = lambda key, text, version: True) -> Iterator[None]:
         before = self.on_write
         self.on_write = on_write
         try:
@@ -45,42 +45,42 @@ class CrowdedStore(MemoryStore):
 
 
 @pytest.fixture
-def store(monkeypatch: pytest.MonkeyPatch) -> CrowdedStore:
+def store(monkeypatch: pytest.MonkeyPatch) -> ContendedStore:
     monkeypatch.setattr(engine_client, "LEAST_TRY_S", 0.1)
     monkeypatch.setattr(requests, "LONGEST", 0)  # or a call without a timeout would race on for 24 s
-    return CrowdedStore()
+    return ContendedStore()
 
 
 @pytest.fixture
-def held(store: CrowdedStore) -> Iterator[holdfast.Lease]:
+def held(store: ContendedStore) -> Iterator[holdfast.Lease]:
     """Another client's lease on the lock "x"."""
     with holdfast.connect(store) as holder:
         yield holder.lock("x", ttl_s=KEPT_S).acquire()
 
 
 @pytest.fixture
-def hf(store: CrowdedStore, connect: Connect) -> Any:
+def hf(store: ContendedStore, connect: Connect) -> Any:
     return connect(store, patience_s=0.2)
 
 
 @pytest.mark.usefixtures("held")
 @pytest.mark.parametrize("timeout_s", [0, 0.05])
 @pytest.mark.parametrize("strategy", [holdfast.Queue(), holdfast.Backoff(), holdfast.Adaptive()], ids=repr)
-def test_a_taken_lock_times_out(store: CrowdedStore, hf: Any, strategy: Any, timeout_s: float) -> None:
-    with store.crowded(), pytest.raises(AcquireTimeout, match="was not free in time"):
+def test_a_taken_lock_times_out(store: ContendedStore, hf: Any, strategy: Any, timeout_s: float) -> None:
+    with store.contended(), pytest.raises(AcquireTimeout, match="was not free in time"):
         hf.lock("x", strategy=strategy).acquire(timeout_s)
 
 
 @pytest.mark.usefixtures("held")
-def test_a_try_finds_a_taken_lock_busy(store: CrowdedStore, hf: Any) -> None:
-    with store.crowded():
+def test_a_try_finds_a_taken_lock_busy(store: ContendedStore, hf: Any) -> None:
+    with store.contended():
         assert hf.lock("x").try_acquire() is None
         assert hf.locks(["x"]).try_acquire() is None
 
 
-def test_a_free_lock_is_never_reported_as_busy(store: CrowdedStore, hf: Any) -> None:
+def test_a_free_lock_is_never_reported_as_busy(store: ContendedStore, hf: Any) -> None:
     hf.lock("x").acquire().release()
-    with store.crowded():
+    with store.contended():
         with pytest.raises(Unavailable):
             hf.lock("x").try_acquire()
         with pytest.raises(Unavailable, match="raise the timeout"):
@@ -89,27 +89,27 @@ def test_a_free_lock_is_never_reported_as_busy(store: CrowdedStore, hf: Any) -> 
             hf.lock("x").acquire(0.05)
 
 
-def test_a_cached_copy_does_not_show_that_a_lock_is_taken(store: CrowdedStore, hf: Any) -> None:
+def test_a_cached_copy_does_not_show_that_a_lock_is_taken(store: ContendedStore, hf: Any) -> None:
     lease = hf.lock("x", ttl_s=KEPT_S).acquire()
     (key,) = store.list("queue.", "", 1.0)
     document = store.read(key, 1.0)
     assert document is not None
     assert store.delete(key, document.version, 1.0)
-    with store.crowded(), pytest.raises(Unavailable):
+    with store.contended(), pytest.raises(Unavailable):
         hf.lock("x").acquire(0)
     with contextlib.suppress(holdfast.LeaseLost):
         lease.release()
 
 
 @pytest.mark.usefixtures("held")
-def test_a_waiter_whose_renewal_loses_its_races_times_out(store: CrowdedStore, hf: Any) -> None:
+def test_a_waiter_whose_renewal_loses_its_races_times_out(store: ContendedStore, hf: Any) -> None:
     refusals = iter([False])  # only the enter is written
-    with store.crowded(lambda key, text, version: next(refusals, True)), pytest.raises(AcquireTimeout):
+    with store.contended(lambda key, text, version: next(refusals, True)), pytest.raises(AcquireTimeout):
         hf.lock("x").acquire(0.15)
 
 
 def test_a_wait_for_a_taken_lock_outlasts_the_patience(
-    store: CrowdedStore, hf: Any, held: holdfast.Lease, monkeypatch: pytest.MonkeyPatch
+    store: ContendedStore, hf: Any, held: holdfast.Lease, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     enter = DocumentEngine.enter
     enters = 0
@@ -126,7 +126,7 @@ def test_a_wait_for_a_taken_lock_outlasts_the_patience(
         held.release()
 
     monkeypatch.setattr(DocumentEngine, "enter", end_the_crowd_at_the_second_enter)
-    with holdfast.connect(store) as observer, ThreadPoolExecutor(1) as pool, store.crowded():
+    with holdfast.connect(store) as observer, ThreadPoolExecutor(1) as pool, store.contended():
         releasing = pool.submit(release_for_the_waiter)
         lease = hf.lock("x").acquire()
         releasing.result()
@@ -135,7 +135,7 @@ def test_a_wait_for_a_taken_lock_outlasts_the_patience(
 
 
 @pytest.mark.usefixtures("held")
-def test_an_enter_that_arrives_after_the_timeout_leaves_no_claim(store: CrowdedStore, hf: Any) -> None:
+def test_an_enter_that_arrives_after_the_timeout_leaves_no_claim(store: ContendedStore, hf: Any) -> None:
     writes: list[tuple[str, str, Any]] = []
 
     def delay_one_and_refuse_the_others(key: str, text: str, version: Any) -> bool:
@@ -144,7 +144,7 @@ def test_an_enter_that_arrives_after_the_timeout_leaves_no_claim(store: CrowdedS
             raise OutcomeUnknown("no reply")
         return True
 
-    with store.crowded(delay_one_and_refuse_the_others), pytest.raises(AcquireTimeout):
+    with store.contended(delay_one_and_refuse_the_others), pytest.raises(AcquireTimeout):
         hf.lock("x", ttl_s=KEPT_S).acquire(0.5)
     key, text, version = writes[0]
     MemoryStore.write(store, key, text, version, 1.0)
@@ -152,17 +152,17 @@ def test_an_enter_that_arrives_after_the_timeout_leaves_no_claim(store: CrowdedS
 
 
 @pytest.mark.usefixtures("held")
-def test_a_backend_that_answers_no_write_is_unavailable(store: CrowdedStore, hf: Any) -> None:
+def test_a_backend_that_answers_no_write_is_unavailable(store: ContendedStore, hf: Any) -> None:
     def stay_silent(key: str, text: str, version: Any) -> bool:
         raise OutcomeUnknown("no reply")
 
-    with store.crowded(stay_silent), pytest.raises(Unavailable, match="no reply"):
+    with store.contended(stay_silent), pytest.raises(Unavailable, match="no reply"):
         hf.lock("x").acquire(0.05)
 
 
 @pytest.mark.parametrize("is_taken", [True, False])
 def test_an_enter_that_gets_no_turn_in_its_client_times_out_only_if_the_lock_is_taken(
-    store: CrowdedStore, held: holdfast.Lease, is_taken: bool, monkeypatch: pytest.MonkeyPatch
+    store: ContendedStore, held: holdfast.Lease, is_taken: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(write_sharing, "STUCK_S", KEPT_S)
     is_writing = threading.Event()
@@ -175,7 +175,7 @@ def test_an_enter_that_gets_no_turn_in_its_client_times_out_only_if_the_lock_is_
 
     if not is_taken:
         held.release()
-    with holdfast.connect(store) as hf, ThreadPoolExecutor(1) as pool, store.crowded(keep_the_turn):
+    with holdfast.connect(store) as hf, ThreadPoolExecutor(1) as pool, store.contended(keep_the_turn):
         pool.submit(hf.lock("x").try_acquire)
         try:
             assert is_writing.wait(60)

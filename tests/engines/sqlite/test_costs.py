@@ -74,10 +74,10 @@ class Waiter:
         self.now = end
 
 
-CROWDS = [(1, 1), (CHECKS_PER_TICK, 1), (CHECKS_PER_TICK + 1, 2), (2 * CHECKS_PER_TICK, 2)]
+QUEUE_SIZES = [(1, 1), (CHECKS_PER_TICK, 1), (CHECKS_PER_TICK + 1, 2), (2 * CHECKS_PER_TICK, 2)]
 
 
-@pytest.mark.parametrize(("processes", "ticks"), CROWDS)
+@pytest.mark.parametrize(("processes", "ticks"), QUEUE_SIZES)
 def test_waits_that_are_shorter_than_one_turn_of_checks_make_none(
     monkeypatch: pytest.MonkeyPatch, processes: int, ticks: int
 ) -> None:
@@ -87,7 +87,7 @@ def test_waits_that_are_shorter_than_one_turn_of_checks_make_none(
     assert waiter.checked == []
 
 
-@pytest.mark.parametrize(("processes", "ticks"), [*CROWDS, (4 * CHECKS_PER_TICK, 4)])
+@pytest.mark.parametrize(("processes", "ticks"), [*QUEUE_SIZES, (4 * CHECKS_PER_TICK, 4)])
 def test_each_process_ahead_is_checked_in_each_turn_even_while_other_waits_come_and_go(
     monkeypatch: pytest.MonkeyPatch, processes: int, ticks: int
 ) -> None:

@@ -33,7 +33,7 @@ class Caller:
     has_released: bool = False
 
 
-class Crowd(Client):
+class SharedClient(Client):
     """A real session with ``program.callers`` callers."""
 
     def __init__(self, name: str, program: Program) -> None:

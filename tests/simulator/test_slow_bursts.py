@@ -1,4 +1,4 @@
-"""Crowds on a store that answers each request within the patience, although a whole enter takes longer."""
+"""Bursts of callers on a store that answers each request within the patience, although a whole enter takes longer."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Clients that compete for one document: a crowd that slows its store, slow writers, and callers of a rate limit."""
+"""Clients that share one document: so many that they slow the store, slow writers, and callers of a rate limit."""
 
 import contextlib
 import heapq
@@ -27,7 +27,7 @@ type Life = Generator[float, None, Any]
 """What a client does. It yields the times at which it goes on."""
 
 
-class Crowd:
+class Competitors:
     """Clients of one lock, in virtual time. The store serves one request after the other, each in ``cost_s``."""
 
     is_woken = False
@@ -108,7 +108,7 @@ class Crowd:
                 reply = (OutcomeUnknown if step.method == "write" else Unavailable)("timed out")
 
 
-class Readers(Crowd):
+class Readers(Competitors):
     """Clients that enter and leave one queue all the time. A write waits for the disk, and takes ten reads."""
 
     def __init__(self, seed: int) -> None:
@@ -131,7 +131,7 @@ class Readers(Crowd):
             yield self.now + 0.1 * self._random()
 
 
-class Returners(Crowd):
+class Returners(Competitors):
     """Clients that enter a mutex again as soon as they have left it. Each is woken when its turn has come."""
 
     def __init__(self, seed: int) -> None:
@@ -157,7 +157,7 @@ class Returners(Crowd):
             self.counts["served"] += 1
 
 
-class Callers(Crowd):
+class Callers(Competitors):
     """Clients that want more calls than a rate limit allows, in a store with a rough time."""
 
     PERIOD_S = 60.0
@@ -227,7 +227,7 @@ def test_a_client_that_keeps_losing_gets_into_a_queue_that_others_write_all_the_
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_the_retries_of_a_crowd_do_not_keep_a_busy_store_from_serving_it(seed: int) -> None:
-    crowd = Crowd(0.02, seed)
+    crowd = Competitors(0.02, seed)
     crowd.run(40, most_s=60.0)
     assert +crowd.counts == {"served": 40}
 

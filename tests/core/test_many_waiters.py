@@ -1,4 +1,4 @@
-"""A crowd of waiters costs no holder its renewal."""
+"""Hundreds of waiters cost no holder its renewal."""
 
 import asyncio
 import contextlib
@@ -32,12 +32,12 @@ from holdfast.model import NEVER_S, Claim, Turnstile
 from tests.support.herd import as_many_clients
 from tests.support.slow_server import COST_S, PATIENCE_S, SlowServer, run
 
-CROWD = 500
+MANY = 500
 TTL_S = 3.0
 """The requests of the whole crowd take longer than this."""
 
 
-async def gather_crowd(client: aio.Client, size: int) -> list[asyncio.Task[aio.Lease]]:
+async def start_waiters(client: aio.Client, size: int) -> list[asyncio.Task[aio.Lease]]:
     """Start tasks that wait for the lock "x" all at once, and return when all are in its queue.
 
     Each has a claim of its own, as if they waited for as many names.
@@ -58,7 +58,7 @@ def test_a_crowd_that_comes_checks_and_leaves_at_once_does_not_flood_the_engine(
     async def scenario(server: SlowServer, client: aio.Client) -> None:
         async with server.connect() as other:
             lease = await (client if holder == "same client" else other).lock("x", ttl_s=TTL_S).acquire()
-            waits = await gather_crowd(client, CROWD)
+            waits = await start_waiters(client, MANY)
             assert lease.state == "HELD"
             session = client.session
             await asyncio.gather(*(session.renew_one(one) for one in session.claim_states.values() if not one.admitted))
@@ -76,9 +76,9 @@ def test_a_crowd_that_comes_checks_and_leaves_at_once_does_not_flood_the_engine(
 def test_a_crowd_on_sqlite_leaves_room_for_other_tasks_although_its_calls_never_suspend(tmp_path: Path) -> None:
     async def main() -> None:
         async with aio.connect(f"sqlite:///{tmp_path}/locks.db") as client, client.lock("x", ttl_s=3600):
-            tries = [asyncio.create_task(client.lock("x").try_acquire()) for _ in range(CROWD)]
+            tries = [asyncio.create_task(client.lock("x").try_acquire()) for _ in range(MANY)]
             done = [0]
-            while done[-1] < CROWD:
+            while done[-1] < MANY:
                 await asyncio.sleep(0)
                 done.append(sum(one.done() for one in tries))
             assert max(after - before for before, after in itertools.pairwise(done)) <= 2 * pacer.AT_ONCE
@@ -97,7 +97,7 @@ def test_only_a_few_of_a_crowd_ask_for_signals_and_the_others_follow_when_one_ha
             return await listen(*args)
 
         session.runtime.link.listen = slow_listen
-        assert sum(await asyncio.gather(*(session.listen() for _ in range(CROWD)))) == 1
+        assert sum(await asyncio.gather(*(session.listen() for _ in range(MANY)))) == 1
         assert len(asked) == engine_client.LISTENS_AT_ONCE
         assert asyncio.get_running_loop().time() == pytest.approx(0.1, abs=1e-4), "within 100 iterations of the loop"
 
@@ -106,7 +106,7 @@ def test_only_a_few_of_a_crowd_ask_for_signals_and_the_others_follow_when_one_ha
 
 def test_a_crowd_waits_past_its_patience_while_the_engine_answers() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
-        leases = await asyncio.gather(*(client.lock(str(number), ttl_s=600).acquire() for number in range(CROWD)))
+        leases = await asyncio.gather(*(client.lock(str(number), ttl_s=600).acquire() for number in range(MANY)))
         assert asyncio.get_running_loop().time() > PATIENCE_S
         assert [lease.token for lease in leases] == sorted(lease.token for lease in leases)
         assert leases[-1].remaining_s > 593, "its TTL does not count the wait for a turn"
@@ -116,11 +116,11 @@ def test_a_crowd_waits_past_its_patience_while_the_engine_answers() -> None:
 
 def test_a_caller_behind_a_crowd_waits_little_longer_than_its_timeout() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
-        crowd = asyncio.gather(*(client.lock(str(number), ttl_s=600).acquire() for number in range(CROWD)))
+        crowd = asyncio.gather(*(client.lock(str(number), ttl_s=600).acquire() for number in range(MANY)))
         await asyncio.sleep(0.01)
         with contextlib.suppress(Unavailable):
             await client.lock("last").acquire(timeout_s=0.5)
-        assert asyncio.get_running_loop().time() < 0.5 + pacer.SLOT_S + 1.0 < CROWD * COST_S
+        assert asyncio.get_running_loop().time() < 0.5 + pacer.SLOT_S + 1.0 < MANY * COST_S
         await crowd
 
     run(scenario)
@@ -143,8 +143,8 @@ def test_the_last_of_a_crowd_is_told_in_time_that_the_engine_is_silent(
     timeout_s: float | None, fails_after_s: float
 ) -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
-        server.hangs = 100 * CROWD
-        waits = [asyncio.create_task(client.lock(str(number)).acquire(timeout_s=timeout_s)) for number in range(CROWD)]
+        server.hangs = 100 * MANY
+        waits = [asyncio.create_task(client.lock(str(number)).acquire(timeout_s=timeout_s)) for number in range(MANY)]
         with pytest.raises(Unavailable, match="no reply"):
             await waits[-1]
         assert fails_after_s <= asyncio.get_running_loop().time() < fails_after_s + 2.0
@@ -167,8 +167,8 @@ def test_requests_that_hang_hold_up_the_others_only_for_a_turn() -> None:
 
 def test_an_engine_that_stands_still_gets_one_more_request_in_a_turn() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
-        server.hangs = CROWD
-        waits = [asyncio.create_task(client.lock(str(number)).acquire()) for number in range(CROWD)]
+        server.hangs = MANY
+        waits = [asyncio.create_task(client.lock(str(number)).acquire()) for number in range(MANY)]
         await asyncio.sleep(1.5 * pacer.SLOT_S)
         assert server.served == pacer.AT_ONCE + 1
         server.hangs = 0
@@ -309,7 +309,7 @@ def test_waiters_stand_back_only_while_a_holder_is_late() -> None:
 def test_a_crowd_that_keeps_missing_signals_is_checked_a_few_times_and_once_after_the_last() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
         first = await client.lock("x", ttl_s=600).acquire()
-        waits = await gather_crowd(client, CROWD)
+        waits = await start_waiters(client, MANY)
         server.engine.inboxes.clear()  # signals are lost from now on
         served = server.served
         for _ in range(100):
@@ -337,7 +337,7 @@ def test_a_waiter_that_gets_its_lock_is_not_renewed_behind_the_other_waiters(mon
     async def scenario(server: SlowServer, client: aio.Client) -> None:
         first = await client.lock("x", ttl_s=600).acquire()
         second = await client.lock("y", ttl_s=600).acquire()
-        waits = await gather_crowd(client, CROWD)
+        waits = await start_waiters(client, MANY)
         follower = asyncio.create_task(client.lock("y", ttl_s=601).acquire())
         await asyncio.sleep(1.0)
         client.session.resync()  # all waiters are due, the follower last
@@ -360,7 +360,7 @@ def test_a_block_that_waits_for_a_second_lock_is_cancelled_before_its_lease_can_
         async with server.connect() as other, other.lock("inner", ttl_s=600):
             with contextlib.suppress(holdfast.LeaseLost):
                 async with client.lock("outer", ttl_s=TTL_S, cancel_on_lost=True):
-                    server.hangs = CROWD
+                    server.hangs = MANY
                     began = client.session.runtime.now()
                     try:
                         await client.lock("inner").acquire(timeout_s=60)

@@ -1,4 +1,4 @@
-"""The requests and bytes for each grant do not grow with the crowd, also while callers give up."""
+"""The requests and bytes for each grant do not grow with the callers, also while some give up."""
 
 import asyncio
 import contextlib
@@ -85,11 +85,11 @@ def test_a_grant_costs_no_more_among_a_thousand_that_give_up_than_among_eight(en
         url = re.sub(r"127\.0\.0\.1:(\d+)", through_relay, request.getfixturevalue(f"{engine}_url"))
         url = re.sub(r"replicaSet=\w+", "directConnection=true", url)  # or MongoDB's driver would bypass the relay
         calm_requests, calm_bytes = asyncio.run(costs(url, totals, callers=8, give_ups=0))
-        crowd_requests, crowd_bytes = asyncio.run(costs(url, totals, callers=1000, give_ups=20, spared=TURNS))
+        rush_requests, rush_bytes = asyncio.run(costs(url, totals, callers=1000, give_ups=20, spared=TURNS))
         requests_with_wasted_turns, _ = asyncio.run(costs(url, totals, callers=1000, give_ups=20))
     assert calm_requests >= 2 * GRANTS - 2
     assert calm_bytes > 0 or engine == "sqlite"
-    assert crowd_requests <= 1.5 * calm_requests
-    assert crowd_bytes <= 2 * calm_bytes
+    assert rush_requests <= 1.5 * calm_requests
+    assert rush_bytes <= 2 * calm_bytes
     # A caller that gives up in its turn has cost an enter and a leave, but only two callers have a turn.
     assert requests_with_wasted_turns <= 1.5 * calm_requests + 2 * TURNS * GRANTS
