@@ -18,7 +18,7 @@ from holdfast.integrations.celery import lock_attempts, locked
 from holdfast.lab.servers import eventually
 from holdfast.model import Claim, Turnstile
 from holdfast.sync.eviction import evict, find_claims
-from tests.support.releases import launcher
+from tests.support.releases import PREVIOUS, launcher
 
 pytestmark = pytest.mark.live
 
@@ -170,9 +170,9 @@ print(traced.info.state if traced.info else traced.retval, flush=True)
 
 
 @contextmanager
-def worker_of_0_6_1(url, task_id, retries, *, redelivered=False):
+def previous_worker(url, task_id, retries, *, redelivered=False):
     request = {"id": task_id, "retries": retries, "delivery_info": {"redelivered": redelivered}}
-    command = [*launcher("0.6.1"), sys.executable, "-c", OLD_WORKER, url, json.dumps(request)]
+    command = [*launcher(PREVIOUS), sys.executable, "-c", OLD_WORKER, url, json.dumps(request)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as worker:
         try:
             yield worker
@@ -182,25 +182,25 @@ def worker_of_0_6_1(url, task_id, retries, *, redelivered=False):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("retries", [0, 1])
-def test_a_worker_of_0_6_1_ignores_the_redelivery_of_a_task_that_runs_here(workers, redis_url, retries):
+def test_a_previous_worker_ignores_the_redelivery_of_a_task_that_runs_here(workers, redis_url, retries):
     workers.start(retries)
-    with worker_of_0_6_1(redis_url, workers.task_id, retries, redelivered=True) as old:
+    with previous_worker(redis_url, workers.task_id, retries, redelivered=True) as old:
         assert old.stdout.readline() == "IGNORED\n"
 
 
 @pytest.mark.slow
-def test_a_worker_of_0_6_1_runs_a_retry_after_its_sender_here(workers, redis_url):
+def test_a_previous_worker_runs_a_retry_after_its_sender_here(workers, redis_url):
     workers.start(1)
-    with worker_of_0_6_1(redis_url, workers.task_id, 2) as old:
+    with previous_worker(redis_url, workers.task_id, 2) as old:
         eventually(lambda: len(find_claims(workers.hf, "lock", "export", include_waiting=True)) == 2, 60)
         workers.may_end.set()
         assert old.stdout.readline() == "runs\n"
 
 
 @pytest.mark.slow
-def test_a_retry_waits_for_its_sender_on_0_6_1_whose_redelivery_is_ignored(workers, waits, redis_url):
+def test_a_retry_waits_for_its_sender_on_the_previous_release_whose_redelivery_is_ignored(workers, waits, redis_url):
     workers.may_end.set()
-    with worker_of_0_6_1(redis_url, workers.task_id, 1) as old:
+    with previous_worker(redis_url, workers.task_id, 1) as old:
         assert old.stdout.readline() == "runs\n"
         assert workers.deliver(1, redelivered=True).result(20) == "IGNORED"
         waits.clear()

@@ -1,14 +1,12 @@
 """A Django project: several processes migrate at once, and settings are checked."""
 
 import os
-import runpy
 import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import django
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
@@ -324,9 +322,3 @@ def test_a_wrong_setting_is_refused_as_django_starts(tmp_path: Path) -> None:
     code, out = ended(project.start("manage.py", "check"))
     assert code == 1
     assert "ImproperlyConfigured: HOLDFAST: unknown URL scheme: no engine is called 'redys'" in out
-
-
-def test_a_django_that_is_too_old_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(django, "VERSION", (4, 1, 13, "final", 0))
-    with pytest.raises(holdfast.Unsupported, match=r"Django 4\.2 or later, and this is 4\.1\.13"):
-        runpy.run_path(str(ours.__file__))

@@ -39,7 +39,6 @@ def test_a_lock_is_handed_over_behind_sentinel(api, sentinel_url, sentinel_sessi
         sentinel = locks.module.Sentinel([("127.0.0.1", sentinel_session.sentinels[0].port)])
         locks.use(sentinel.sentinels[0])
         primary = sentinel.master_for(SERVICE)
-        primary.auto_close_connection_pool = True  # redis-py 5.0.0 would leave the pool open
         locks.use(primary)
         hand_over(locks, "x", [sentinel_session.primary])
 

@@ -1,13 +1,9 @@
-"""On Python 3.11, a garbage collection during a look at another thread's stack can freeze or crash the process."""
+"""A garbage collection while another thread's stack is read neither freezes nor crashes the process."""
 
-import gc
-import itertools
 import subprocess
 import sys
 
 import pytest
-
-from holdfast._insides import other_stacks
 
 COLLECTIONS_THAT_FREE_A_LOCAL = """
 import contextlib, faulthandler, gc, threading
@@ -88,47 +84,3 @@ def test_a_wait_for_oneself_does_not_freeze_when_a_collection_frees_a_thread_loc
 )
 def test_a_look_at_a_running_thread_does_not_crash(look):
     assert_ends_well(STACKS_THAT_END_DURING_A_COLLECTION.replace("LOOK", look))
-
-
-@pytest.mark.parametrize("collects", [True, False])
-def test_a_look_leaves_the_collector_as_it_was_even_if_it_fails(collects):
-    (gc.enable if collects else gc.disable)()
-    try:
-        assert other_stacks.in_one_step(gc.isenabled, tuple) == [False, ()]
-        assert gc.isenabled() is collects
-        with pytest.raises(KeyError):
-            other_stacks.in_one_step({}.popitem)
-        assert gc.isenabled() is collects
-    finally:
-        gc.enable()
-
-
-def test_a_look_does_not_undo_another_threads_disabling_of_the_collector():
-    def look_and_disable(moment):
-        """Disable the collector before the look's instruction of this number, and return whether it has that many."""
-        instructions = itertools.count()
-
-        def trace(frame, event, argument):
-            frame.f_trace = trace
-            frame.f_trace_opcodes = True
-            if next(instructions) == moment:
-                gc.disable()
-            return trace
-
-        before = sys.gettrace()
-        sys.settrace(trace)
-        try:
-            other_stacks.in_one_step(tuple)
-        finally:
-            sys.settrace(before)
-        return next(instructions) > moment
-
-    try:
-        moment = 0
-        while look_and_disable(moment):
-            assert not gc.isenabled()
-            gc.enable()
-            moment += 1
-        assert moment > 3
-    finally:
-        gc.enable()

@@ -52,7 +52,7 @@ class Session:
         return [[(result.get_value(row, one) or b"").decode() for one in columns] for row in range(result.ntuples)]
 
     def send(self, request: Request[Any]) -> None:
-        statement, (*values,) = request.body  # psycopg 3.2 accepts a list, but no tuple
+        statement, values = request.body
         text = statement.text(SCHEMA)
         self.wire.send_query_params(text, values, statement.types, statement.formats, statement.result_format)
 

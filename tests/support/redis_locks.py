@@ -34,7 +34,7 @@ class Locks:
     def use(self, client):
         """Make later locks on this client, and close it at the end."""
         self.client = client
-        close = getattr(client, "aclose", client.close)  # redis-py 5.0.0 has no `aclose`
+        close = getattr(client, "aclose", client.close)  # only an asyncio client has `aclose`
         self._stack.callback(self.run, close)
         return client
 

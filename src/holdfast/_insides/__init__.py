@@ -15,7 +15,7 @@ The interpreter:
   exit is finished; a wait for oneself is refused.
   Fallback: a wrapper's exit ends a lost lease first, no frame admits anybody, and the caller waits. Only then
   does an interrupted exit walk the heap.
-- `other_stacks` reads the frames of other threads, with the garbage collector paused.
+- `other_stacks` reads the frames of other threads.
   Buys: a client knows whether another thread can release or still uses a lease; the clock of `holdfast.testing` knows
   which threads are blocked.
   Fallback: variables that cannot be read are skipped.

@@ -1,48 +1,19 @@
 """Looks at the call stacks of other threads, which go on running meanwhile."""
 
 import contextlib
-import gc
-import operator
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from functools import partial
 from inspect import getattr_static
-from itertools import chain, compress
 from types import FrameType
-from typing import Any, cast
+from typing import Any
 
 from .._util.thread_queue import is_background
 
 
-def in_one_step(*looks: Callable[[], Any]) -> list[Any]:
-    """Return the results of ``looks``, with the garbage collector off. Each must be a C function, or a partial of one.
-
-    Every look at another thread's stack needs this. Python 3.11 may collect garbage in the middle of one, which can
-    freeze the process (gh-106883), or let that thread free the frame that is being read.
-
-    C code makes all the calls, so no other thread or signal handler runs in between, unless an audit hook lets it.
-    """
-    was_on: list[bool] = []
-    # The state is read within the step, or this could undo the `gc.disable()` of another thread.
-    note_state = partial(was_on.extend, map(operator.call, [gc.isenabled]))
-    calls: Iterator[Callable[[], Any]] = chain([note_state, gc.disable], looks, compress([gc.enable], was_on))
-    try:
-        return list(map(operator.call, calls))[2 : 2 + len(looks)]
-    except BaseException:
-        if any(was_on):
-            gc.enable()
-        raise
-
-
 def top_frames() -> dict[int, FrameType]:
     """Return the frame that each thread is running, by the thread's id."""
-    return cast("dict[int, FrameType]", in_one_step(sys._current_frames)[0])  # pyright: ignore[reportPrivateUsage]
-
-
-def caller_of(frame: FrameType) -> FrameType | None:
-    """Return the caller of a frame that another thread may be running."""
-    return cast("FrameType | None", _attribute_of(frame, "f_back"))
+    return sys._current_frames()  # pyright: ignore[reportPrivateUsage]
 
 
 def is_within(frame: FrameType | None, function: Callable[..., object]) -> bool:
@@ -50,18 +21,13 @@ def is_within(frame: FrameType | None, function: Callable[..., object]) -> bool:
     while frame is not None:
         if frame.f_code is function.__code__:
             return True
-        frame = caller_of(frame)
+        frame = frame.f_back
     return False
 
 
 def instruction_of(frame: FrameType | None) -> object:
     """Return a value that stays equal as long as ``frame`` stays at one instruction."""
     return frame and (frame.f_code, frame.f_lasti)
-
-
-def _attribute_of(frame: FrameType, name: str) -> Any:
-    """Return an attribute of a frame that another thread may be running."""
-    return in_one_step(partial(getattr, frame, name))[0]
 
 
 def is_only_thread() -> bool:
@@ -81,9 +47,9 @@ def named_by(threads: set[threading.Thread]) -> Iterator[Any]:
         while frame is not None:
             values: list[Any] = []
             with contextlib.suppress(Exception):  # the thread goes on running, and its objects may be of any kind
-                variables = dict(_attribute_of(frame, "f_locals"))
+                variables = dict(frame.f_locals)
                 values += variables.values()
                 values += map(frame.f_globals.get, frame.f_code.co_names)
                 values += [getattr_static(variables["self"], name, None) for name in frame.f_code.co_names]
             yield from values
-            frame = caller_of(frame)
+            frame = frame.f_back

@@ -70,7 +70,7 @@ def is_refusal(error: Exception) -> bool:
 
 
 def is_pool_full(error: Exception) -> bool:
-    # Older versions of redis-py have no class for this.
+    # valkey-py raises a plain `ConnectionError`.
     return is_error(error, "MaxConnectionsError") or str(error) == "Too many connections"
 
 

@@ -62,7 +62,7 @@ def by_name[T: type](kind: T) -> T:
         values = list(state.values()) if isinstance(state, dict) else state
         self.__init__(*values[: len(values) - sum(not field.init for field in fields(self))])
 
-    # A base class would not do, since `dataclass` of Python 3.11.3 replaces an inherited `__setstate__`.
+    # A base class would not do, since a frozen dataclass with slots replaces an inherited `__setstate__`.
     kind.__reduce__, kind.__setstate__ = as_call, set_state  # type: ignore[attr-defined,method-assign,assignment]
     return kind
 

@@ -18,7 +18,7 @@ from tests.support.client_control import renew_now
 from tests.support.pauses import pause
 from tests.support.peer import Peer
 from tests.support.postgres_live import LivePostgres, behind
-from tests.support.releases import first_release_on_postgres
+from tests.support.releases import launcher
 
 pytestmark = pytest.mark.live
 
@@ -120,7 +120,7 @@ def test_a_slow_renewal_does_not_take_a_newer_client_for_dead(server: LivePostgr
 def test_the_functions_are_upgraded_beside_a_running_client_of_an_older_release(
     server: LivePostgres, connect: Connect, request: pytest.FixtureRequest
 ) -> None:
-    older = Peer("sync", server.url + TIED, launcher=first_release_on_postgres())
+    older = Peer("sync", server.url + TIED, launcher=launcher("preview1"))
     request.addfinalizer(older.close)
     older.do("acquire", "x", 60.0)
     client = connect(server.url + TIED)

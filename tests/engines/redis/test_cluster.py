@@ -347,7 +347,7 @@ def test_the_users_own_asyncio_cluster_client_is_accepted(
         own = AsyncRedisCluster(host="127.0.0.1", port=cluster_session.servers[0].port)
         async with aio.connect(own) as client, client.lock("x") as lease:
             assert await asyncio.to_thread(look.holders, "x") == [lease.token]
-        await getattr(own, "aclose", own.close)()  # redis-py 5.0.0 has only close()
+        await own.aclose()
 
     asyncio.run(main())
 

@@ -19,7 +19,7 @@ from holdfast.model import Claim, State, Turnstile
 
 
 def start_eagerly(patch: pytest.MonkeyPatch, eager_name: str) -> None:
-    """Run the first step of each task with this name before `create_task` returns. Python 3.11 has no such factory."""
+    """Run the first step of each task with this name before `create_task` returns."""
     create_task = asyncio.create_task
 
     @types.coroutine

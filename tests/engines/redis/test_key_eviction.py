@@ -205,13 +205,20 @@ def test_a_bad_option_or_variable_is_refused(monkeypatch: pytest.MonkeyPatch) ->
         holdfast.connect("memory://")
 
 
-def test_a_pickle_has_the_option_only_if_it_was_given(evicting: RedisServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    with holdfast.connect(evicting.url, allow_eviction=True) as hf:
+def test_a_pickle_allows_eviction_only_if_the_option_was_given(
+    evicting: RedisServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def lock_in_another_process(pickled: bytes) -> subprocess.CompletedProcess[bytes]:
         program = "import pickle, sys; assert pickle.load(sys.stdin.buffer).lock('a').try_acquire()"
-        subprocess.run([sys.executable, "-c", program], input=pickle.dumps(hf), check=True, timeout=60)
+        command = [sys.executable, "-c", program]
+        return subprocess.run(command, input=pickled, capture_output=True, check=False, timeout=60)
+
+    with holdfast.connect(evicting.url, allow_eviction=True) as hf:
+        assert lock_in_another_process(pickle.dumps(hf)).returncode == 0
     monkeypatch.setenv("HOLDFAST_ALLOW_EVICTION", "1")
     with holdfast.connect(evicting.url) as hf:
-        assert b"allow_eviction" not in pickle.dumps(hf), "0.6.1 could not load it"
+        monkeypatch.delenv("HOLDFAST_ALLOW_EVICTION")
+        assert b"maxmemory-policy" in lock_in_another_process(pickle.dumps(hf)).stderr
 
 
 @pytest.mark.parametrize(

@@ -58,9 +58,9 @@ Terms in the tables:
 
 On etcd and ZooKeeper, a holder's time can read "at most", because it may include the wait. ZooKeeper does not tell when
 a lease ends, so that time is "unknown". "Should own" is a member's number of partitions after rebalancing. "Last save"
-is the age of its latest checkpoint, which is unknown in its first seconds and for members of release 0.6.1. During a
-recovery delay, partitions "may be held back" until their member reports that it has them, and a holder's time is
-"unknown". Afterwards that time includes the delay. `watch` and the console leave out a delay that they have seen.
+is the age of its latest checkpoint, which is unknown in its first seconds. During a recovery delay, partitions "may be
+held back" until their member reports that it has them, and a holder's time is "unknown". Afterwards that time includes
+the delay. `watch` and the console leave out a delay that they have seen.
 
 To see the last failovers of an election or of partitions without members, give the whole name (election:scheduler).
 

@@ -30,7 +30,7 @@ class KeyMark(NamedTuple):
 
 async def mark_key(session: Session, name: str, part_ends: Sequence[int], ttl_s: float, task_id: str) -> KeyMark:
     """Set the mark ``name`` for ``ttl_s``, or return the one that stands."""
-    mark = await set_mark(session, name, ttl_s, task_id.encode())  # senders of 0.6.1 read the payload as a task's id
+    mark = await set_mark(session, name, ttl_s, task_id.encode())  # the stored layout has the task's id there
     mark_id = mark if isinstance(mark, str) else mark.id
     digest = hashlib.sha256(f"{mark_id} {list(part_ends)} {name}".encode()).hexdigest()
     return KeyMark(name, mark_id, f"queued-sent#{digest[:32]}", is_own=isinstance(mark, str))
@@ -58,7 +58,7 @@ async def confirm_send(session: Session, mark: KeyMark, task_id: str, until: flo
 
 
 async def free_key(session: Session, mark: KeyMark) -> None:
-    """Remove ``mark`` and its receipt. The task of a sender of 0.6.1 names no receipt."""
+    """Remove ``mark`` and its receipt. A task that has waited in the broker since before 0.7.0 names no receipt."""
     await remove_mark(session, mark.name, mark.id)
     if mark.receipt_name:
         await remove_mark(session, mark.receipt_name)

@@ -81,7 +81,7 @@ default settings therefore supports fewer than 100 clients. A busy client opens 
   handshake is abandoned together with its attempt.
 - A hung call delays the notifications on its connection.
 - The client cancels abandoned calls, so that an outage does not use up the server's connections. This needs libpq 17,
-  which comes with ``psycopg[binary]`` 3.2.3, and can delay the caller by up to 2 s.
+  which comes with ``psycopg[binary]``, and can delay the caller by up to 2 s.
 
 ### Standbys
 

@@ -212,7 +212,7 @@ def functions_of(name: str) -> list[str]:
     found = []
     while frame is not None:
         found.append(frame.f_code.co_name)
-        frame = other_stacks.caller_of(frame)
+        frame = frame.f_back
     return found
 
 
