@@ -151,7 +151,7 @@ from celery.app.trace import build_tracer
 import holdfast
 from holdfast.integrations import celery as integration
 
-assert not hasattr(integration, "_RetryLockAttempts")
+assert "releases" in holdfast.__file__
 integration.SLACK_S = 0.0
 integration.lock_options.gone_within_s = lambda *_: 0.05
 app = Celery("shop", broker="memory://", backend="cache+memory://")
@@ -191,8 +191,9 @@ def test_a_previous_worker_ignores_the_redelivery_of_a_task_that_runs_here(worke
 @pytest.mark.slow
 def test_a_previous_worker_runs_a_retry_after_its_sender_here(workers, redis_url):
     workers.start(1)
+    retry_lock = workers.retry_lock()
     with previous_worker(redis_url, workers.task_id, 2) as old:
-        eventually(lambda: len(find_claims(workers.hf, "lock", "export", include_waiting=True)) == 2, 60)
+        eventually(lambda: len(find_claims(workers.hf, "lock", retry_lock, include_waiting=True)) == 2, 60)
         workers.may_end.set()
         assert old.stdout.readline() == "runs\n"
 
