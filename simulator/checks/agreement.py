@@ -113,7 +113,7 @@ class Agreement:
         queues = {f"{queue.kind}:{queue.name}": queue for queue in self._backend.queues()}
         live = {claim.id: claim for queue in queues.values() for claim in queue.claims if claim.remaining_s > 0}
         for host in self._hosts:
-            if host.process is None or host.session.renewer.closing:
+            if host.process is None or host.session.lifecycle.closing:
                 continue
             for mine in host.session.claim_states.values():
                 if mine.validity.deadline < NEVER_S and not mine.is_over(host.clock.now()):

@@ -42,7 +42,7 @@ class Inheritances:
     def __init__(self, session: Session, note: Callable[..., object]) -> None:
         self._note = note
         self._session = session
-        self._pass_on = session.renewer.pass_on
+        self._pass_on = session.registry.pass_on
         self._admissions: dict[str, _Admission] = {}
         self._followers: dict[ClaimState, float] = {}  # since when each has had an admitted claim
         self.heirs: set[ClaimState] = set()
@@ -65,7 +65,7 @@ class Inheritances:
             return claim_state.phase.name.lower()
         if now >= claim_state.validity.deadline:
             return "expired"
-        delay_s, _ = self._session.renewer.continuity.delay_of(claim_state.turnstile, claim_state.claim.ttl_s)
+        delay_s, _ = self._session.continuity.delay_of(claim_state.turnstile, claim_state.claim.ttl_s)
         return "held back" if delay_s else ""
 
     def note_held(self, claim_state: ClaimState) -> None:

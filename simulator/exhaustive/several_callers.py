@@ -146,5 +146,5 @@ class SharedClient(Client):
         return {verb for verb, is_possible in can.items() if is_possible}
 
     def _is_forgotten(self, one: ClaimState) -> bool:
-        was_closed_beside_holder = one in self.session.renewer.withheld and one.admitted
+        was_closed_beside_holder = one in self.session.registry.withheld and one.admitted
         return one.heir is None and not was_closed_beside_holder and super()._is_forgotten(one)

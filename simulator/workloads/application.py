@@ -123,7 +123,7 @@ class _Step:
         self._exposed.__exit__()
         if error is not None and not isinstance(error, HoldfastError | Interrupted):
             return False
-        may_misuse = self.may_misuse or self.host.session.renewer.closing
+        may_misuse = self.may_misuse or self.host.session.lifecycle.closing
         if error is not None and not isinstance(error, EXPECTED) and not (may_misuse and isinstance(error, Misuse)):
             expect(self.host, False, "a correct program gets only the documented errors", error=repr(error))
         self.error = "" if error is None else type(error).__name__

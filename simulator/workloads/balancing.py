@@ -162,7 +162,7 @@ class Balancing(Application):
 
     async def _observe(self, host: Host) -> None:
         partitions = _partitions(host)
-        while not host.session.renewer.closing:
+        while not host.session.lifecycle.closing:
             await host.runtime.sleep(LOOK_S)
             with contextlib.suppress(HoldfastError):
                 host.memory["seen"] = (
@@ -191,7 +191,7 @@ class Balancing(Application):
 
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
         verdict = Verdict("balanced")
-        live = [host for host in hosts if host.process is not None and not host.session.renewer.closing]
+        live = [host for host in hosts if host.process is not None and not host.session.lifecycle.closing]
         members: list[Member] = [member for host in live for member in host.memory.get("stays", ())]
         if members:
             stored = hosts[0].backend.cell(KEY)

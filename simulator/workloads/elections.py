@@ -91,7 +91,7 @@ class Election(Workload):
         """Check that the client watching the election sees no leader once the simulated run is over."""
         verdict = Verdict("watched")
         for host in hosts:
-            if host.process is not None and not host.session.renewer.closing:
+            if host.process is not None and not host.session.lifecycle.closing:
                 verdict.checked += 1
                 if (leader := host.memory.get("leader")) is not None:
                     verdict.add("missed", f"{host.name} still sees the leader {leader.id}, which resigned long ago")

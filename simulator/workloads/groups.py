@@ -141,7 +141,7 @@ class Group(Workload):
         key = group("x").address
         there = {id for address, id, _ in hosts[0].backend.status() if address == key}
         for host in hosts[:WATCHERS]:
-            if host.process is None or host.session.renewer.closing:
+            if host.process is None or host.session.lifecycle.closing:
                 continue
             verdict.checked += 1
             for odd in host.memory.get("odd", ()):

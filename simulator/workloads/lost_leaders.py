@@ -115,5 +115,5 @@ class _Term:
             expect(host, isinstance(error, LeaseLost), "a block that outlives its leadership raises LeaseLost")
         expect(host, not self._leadership.is_leader, "a leadership ends with its block")
         is_gone = claim_state.footprint.first_sent is None or claim_state.is_over(host.clock.now())
-        is_going = claim_state.claim.id in host.session.renewer.unreleased
+        is_going = claim_state.claim.id in host.session.registry.unreleased
         expect(host, is_gone or is_going, "the claim of a former leader is removed, unless it has expired")

@@ -146,7 +146,7 @@ class Member:
             try:
                 await read_modify_write(self._host, held)
             except Misuse:
-                if not self._host.session.renewer.closing:  # a callback may still run when its host closes the client
+                if not self._host.session.lifecycle.closing:  # a callback may still run when its host closes the client
                     raise
             finally:
                 self._busy.discard(partition)
@@ -226,7 +226,7 @@ class Partitions(Workload):
         verdict = Verdict("settled")
         stay: dict[str, Member] = {}
         for host in hosts:
-            if host.process is not None and not host.session.renewer.closing:
+            if host.process is not None and not host.session.lifecycle.closing:
                 stay |= {member.share.member_id: member for member in host.memory.get("stays", ())}
         if not stay:
             return [verdict]

@@ -498,7 +498,7 @@ def test_a_lost_lease_raises_at_once_although_its_thread_works(run, step):
         claims = []
         task = asyncio.create_task(hold())
         await until(step.has_begun.is_set)
-        hf.session.renewer.revoke(claims[0], "the test has taken it")
+        hf.session.registry.revoke(claims[0], "the test has taken it")
         with pytest.raises(holdfast.LeaseLost):
             await task
 

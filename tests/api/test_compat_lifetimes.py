@@ -124,7 +124,7 @@ def test_a_client_is_closed_once_it_has_neither_a_lock_nor_a_lock_object(server,
         server.clock.advance(61)
     del lock
     turn_to_another_server()
-    assert session.renewer.closing
+    assert session.lifecycle.closing
 
 
 @with_expiry

@@ -36,7 +36,7 @@ def test_a_lost_leadership_cancels_its_block_unless_that_is_turned_off(options: 
 def test_a_lost_leadership_cancels_its_block_on_trio() -> None:
     async def lead() -> None:
         async with aio.connect("memory://") as hf, await hf.election("on trio").campaign() as leadership:
-            hf.session.renewer.revoke(leadership._claim_state, "the test has taken it")
+            hf.session.registry.revoke(leadership._claim_state, "the test has taken it")
             with trio.fail_after(60):
                 await trio.sleep_forever()
 

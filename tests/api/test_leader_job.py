@@ -67,7 +67,7 @@ class Scene:
         await (self.until(lambda: not leadership.is_leader) if self.blocks else anyio.sleep_forever())
 
     def lose(self, leadership):
-        leadership._session.renewer.revoke(leadership._claim_state, "the test has taken it")
+        leadership._session.registry.revoke(leadership._claim_state, "the test has taken it")
 
 
 @pytest.fixture(autouse=True)
@@ -386,7 +386,7 @@ def stubborn_job(election):
 
     def job(leadership):
         if not has_lost.is_set():
-            leadership._session.renewer.revoke(leadership._claim_state, "the test has taken it")
+            leadership._session.registry.revoke(leadership._claim_state, "the test has taken it")
             has_lost.set()
             may_end.wait(60)
 
@@ -420,7 +420,7 @@ def test_the_jobs_of_one_client_on_two_event_loops_do_not_overlap(sqlite_url, ca
     steps = []
 
     async def stubborn(leadership):
-        leadership._session.renewer.revoke(leadership._claim_state, "the test has taken it")
+        leadership._session.registry.revoke(leadership._claim_state, "the test has taken it")
         steps.append("first began")
         while "its last job still runs" not in caplog.text and "second began" not in steps:
             with contextlib.suppress(asyncio.CancelledError):

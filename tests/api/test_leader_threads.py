@@ -139,7 +139,7 @@ def test_a_job_that_has_lost_starts_again_only_after_its_thread(sqlite_url, step
     async def main():
         async with aio.connect(sqlite_url) as hf, hf.election("e").running(step.job):
             await until(lambda: step.runs)
-            hf.session.renewer.revoke(step.leadership._claim_state, "the test has taken it")
+            hf.session.registry.revoke(step.leadership._claim_state, "the test has taken it")
             await asyncio.sleep(0.3)
             assert step.runs == 1
             step.may_end.set()

@@ -209,7 +209,7 @@ def with_own_continuity(hf):
     shared = hf.engine.continuity
     continuity = watched(hf)
     other = hf.other()
-    assert other.session.renewer.continuity is continuity
+    assert other.session.continuity is continuity
     hf.engine.continuity = shared
     return other, continuity
 
@@ -289,7 +289,7 @@ def test_a_standby_that_is_always_refused_does_not_date_a_new_loss_by_an_earlier
 def test_an_operator_sees_the_pause_of_others_and_ends_it():
     async def scenario(hf):
         continuity = watched(hf)
-        operator = with_own_continuity(hf)[0].session.renewer
+        operator = with_own_continuity(hf)[0].session
         await (await hf.lock("x").acquire()).release()
         assert await recovery.current_delay(operator) is None
         continuity.lost("it was restored")

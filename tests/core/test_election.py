@@ -348,7 +348,7 @@ def test_a_leadership_that_ends_while_the_hooks_hear_of_it_is_not_returned() -> 
     def fail_a_renewal(event: Event) -> None:
         if event.kind == "held":
             (claim_state,) = hf.session.claim_states.values()
-            hf.session.renewer.handle_failure(claim_state, "no reply", again_at=0.0, sent=None)
+            hf.session.registry.handle_failure(claim_state, "no reply", again_at=0.0, sent=None)
 
     with holdfast.connect("memory://", hooks=[fail_a_renewal]) as hf, pytest.raises(LeaseLost, match="no reply"):
         hf.election("e", on_unsure="stop").campaign()

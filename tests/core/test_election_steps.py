@@ -198,7 +198,7 @@ def test_a_leader_hears_its_own_request_once_and_only_while_it_leads(stage, is_a
         ask(stage, lease.claim.id)
     stage.until(6.1)
     if resigns:
-        stage.renewer.drop(lease)
+        stage.registry.drop(lease)
     stage.until(7)
     assert heard == ([] if resigns else [("host", 7)])
     assert not stage.running("hand-over")

@@ -191,7 +191,7 @@ def test_a_refusal_lets_other_tasks_run(library, is_probe) -> None:
 
 
 def begin_pause(client) -> None:
-    continuity = client.session.renewer.continuity
+    continuity = client.session.continuity
     continuity._now = client.now
     continuity.lost("it was restarted", name="restart")
 
@@ -218,13 +218,13 @@ def test_jobs_and_patient_callers_outlast_a_pause(client, timeout_s, is_job) -> 
 
 def test_a_fill_of_the_store_does_not_flood_the_engine_in_a_pause(monkeypatch) -> None:
     with holdfast.connect("memory://", fail_fast_s=0.001) as hf:
-        hf.session.renewer.continuity.lost("it was restarted", name="restart")
+        hf.session.continuity.lost("it was restarted", name="restart")
         monkeypatch.setattr(lease, "acquire", acquire := Mock(wraps=lease.acquire))
         try:
             with fill_lock(hf, "store", "key", 0.5):
                 assert 1 <= acquire.call_count <= 2
         finally:
-            hf.session.renewer.continuity.refute("restart")
+            hf.session.continuity.refute("restart")
 
 
 def test_a_job_behind_a_holder_keeps_its_timeout_in_a_pause(client) -> None:
@@ -239,7 +239,7 @@ def test_a_job_behind_a_holder_keeps_its_timeout_in_a_pause(client) -> None:
 def test_a_waiter_keeps_its_timeout_if_the_pause_is_refuted(client) -> None:
     held = client.acquire(turnstile=LOCK)
     begin_pause(client)
-    client.at(1, lambda: client.session.renewer.continuity.refute("restart"))
+    client.at(1, lambda: client.session.continuity.refute("restart"))
     client.at(4, lambda: drive(client.session.release(held)))
     assert client.acquire(5, LOCK).admitted
 

@@ -360,7 +360,7 @@ async def run(api: str, scenario: Scenario, at: frozenset[int]) -> int:
         await case.until(lambda: not case.claims(), lambda: what + str(case.claims()))
         await case.until(lambda: not case.hf.session.claim_states, lambda: what + str(case.hf.session.claim_states))
         await case.until(
-            lambda: not case.hf.session.renewer.unreleased, lambda: what + str(case.hf.session.renewer.unreleased)
+            lambda: not case.hf.session.registry.unreleased, lambda: what + str(case.hf.session.registry.unreleased)
         )
         return case.plan.passed
     finally:

@@ -194,7 +194,7 @@ def interrupt_sticky_release(at: int, *, is_due: bool, is_lost: bool) -> bool:
                 sys.settrace(before)
         if use.kept_lease.user is use and is_lost:
             engine.blocking_link().call(engine.leave(LOCK, use.claim_state.claim.id, True), 1.0)
-            renewer.lose(use.claim_state, "the test took it away")
+            hf.session.registry.lose(use.claim_state, "the test took it away")
         elif use.kept_lease.user is not use and not is_due:
             second.result()
         for given in postponed:

@@ -76,7 +76,7 @@ def take_failures(caplog):
 
 def lose(stage):
     (claim_state,) = [state for state in stage.session.claim_states.values() if state.admitted]
-    stage.renewer.revoke(claim_state, "the test has taken it")
+    stage.registry.revoke(claim_state, "the test has taken it")
 
 
 def pauses_s(stage, *runs):
@@ -210,7 +210,7 @@ def test_a_standby_that_is_elected_while_another_thread_stops_it_never_calls_its
     stage.rival(ELECTION)
     job = running(stage)
     stage.until(1)
-    drop = stage.renewer.drop
+    drop = stage.registry.drop
 
     def elect_and_drop(claim_state):
         monkeypatch.undo()
@@ -218,7 +218,7 @@ def test_a_standby_that_is_elected_while_another_thread_stops_it_never_calls_its
         stage.until(1)
         drop(claim_state)
 
-    monkeypatch.setattr(stage.renewer, "drop", elect_and_drop)
+    monkeypatch.setattr(stage.registry, "drop", elect_and_drop)
     drive(job.stop())
     assert stage.sent("put"), "it was not elected"
     assert not job.began
@@ -377,7 +377,7 @@ def test_a_campaign_that_is_cancelled_as_the_program_ends_is_no_failure(stage, c
         if end == "stop":
             stage.start(job.stop())
         else:
-            stage.renewer.closing = True
+            stage.session.lifecycle.closing = True
         raise asyncio.CancelledError
 
     stage.answers["enter"] = [cancel]

@@ -58,7 +58,7 @@ def test_only_a_lost_write_ends_the_lease(stage: Any, cell_has: str, before: str
     opening = stage.run(cells.open_cell(stage.session, "c", lease))
     stage.until(1)
     if "restart" in before:
-        stage.session.renewer.continuity.lost("it was restarted")
+        stage.session.continuity.lost("it was restarted")
         stage.until(2)
     if "open" in before:
         stage.run(cells.open_cell(stage.session, "other" if "another" in before else "c", lease))
@@ -92,8 +92,8 @@ def test_the_claim_is_kept_for_ever_only_if_its_release_is_certain(
     assert stage.outcome(stage.session.release(lease))[0] is LeaseLost
     stage.until(5 * ttl_s + 0.01)
     assert holders(stage) == ["rival"]
-    renewer = stage.session.renewer
-    assert not any([renewer.keepers, renewer.withheld, renewer.claim_states, renewer.unreleased])
+    registry = stage.session.registry
+    assert not any([registry.keepers, registry.withheld, registry.claim_states, registry.unreleased])
 
 
 def test_a_renewal_that_is_answered_after_the_loss_does_not_release_the_claim(stage: Any) -> None:
@@ -173,7 +173,7 @@ def forgotten(server: RedisServer) -> Iterator[None]:
 def is_kept(lease: Any) -> bool:
     """Return whether the client renews the claim of a lost lease without a limit."""
     claim_state = getattr(lease._claim_state, "claim_state", lease._claim_state)  # a sticky lease has one more layer
-    keeper = lease._session.renewer.keepers.get(claim_state)
+    keeper = lease._session.registry.keepers.get(claim_state)
     return keeper is not None and not keeper.ended and keeper.agenda.release_at == float("inf")
 
 

@@ -128,7 +128,7 @@ def test_a_caller_behind_a_crowd_waits_little_longer_than_its_timeout() -> None:
 
 def test_requests_that_hang_on_one_node_keep_no_turn_from_those_to_the_others() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
-        turns = client.session.renewer.enters
+        turns = client.session.enters
         for number in range(10 * pacer.AT_ONCE):
             assert await turns.take(number, NEVER_S)
             if number % 3:
@@ -179,14 +179,14 @@ def test_an_engine_that_stands_still_gets_one_more_request_in_a_turn() -> None:
 
 def test_a_wait_for_a_turn_ends_when_it_is_cancelled_or_the_client_is_closed() -> None:
     async def scenario(server: SlowServer, client: aio.Client) -> None:
-        client.session.renewer.enters.hold_back(True)
+        client.session.enters.hold_back(True)
         waits = [asyncio.create_task(client.lock(str(number)).acquire()) for number in range(2 * pacer.AT_ONCE)]
         await asyncio.sleep(0.1)
-        client.session.renewer.enters.hold_back(False)
+        client.session.enters.hold_back(False)
         for wait in waits[:-1]:  # half of them have a turn, but do not know yet
             wait.cancel()
         await waits[-1]
-        client.session.renewer.enters.hold_back(True)
+        client.session.enters.hold_back(True)
         last = asyncio.create_task(client.lock("last").acquire())
         await asyncio.sleep(0)
         await client.aclose()
@@ -212,7 +212,7 @@ def test_threads_wait_for_slots_too(monkeypatch: pytest.MonkeyPatch) -> None:
         link.call = slow_call
         waits = [pool.submit(hf.lock(str(number)).acquire) for number in range(10)]
         try:
-            eventually(lambda: (len(sent), len(hf.session.renewer.enters._waiting)) == (3, 7))
+            eventually(lambda: (len(sent), len(hf.session.enters._waiting)) == (3, 7))
         finally:
             answers.set()
         for wait in waits:

@@ -493,7 +493,7 @@ def test_no_work_begins_if_the_lease_is_lost_while_the_record_is_read(hf: Any, m
     begin = KeyRun.begin
 
     async def begin_too_late(run: KeyRun, lease: Any) -> bool:
-        hf.session.renewer.lose(lease, "the host was paused")
+        hf.session.registry.lose(lease, "the host was paused")
         return await begin(run, lease)
 
     monkeypatch.setattr(KeyRun, "begin", begin_too_late)

@@ -52,7 +52,7 @@ def test_a_record_that_vanishes_during_its_write_is_not_reported_as_written(stag
 
 def test_a_large_result_is_not_tried_again_once_the_lease_has_ended(stage, caplog):
     def lose_the_lease(_):
-        stage.renewer.lose(lease, "the host was paused")
+        stage.registry.lose(lease, "the host was paused")
         raise HoldfastError("refused")
 
     lease = stage.hold()

@@ -217,7 +217,7 @@ def test_a_loss_of_the_lease_after_the_record_costs_no_result(hf, monkeypatch):
 
     async def finish_and_lose(run, result):
         await finish(run, result)
-        hf.session.renewer.lose(run._lease, "the host was paused")
+        hf.session.registry.lose(run._lease, "the host was paused")
 
     monkeypatch.setattr(KeyRun, "finish", finish_and_lose)
     assert hf.once("a").call(lambda: "paid") == "paid"

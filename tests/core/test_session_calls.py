@@ -231,7 +231,7 @@ def test_a_release_without_an_engine_returns_and_goes_on_in_the_background(runti
     runtime.down = False
     drive(runtime.session.renewer._round())
     assert not runtime.look().claims
-    assert not runtime.session.renewer.unreleased
+    assert not runtime.session.registry.unreleased
 
 
 def test_a_background_release_is_given_up_once_the_lease_has_expired(runtime: Runtime) -> None:
@@ -242,7 +242,7 @@ def test_a_background_release_is_given_up_once_the_lease_has_expired(runtime: Ru
     runtime.pass_time(6.0)
     drive(runtime.session.renewer._round())
     assert runtime.ops() == []
-    assert not runtime.session.renewer.unreleased
+    assert not runtime.session.registry.unreleased
     assert not runtime.look().claims
 
 
@@ -255,7 +255,7 @@ def test_giving_back_in_the_background_is_done_in_bounded_rounds(runtime: Runtim
     drive(runtime.session.renewer._release_orphans())
     runtime.ops()
     sizes = []
-    while runtime.session.renewer.unreleased:
+    while runtime.session.registry.unreleased:
         drive(runtime.session.renewer._round())
         sizes.append(len(runtime.ops()))
     assert sum(sizes) == 600
@@ -335,7 +335,7 @@ def test_no_leave_is_sent_for_a_claim_that_never_reached_the_engine(runtime: Run
     with pytest.raises(Unavailable):
         drive(lease.acquire(runtime.session, new(runtime), LockSpec(LOCK).strategy, None))
     assert "leave" not in runtime.ops()
-    assert not runtime.session.renewer.unreleased
+    assert not runtime.session.registry.unreleased
 
 
 def test_a_join_that_fails_leaves_no_member(runtime: Runtime) -> None:
@@ -374,7 +374,7 @@ def test_an_interrupted_release_is_finished(runtime: Runtime) -> None:
         drive(runtime.session.release(claim_state))
     assert runtime.kinds() == ["released"]
     assert not runtime.look().claims
-    assert not runtime.session.renewer.unreleased
+    assert not runtime.session.registry.unreleased
 
 
 def test_the_renewer_finishes_a_release_that_is_interrupted_twice(runtime: Runtime) -> None:
@@ -382,6 +382,6 @@ def test_the_renewer_finishes_a_release_that_is_interrupted_twice(runtime: Runti
     runtime.answers["leave"] = [unavailable, interrupts, interrupts]
     with pytest.raises(Interrupt):
         drive(runtime.session.release(claim_state))
-    assert runtime.session.renewer.unreleased[claim_state.claim.id].agenda.leave_at <= runtime.time
+    assert runtime.session.registry.unreleased[claim_state.claim.id].agenda.leave_at <= runtime.time
     drive(runtime.session.renewer._round())
-    assert not runtime.session.renewer.unreleased
+    assert not runtime.session.registry.unreleased

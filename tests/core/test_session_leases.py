@@ -221,9 +221,9 @@ def test_a_callback_for_the_loss_is_called_once_however_late_it_was_given(runtim
     claim_state, handle = held(runtime)
     told: list[str] = []
     handle.on_lost(lambda: told.append("early"))
-    runtime.session.renewer.lose(claim_state, "scripted")
+    runtime.session.registry.lose(claim_state, "scripted")
     handle.on_lost(lambda: told.append("late"))
-    runtime.session.renewer.lose(claim_state, "again")
+    runtime.session.registry.lose(claim_state, "again")
     assert told == ["early", "late"]
 
 
@@ -232,7 +232,7 @@ def test_waiting_for_a_loss_leaves_nothing_behind(runtime: Runtime) -> None:
     for _ in range(100):
         assert drive(lease.wait_lost(runtime.session, claim_state, 0.01)) is False
     assert claim_state.watchers == []
-    runtime.at(1.0, lambda: runtime.session.renewer.lose(claim_state, "scripted"))
+    runtime.at(1.0, lambda: runtime.session.registry.lose(claim_state, "scripted"))
     assert drive(lease.wait_lost(runtime.session, claim_state, None)) is True
 
 
@@ -265,7 +265,7 @@ def test_a_kept_lease_whose_release_fails_does_not_make_the_renewer_spin(runtime
     runtime.down = True
     drive(runtime.session.release(claim_state))
     drive(runtime.session.renewer._round())
-    assert runtime.session.renewer.unreleased
+    assert runtime.session.registry.unreleased
     assert runtime.next_round_at() > runtime.time
 
 

@@ -64,7 +64,7 @@ def test_a_dead_connection_costs_no_release(runtime: Faulty) -> None:
     runtime.answers["leave"] = [runtime.silence, done]
     drive(runtime.session.release(claim_state))
     assert not runtime.look().claims
-    assert not runtime.session.renewer.unreleased
+    assert not runtime.session.registry.unreleased
     assert runtime.time < START_S + 3
 
 
@@ -98,12 +98,12 @@ def test_on_a_session_a_lost_claim_is_given_back_however_long_the_engine_was_awa
     runtime.down = True
     runtime.renewer_at(*range(5, 3600, 5))
     runtime.pass_time(3590.0)
-    assert (claim_state.ended, [*runtime.session.renewer.unreleased]) == ("lost", [claim_state.claim.id])
+    assert (claim_state.ended, [*runtime.session.registry.unreleased]) == ("lost", [claim_state.claim.id])
     runtime.down = False
     runtime.ops()
     runtime.pass_time(10.0)
     assert runtime.ops() == ["leave"]
-    assert not runtime.session.renewer.unreleased
+    assert not runtime.session.registry.unreleased
 
 
 def test_a_waiter_goes_on_asking_for_signals(runtime: Faulty) -> None:
@@ -121,7 +121,7 @@ def test_a_waiter_that_gets_no_signals_for_its_patience_leaves_with_one_clear_er
     ):
         drive(lease.acquire(runtime.session, lease.new_claim_state(runtime.session, LockSpec(LOCK)), Queue(), None))
     assert [claim.id for claim in runtime.look().claims] == ["other"]
-    assert not runtime.session.renewer.unreleased
+    assert not runtime.session.registry.unreleased
     assert not runtime.session.claim_states
 
 

@@ -246,19 +246,19 @@ def test_the_late_end_of_an_earlier_renewal_changes_nothing(stage, has_moved):
     stage.until(5)
     held = waiter.claim_state
     deadline = held.validity.deadline
-    stage.renewer.handle_failure(held, "late", stage.time, sent=START_S + 1)
-    stage.renewer.handle_reply(held, ClaimStatus(State.WAITING, wanted=True), START_S + 1)
-    stage.renewer.handle_reply(held, ClaimStatus(State.GONE), START_S - 1)
+    stage.registry.handle_failure(held, "late", stage.time, sent=START_S + 1)
+    stage.registry.handle_reply(held, ClaimStatus(State.WAITING, wanted=True), START_S + 1)
+    stage.registry.handle_reply(held, ClaimStatus(State.GONE), START_S - 1)
     assert (held.phase, held.validity.deadline, held.footprint.wanted) == ("held", deadline, False)
     assert held.needs_tombstone
-    stage.renewer.handle_failure(held, "new", stage.time, sent=START_S + 4)
+    stage.registry.handle_failure(held, "new", stage.time, sent=START_S + 4)
     assert held.unsure
-    stage.renewer.handle_reply(held, ClaimStatus(State.WAITING), START_S + 1, is_own=True)
+    stage.registry.handle_reply(held, ClaimStatus(State.WAITING), START_S + 1, is_own=True)
     assert held.ended == "lost"
 
 
 def test_a_batch_does_not_wait_behind_single_enters_while_renewals_are_on_time(stage):
-    while not stage.renewer.enters.is_full:
-        assert stage.renewer.enters.try_take(object())
+    while not stage.session.enters.is_full:
+        assert stage.session.enters.try_take(object())
     stage.run(batches.enter_many(stage.session, [stage.claim(named(name)) for name in "ab"]))
     assert stage.times("enter") == [0, 0]

@@ -89,7 +89,7 @@ def test_the_steps_cause_no_recovery_delay_and_no_second_holder(switchover: Swit
         with switchover.connect() as newcomer:
             for number, client in enumerate((holder, rival, newcomer)):
                 assert gets_at_once(client, f"free-{number}")
-                assert client.session.renewer.continuity.recovery_delay() is None
+                assert client.session.continuity.recovery_delay() is None
             for client in (rival, newcomer):
                 assert not gets_at_once(client, "early")
                 assert not gets_at_once(client, "late")

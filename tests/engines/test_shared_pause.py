@@ -146,9 +146,9 @@ def test_an_operator_sees_the_pause_and_ends_it_for_all(deployment: Deployment) 
 
     operator = deployment.connect(takes_lock=False)
     operator.session.engine.continuity.recovery_s = 3600.0
-    assert drive(recovery.current_delay(operator.session.renewer)) is not None
-    drive(recovery.end_delay(operator.session.renewer))
-    assert drive(recovery.current_delay(operator.session.renewer)) is None
+    assert drive(recovery.current_delay(operator.session)) is not None
+    drive(recovery.end_delay(operator.session))
+    assert drive(recovery.current_delay(operator.session)) is None
     for name, client in (("first", first), ("idle", idle)):
         client.lock(name).acquire(timeout_s=60).release()
         assert client.session.engine.continuity.noticed_at > 0
@@ -170,7 +170,7 @@ def test_a_new_client_keeps_a_recorded_pause_until_it_is_ended(deployment: Deplo
     assert busy.lock("x").try_acquire() is None
     assert not is_newcomer_let_in(deployment.url)
     time.sleep(2)  # etcd rounds ages to seconds, and an end that may be older than the loss is ignored
-    drive(recovery.end_delay(busy.session.renewer))
+    drive(recovery.end_delay(busy.session))
     assert is_newcomer_let_in(deployment.url)
 
 

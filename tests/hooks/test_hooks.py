@@ -300,7 +300,7 @@ def test_threads_that_fight_for_one_lock_leave_nothing() -> None:
                 elif way < 0.4:
                     lease = hf.lock("x").acquire()
                     drive(hf.session.call(engine.leave(LOCK, lease._claim_state.claim.id, True)))
-                    hf.session.renewer.lose(lease._claim_state, "the test took it away")
+                    hf.session.registry.lose(lease._claim_state, "the test took it away")
                 else:
                     try:
                         with hf.lock("x", timeout_s=chance.choice([0.002, 5.0])):

@@ -185,7 +185,7 @@ def test_a_loss_is_told_in_the_context_of_the_request_that_had_the_lease(host, i
             lease.on_lost(note_later)
         await until(host, lambda: seen.get("renewed"))
         claim_state = lease._held_claim_state()
-        client.session.renewer.revoke(claim_state, "the test has ended it")
+        client.session.registry.revoke(claim_state, "the test has ended it")
         await until(host, lambda: len(seen) == (4 if host.module is aio else 3) and log_lines)
         await host.close(client)
 
@@ -202,9 +202,9 @@ def test_a_line_about_several_leases_belongs_to_a_request_only_if_all_do(log_lin
 
     with holdfast.connect("memory://several") as client:
         leases = [contextvars.copy_context().run(handle, number, name) for number, name in enumerate(names)]
-        client.session.renewer.warnings._next_at = float("inf")
+        client.session.registry.warnings._next_at = float("inf")
         for lease in leases:
-            client.session.renewer.revoke(lease._claim_state, "the test has ended it")
+            client.session.registry.revoke(lease._claim_state, "the test has ended it")
         contextvars.copy_context().run(lambda: request_name.set("the closer") and client.close())
     assert [(line.count("(token"), name) for line, name in log_lines] == [(2, owner)]
 
@@ -275,7 +275,7 @@ def test_a_variable_with_the_current_lease_keeps_no_chain_of_earlier_ones(is_los
             request_name.set(lease := client.lock("x").acquire())
             references.append(weakref.ref(lease))
             if is_lost:
-                client.session.renewer.revoke(lease._claim_state, "the test has ended it")
+                client.session.registry.revoke(lease._claim_state, "the test has ended it")
             else:
                 lease.release()
         eventually(lambda: gc.collect() >= 0 and references[0]() is None)

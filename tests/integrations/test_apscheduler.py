@@ -146,7 +146,7 @@ def test_a_run_that_is_due_in_a_pause_is_made_up(tmp_path: Path, monkeypatch: py
             scheduler.add_job(ran.set, id="report", misfire_grace_time=2)
             time.sleep(7)  # longer than the grace that any change of leader gets
             assert not ran.is_set()
-            drive(end_delay(client.session.renewer))
+            drive(end_delay(client.session))
             assert ran.wait(20)
         finally:
             scheduler.shutdown()

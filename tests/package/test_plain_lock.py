@@ -16,7 +16,6 @@ LISTED = re.findall(r"`([\w/]+\.(?:py|lua))`", TABLE.partition("| reentrancy")[0
 """The files that a reader needs for a plain lock. The table's last rows have those that the reader can skip."""
 NOT_CALLED = {
     "core/claim_rules.py": "a free lock takes the shortcuts through this table",
-    "core/renewal/renewer.py": "it runs in its own thread",
     "core/renewal/releases.py": "it repeats a leave that has failed",
     "engines/redis/lock_layout.py": "it has the invariants of the scripts",
 }

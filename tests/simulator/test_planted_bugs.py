@@ -14,6 +14,7 @@ from holdfast.core.partitions.callbacks import PartitionCallbacks
 from holdfast.core.partitions.share import ShareBase
 from holdfast.core.partitions.worker import Worker
 from holdfast.core.renewal import renewer
+from holdfast.core.renewal.registry import ClaimRegistry
 from holdfast.engines.common.queue_change import QueueChange
 from holdfast.engines.memory import MemoryEngine
 from holdfast.model import ADMITTED, NEVER_S, Claim, ClaimStatus, Signal, State, Turnstile
@@ -99,7 +100,7 @@ def counts_from_the_signal(patch: pytest.MonkeyPatch) -> None:
 def never_looks_again(patch: pytest.MonkeyPatch) -> None:
     """Who waits for a signal waits for nothing else, though signals were missed while its connection was broken."""
     patch.setattr(session.Session, "resync", lambda self: None)
-    patch.setattr(renewer.Renewer, "_signal_admitted", lambda self, claim_state: None)
+    patch.setattr(ClaimRegistry, "_signal_admitted", lambda self, claim_state: None)
 
 
 def any_signal_admits(patch: pytest.MonkeyPatch) -> None:

@@ -145,7 +145,7 @@ BUGS = {
     ),
     "a lease that Ctrl-C orphans is kept": Bug(
         "lock-uses", "progress", LeaseBase, "_give_up",
-        "self._session.renewer.release_unused(self._claim_state)", "self._claim_state.handle = None",
+        "self._session.registry.release_unused(self._claim_state)", "self._claim_state.handle = None",
     ),
     "a hook hears of two ends": Bug(
         "lock-uses", "hooks: order", HookReporter, "_next_kind", "self._is_over = True", "pass"

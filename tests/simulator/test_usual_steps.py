@@ -21,7 +21,7 @@ def listing(registry: ClaimRegistry, claim_state: ClaimState) -> object:
     return (
         dict(registry.claim_states),
         dict(registry.unreleased),
-        dict(registry._to_schedule),
+        dict(registry._renewer.to_schedule),
         claim_state.pinned_session,
     )
 

@@ -5,9 +5,9 @@ from typing import Any
 
 def renew_now(client: Any) -> bool:
     """Let a client of either API renew all its leases at once. Return True, for use in a condition of `eventually`."""
-    renewer = client.session.renewer
-    for claim_state in list(renewer.claim_states.values()):
-        renewer.hurry(claim_state, 0.0)
+    registry = client.session.registry
+    for claim_state in list(registry.claim_states.values()):
+        registry.hurry(claim_state, 0.0)
     return True
 
 
@@ -18,7 +18,7 @@ def set_patience(client: Any, patience_s: float) -> None:
 
 def owes_a_leave(client: Any) -> bool:
     """Return whether a client has a claim whose leave the engine has yet to confirm."""
-    return bool(client.session.renewer.unreleased)
+    return bool(client.session.registry.unreleased)
 
 
 def is_any_held(client: Any) -> bool:

@@ -129,6 +129,7 @@ class Stage:
         self._strand = Strand(self)
         self._is_closed = False
         self.session = Session(self.engine, self, patience_s=5.0, owner="test", hooks=(self._note,))
+        self.registry = self.session.registry
         self.renewer = self.session.renewer
 
     def _note(self, event: Any) -> None:
@@ -262,10 +263,10 @@ class Stage:
         assert not session.sole_callers
         assert not session.parts[SharedTries].questions
         assert not session.parts[SharedSnapshots].questions
-        assert not self.renewer.unreleased
+        assert not self.registry.unreleased
         assert not self.renewer.losses.long_leases
-        assert not self.renewer.enters.under_way
-        assert not self.renewer.follow_ups.under_way
+        assert not self.session.enters.under_way
+        assert not self.session.follow_ups.under_way
         assert self.tasks == self.running("renewer")
 
     # -- The runtime

@@ -61,7 +61,7 @@ def add(session: Session) -> None:
 def current() -> list[Session]:
     """Return the sessions that this process has opened, and not begun to close."""
     forks.check()
-    return [session for session in list(_sessions) if not session.renewer.closing]
+    return [session for session in list(_sessions) if not session.lifecycle.closing]
 
 
 def _let_threads_fall_asleep(event: Event) -> None:
@@ -126,7 +126,7 @@ def _warn_if_threads_stand_still() -> None:
 
 def _after_fork() -> None:
     global _in_unsafe_master  # noqa: PLW0603
-    parent_is_connected = any(not session.renewer.closing for session in list(_sessions))
+    parent_is_connected = any(not session.lifecycle.closing for session in list(_sessions))
     for session in list(_sessions):
         _left_behind.extend(state.turnstile.address for state in session.claim_states.values() if state.admitted)
         _inherited.append(session)

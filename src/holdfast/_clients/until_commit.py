@@ -277,7 +277,7 @@ class _Hold:
         session = self.keeper._session
         claim_state = limited[0][0]._held_claim_state()
         last_end = max(max(until, lease._extended_until) for lease, until in limited)
-        session.renewer.carry_out(claim_state, claim_layers.end_by(claim_state, last_end))
+        session.registry.carry_out(claim_state, claim_layers.end_by(claim_state, last_end))
         if (helper := session.renewer.helper_process) is not None and claim_state.is_renewed:
             helper.update(claim_state)
 

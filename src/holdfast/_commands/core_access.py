@@ -183,22 +183,22 @@ def renewal_overdue_s(client: ClientBase) -> float:
 
 def renew_as_leader(client: ClientBase) -> None:
     """Renew the client's claims as often as a leader's, so that most of a lease is left when an outage begins."""
-    client.session.renewer.renew_share = LEADERS_SHARE
+    client.session.registry.renew_share = LEADERS_SHARE
 
 
 def lifeline_of(client: ClientBase) -> int | None:
     """Return the descriptor that keeps the client's locks while any process has it open, if there is one."""
-    liveness = client.session.renewer.liveness
+    liveness = client.session.liveness
     return client.session.runtime.link.lifeline if liveness is None else liveness.lifeline
 
 
 def uses_liveness_dir(client: ClientBase) -> bool:
-    return client.session.renewer.liveness is not None
+    return client.session.liveness is not None
 
 
 def keep_leases_after_death(client: ClientBase) -> None:
     """Leave the client's leases to expire if this process dies, in spite of ``liveness_dir``."""
-    if (liveness := client.session.renewer.liveness) is not None:
+    if (liveness := client.session.liveness) is not None:
         liveness.make_void()
 
 
@@ -229,7 +229,7 @@ def obeying_evictions(client: ClientBase, evict: Callable[[ClaimState], None]) -
 
 def end_as_evicted(client: ClientBase, claim_state: ClaimState) -> None:
     """End a lease as lost, which passes its lock on."""
-    client.session.renewer.revoke(claim_state, "it was evicted")
+    client.session.registry.revoke(claim_state, "it was evicted")
 
 
 # -- the recovery delay
@@ -237,28 +237,28 @@ def end_as_evicted(client: ClientBase, claim_state: ClaimState) -> None:
 
 async def current_delay(session: Session) -> RecoveryDelay | None:
     """Ask the engine whether free locks are held back."""
-    return await recovery.current_delay(session.renewer)
+    return await recovery.current_delay(session)
 
 
 def last_delay(session: Session) -> tuple[float, float] | None:
     """Return when the last known recovery delay began, and its latest end, on the session's clock."""
-    return session.renewer.continuity.last_delay()
+    return session.continuity.last_delay()
 
 
 def shares_delay(client: ClientBase) -> bool:
     """Return whether the engine has a place where clients note a recovery delay and its end."""
-    has_board = client.session.renewer.continuity.board is not None
+    has_board = client.session.continuity.board is not None
     return has_board or recovery.keeps_marks(client.capabilities)
 
 
 def end_delay(client: ClientBase) -> None:
     """Note for all clients that the recovery delay is over."""
-    drive(recovery.end_delay(client.session.renewer))
+    drive(recovery.end_delay(client.session))
 
 
 def held_back_s(client: ClientBase, spec: LockSpec) -> float:
     """Return for how much longer this client holds a lock back."""
-    wait_s, _ = client.session.renewer.continuity.delay_of(spec.turnstile, spec.ttl_s)
+    wait_s, _ = client.session.continuity.delay_of(spec.turnstile, spec.ttl_s)
     return wait_s
 
 

@@ -7,37 +7,37 @@ from .._util import forks
 from .._util.contexts import BackgroundThread
 from ..contract import OutlivesLoop
 from ..core.claim_rules import RELEASING
-from ..core.renewal.renewer import Renewer
+from ..core.renewal.registry import ClaimRegistry
 from .tasks import TaskRuntime
 
 # These are the links of all clients, since a program may also drop a client with each loop.
-_links: dict[Renewer, OutlivesLoop] = {}
+_links: dict[ClaimRegistry, OutlivesLoop] = {}
 forks.in_child(_links.clear)
 
 
-def add(renewer: Renewer) -> None:
+def add(registry: ClaimRegistry) -> None:
     """Note a new session's link, if it would outlive its loop."""
-    link = renewer.runtime.link
+    link = registry.runtime.link
     if isinstance(link, OutlivesLoop):
-        _links[renewer] = link
+        _links[registry] = link
 
 
-def discard(renewer: Renewer) -> None:
+def discard(registry: ClaimRegistry) -> None:
     """Forget a link that its own loop has closed."""
-    _links.pop(renewer, None)
+    _links.pop(registry, None)
 
 
 def close_unused() -> None:
     """Begin to close the links whose loop has ended, and that no lease needs any more."""
-    for renewer in list(_links):
+    for registry in list(_links):
         # Other threads may do the same. Only one of them wins each `pop`.
-        if _is_unused(renewer) and (link := _links.pop(renewer, None)) is not None:
+        if _is_unused(registry) and (link := _links.pop(registry, None)) is not None:
             with contextlib.suppress(RuntimeError):  # no thread can be started while the interpreter shuts down
                 BackgroundThread(target=link.close_without_loop, name="holdfast-stranded", daemon=True).start()
 
 
-def _is_unused(renewer: Renewer) -> bool:
-    if not cast(TaskRuntime, renewer.runtime).is_over() or renewer.claim_states:
+def _is_unused(registry: ClaimRegistry) -> bool:
+    if not cast(TaskRuntime, registry.runtime).is_over() or registry.claim_states:
         return False
     # Closing the link ends its claims. A later loop that is releasing one would take that for a loss.
-    return not any(claim_state.phase is RELEASING for claim_state in list(renewer.unreleased.values()))
+    return not any(claim_state.phase is RELEASING for claim_state in list(registry.unreleased.values()))

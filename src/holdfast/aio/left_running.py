@@ -117,4 +117,6 @@ class OutlastsThreads(LeaseBase):
         claim_state = self._claim_state
         if not claim_state.ended:
             message = "%s is still held for a thread that a cancellation left running %s s ago; check whether it hangs"
-            self._session.renewer.warn(message, claim_state.turnstile.address, f"{WARN_AFTER_S:g}", claim_state.context)
+            self._session.registry.warn(
+                message, claim_state.turnstile.address, f"{WARN_AFTER_S:g}", claim_state.context
+            )

@@ -64,8 +64,8 @@ class AsyncClientBase(CommonClient):
         self._strand_sessions_of_ended_loops()
         ended_loops.close_unused()
         session = self._live[loop] = self._set_up(self._new_session())
-        ended_loops.add(session.renewer)
-        runtime_of(session).on_cancelled = partial(stranded.recover, session.renewer)
+        ended_loops.add(session.registry)
+        runtime_of(session).on_cancelled = partial(stranded.recover, session.lifecycle)
         return session
 
     def _strand_sessions_of_ended_loops(self) -> None:
@@ -160,7 +160,7 @@ class AsyncClientBase(CommonClient):
             return
         runtime = runtime_of(session)
         closer = runtime.strand()
-        session.renewer.closing = True  # a holder that is told to stop must not acquire anew
+        session.lifecycle.closing = True  # a holder that is told to stop must not acquire anew
         closing = last_release.Closing(session, closer, executor_calls.cut_off_from)
         with anyio_shield():
             async with contextlib.AsyncExitStack() as afterwards:
@@ -180,9 +180,9 @@ class AsyncClientBase(CommonClient):
         async def close() -> None:
             await renewer.close()
             await runtime.close()
-            ended_loops.discard(renewer)
+            ended_loops.discard(renewer.registry)
 
-        if not renewer.closing and not runtime.is_over():
+        if not renewer.lifecycle.closing and not runtime.is_over():
             runtime.notify(close)
 
 
@@ -194,7 +194,7 @@ async def _close_link(session: Session, closing: last_release.Closing) -> None:
         try:
             await runtime.close()
         finally:
-            ended_loops.discard(session.renewer)
+            ended_loops.discard(session.registry)
 
     async def close_later() -> None:
         while closing.needs_link():
@@ -216,7 +216,7 @@ def _without_context(schedule: Callable[[Any], None], close: Callable[[], object
 
 async def _release_from_outside(session: Session) -> None:
     """Release what another loop's session still has, in a thread, since the link for that blocks."""
-    if not session.claim_states and not session.renewer.unreleased:
+    if not session.claim_states and not session.registry.unreleased:
         return
     closer = strands.running()
     has_ended = threading.Event()

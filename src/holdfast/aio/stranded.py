@@ -13,7 +13,8 @@ from .._insides import executor_calls
 from .._insides.strands import Strand
 from .._util.contexts import BackgroundThread
 from ..core.claim_state import ClaimState
-from ..core.renewal.renewer import CLOSED, Renewer
+from ..core.lifecycle import Lifecycle
+from ..core.renewal.renewer import CLOSED
 from ..core.session import Session
 from ..errors import HoldfastError
 from .tasks import runtime_of
@@ -31,69 +32,67 @@ _watched: weakref.WeakSet[Session] = weakref.WeakSet()
 def watch(session: Session) -> None:
     """Report the leases of ``session`` as lost when they expire, since its renewer has stopped."""
     session.drop_finalizer()  # the loop is probably ending, and could no longer close anything
-    if session.claim_states and not session.renewer.closing and session not in _watched:
+    if session.claim_states and not session.lifecycle.closing and session not in _watched:
         _watched.add(session)
         with contextlib.suppress(RuntimeError):  # no thread can be started while the interpreter shuts down
             BackgroundThread(target=_watch, args=(session,), name="holdfast-stranded", daemon=True).start()
 
 
-def recover(renewer: Renewer, cancelled: object) -> None:
+def recover(lifecycle: Lifecycle, cancelled: object) -> None:
     """Go on after other code has cancelled a background task. The event loop may be ending.
 
     ``cancelled`` is that task's coroutine, or None if its cancellation has ended the link.
     """
-    session = renewer.session()
-    if renewer.closing or not isinstance(session, Session):
+    session = lifecycle.session()
+    if lifecycle.closing or not isinstance(session, Session):
         return
     if cancelled is not None:
-        renewer.recover(cancelled)
+        session.renewer.recover(cancelled)
         watch(session)
         return
     # The connections are being closed, which ends the leases on some engines. The end of the process releases the rest.
     session.drop_finalizer()
-    for claim_state in list(renewer.claim_states.values()):
+    for claim_state in list(session.registry.claim_states.values()):
         if claim_state.admitted:
-            renewer.revoke(claim_state, why=WHY)
+            session.registry.revoke(claim_state, why=WHY)
         else:
-            renewer.drop(claim_state, why=WHY)
-    renewer.warnings.write_all()
+            session.registry.drop(claim_state, why=WHY)
+    session.registry.warnings.write_all()
 
 
 def release(session: Session, closer: Strand) -> None:
     """Release, over a new link, what a closed client has on a loop that does not run. This blocks."""
-    renewer = session.renewer
     session.drop_finalizer()
-    renewer.closing = True
+    session.lifecycle.closing = True
     closing = last_release.Closing(session, closer, executor_calls.cut_off_from)
     closing.tell_holders()
     if runtime_of(session).is_over():  # otherwise the holders and their callbacks wait for the loop
         closing.wait()
     closing.release_unused()
     for claim_state in list(session.claim_states.values()):
-        renewer.drop(claim_state, why=CLOSED)
-    if renewer.helper_process is not None:
-        renewer.helper_process.dismiss()
+        session.registry.drop(claim_state, why=CLOSED)
+    if session.renewer.helper_process is not None:
+        session.renewer.helper_process.dismiss()
     # The newest claims leave first, so that a release does not admit another claim of this client.
-    if unreleased := list(renewer.unreleased.values())[::-1]:
+    if unreleased := list(session.registry.unreleased.values())[::-1]:
         with contextlib.suppress(HoldfastError):  # then they expire
             last_release.leave(session.engine, unreleased)
             for claim_state in unreleased:
-                renewer.confirm_release(claim_state)
+                session.registry.confirm_release(claim_state)
 
 
 def _watch(session: Session) -> None:
     capabilities = session.engine.capabilities
-    renewer = session.renewer
-    while session.claim_states and not renewer.closing:
+    while session.claim_states and not session.lifecycle.closing:
         over = _ended_claims(session)
         for claim_state in over:
-            renewer.lose(claim_state, WHY)
-        renewer.warnings.write_all()
+            session.registry.lose(claim_state, WHY)
+        session.registry.warnings.write_all()
         if over and capabilities.scope == "fleet":  # a claim that lives on a connection may never expire
             with contextlib.suppress(HoldfastError):
                 last_release.leave(session.engine, over)
                 for claim_state in over:
-                    renewer.confirm_release(claim_state)
+                    session.registry.confirm_release(claim_state)
         time.sleep(POLL_S)
     _watched.discard(session)
 

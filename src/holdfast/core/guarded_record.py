@@ -127,7 +127,7 @@ class GuardedRecord(NamedTuple):
             finally:
                 if not claim_state.ended:
                     await session.undo(claim_state)
-                session.renewer.release_unused(claim_state)  # a lost write has ended the lease, but not its claim
+                session.registry.release_unused(claim_state)  # a lost write has ended the lease, but not its claim
             await runtime.sleep(0.1 * runtime.random())
 
     async def drop(self, session: Session) -> bool:

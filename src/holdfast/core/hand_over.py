@@ -79,7 +79,7 @@ async def _wait_for_request(
     ender = _WatchEnder(watch, claim_state)
     claim_state.watchers.append(ender)
     try:
-        while not (claim_state.ended or watch.has_ended or session.renewer.closing):
+        while not (claim_state.ended or watch.has_ended or session.lifecycle.closing):
             (request,) = await watch.next_or_rest(warn) or (None,)
             if request is not None and not claim_state.ended:
                 in_context(claim_state.context, session.runtime.notify, callback, request)

@@ -41,7 +41,7 @@ class _Keeping(ClaimObserver):
 
 def forfeit(session: Session, claim_state: ClaimState, why: str) -> None:
     """End a held lease as lost, and have a keeper renew its claim. Do nothing to any other claim."""
-    registry = session.renewer
+    registry = session.registry
     now = session.runtime.now()
     if not claim_state.admitted or claim_state.ended or claim_state.is_over(now):
         return

@@ -73,7 +73,7 @@ class WorkSupervisor(ABC):
             await self._wait(has_ended)
 
     def _is_ending(self) -> bool:
-        return self._is_stopped or self._session.renewer.closing
+        return self._is_stopped or self._session.lifecycle.closing
 
     async def _pause(self, pause_s: float) -> None:
         await self._wait(self._is_ending, pause_s)
@@ -96,7 +96,7 @@ async def outwait_calls(renewer: Renewer, claim_state: ClaimState, calls: list[F
     for call in calls:
         claim_state.users.add(LeftRunning(call))  # so a client that closes does not free the lease
         call.add_done_callback(lambda _: nudge([mailbox]))
-    while not all(call.done() for call in calls) and not renewer.closing:
+    while not all(call.done() for call in calls) and not renewer.lifecycle.closing:
         # `asyncio.run` cancels all tasks, and the renewer may end before or after this one wakes. So this polls.
         renewer.resume()
         try:

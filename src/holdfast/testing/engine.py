@@ -132,7 +132,7 @@ def _evict(session: Session, claim_state: ClaimState) -> None:
         return
     leave = session.engine.leave(claim_state.turnstile, claim_state.claim.id, True)
     MemoryLink(cast(ScriptedEngine, session.engine)).call(leave, 1.0)
-    session.renewer.lose(claim_state, "the test took it away")
+    session.registry.lose(claim_state, "the test took it away")
 
 
 _LOSABLE: dict[type[Any], type[Any]] = {}

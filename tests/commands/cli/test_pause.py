@@ -108,7 +108,7 @@ def test_the_console_and_watch_follow_the_pause(restarted: RedisServer) -> None:
         follower = StatusFollower(client.session)
         assert [event.kind for event in drive(follower.look())] == ["held_back"]
         assert drive(follower.look()) == []
-        drive(recovery.end_delay(client.session.renewer))
+        drive(recovery.end_delay(client.session))
         eventually(lambda: [event.kind for event in drive(follower.look())] == ["resumed"])
 
 
@@ -122,10 +122,9 @@ def test_the_marks_of_a_pause_are_shown_as_a_pause_and_not_as_locks(
     with holdfast.connect(url) as client:
         with client.lock("before"):
             pass
-        renewer = client.session.renewer
         assert on.overview()["pause"] is None
-        renewer.continuity.lost("it was restored", life="second")
-        drive(recovery.share(renewer))
+        client.session.continuity.lost("it was restored", life="second")
+        drive(recovery.share(client.session))
         status: Any = on.overview()
         assert (status["pause"]["why"], status["locks"]) == ("it was restored", [])
         assert "it was restored" in held_back(on)["what"]

@@ -105,7 +105,7 @@ def test_a_run_that_loses_the_lock_while_others_share_it_queues_again(fleet: Fle
         client = fleet.clients[-1]
         (state,) = [one for one in client.session.claim_states.values() if one.turnstile.kind == "lock"]
         before = state.token
-        client.session.renewer.lose(state, "evicted")
+        client.session.registry.lose(state, "evicted")
         session = fleet.clients[0].session
         drive(session.call(session.engine.leave(state.turnstile, state.claim.id, True)))
         for other in others:

@@ -176,7 +176,7 @@ def lose_data(stage, holder):
 
 def renew_slowly(stage, holder):
     stage.latency_s = 0.125
-    stage.renewer.hurry(holder, stage.time)
+    stage.registry.hurry(holder, stage.time)
     stage.until(1)
     stage.latency_s = 0
 
@@ -192,7 +192,7 @@ def test_a_lease_in_doubt_is_not_passed_on(stage, trouble):
 
 def test_a_lost_lease_is_not_passed_on(stage):
     first, second = admitted(stage, 2)
-    stage.renewer.revoke(first.claim_state, "evicted")
+    stage.registry.revoke(first.claim_state, "evicted")
     with pytest.raises(LeaseLost):
         stage.release(first.claim_state)
     assert stage.finish(second).outcome == (None, 1)
@@ -242,7 +242,7 @@ def test_a_second_release_does_not_touch_the_next_holder(stage):
     stage.release(first.claim_state)
     stage.finish(second)
     stage.release(first.claim_state)
-    stage.renewer.drop(first.claim_state)
+    stage.registry.drop(first.claim_state)
     stage.until(1)
     assert (stage.ops(), third.done(), second.claim_state.ended) == ([], False, "")
     serve(stage, [second, third])

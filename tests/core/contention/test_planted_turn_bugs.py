@@ -59,7 +59,12 @@ BUGS = {
     "readers_get_their_turns": (LocalQueue, "remove", "caller.weight > 1 or self._is_mixed", "False"),
     "only_under_overload": (Overload, "is_late", "left_s < LATE_TURNS * self._turn_s and ", ""),
     "a_waiter_is_taken_to_have": (Overload, "is_late", ">= CANCELLED_TURNS", ">= 1"),
-    "timeouts_do_not_overload": (local_waiting, "leave", "len(renewer.unreleased)", "len(renewer.claim_states)"),
+    "timeouts_do_not_overload": (
+        local_waiting,
+        "leave",
+        "len(session.registry.unreleased)",
+        "len(session.registry.claim_states)",
+    ),
     "a_timeout_shows_an_overload": (Overload, "note_timeout", "self.until = now + COOL_DOWN_S", "pass"),
     "the_metric_follows": (local_waiting, "_wait_inside", "local_queue.count_inside(-1)", "pass"),
     "the_turn_of_a_caller": (LocalQueue, "sweep", "self.remove(caller, now)", "pass"),

@@ -151,7 +151,7 @@ def test_after_a_loss_the_next_user_gets_a_new_lease_at_once(stage, lock, has_pa
     second, third = lock.ask(), lock.ask()
     if has_passed:
         lock.end(first)
-    stage.renewer.revoke(first.claim_state, "evicted")
+    stage.registry.revoke(first.claim_state, "evicted")
     stage.until(0)
     assert second.result.token > first.token
     assert not third.done()

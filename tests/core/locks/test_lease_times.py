@@ -118,7 +118,7 @@ def test_the_longer_wait_is_sent_again_if_a_renewal_has_come_between(stage, late
     stage.until(0.75)
     stage.latency_s = latency_s
     stage.answers["renew"] = [answer]
-    stage.renewer.hurry(lease._claim_state, stage.time)
+    stage.registry.hurry(lease._claim_state, stage.time)
     stage.finish(task)
     renewals = stage.sent("renew")
     assert [call.args[0].ttl_s for call in renewals] == [12, 60, 12, 12, 60]
@@ -191,7 +191,7 @@ def test_a_ticket_outlasts_every_text_of_its_lease_and_refuses_the_older_ones(st
 
 def test_a_ticket_stays_while_the_engine_may_still_have_the_released_lease(stage):
     held = attach(stage, detach(stage, lease_of(stage)))._claim_state
-    stage.renewer.drop(held, 5)
+    stage.registry.drop(held, 5)
     stage.until(1)
     assert stage.queue(held.ticket.turnstile)
 
@@ -271,7 +271,7 @@ def test_a_ttl_that_a_delayed_renewal_could_cut_short_is_refused(stage):
 
 def test_an_attach_can_be_repeated_before_the_ticket_of_its_failed_attempt_has_left(stage):
     text = detach(stage, lease_of(stage))
-    stage.renewer.drop(stage.hold(named("y")), 5)
+    stage.registry.drop(stage.hold(named("y")), 5)
     stage.answers = {"renew": [fails(Misuse("refused"))], "leave": [unavailable]}
     with pytest.raises(Misuse):
         attach(stage, text)

@@ -140,7 +140,7 @@ class Liveness:
         self.threads_at = threads_at
         self.looks = []
         self.deadlines = set()
-        stage.renewer.liveness = self
+        stage.session.set_liveness(self)
 
     async def start(self, give_up_at):
         now = since_start(self.stage.time)

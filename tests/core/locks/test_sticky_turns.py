@@ -108,7 +108,7 @@ def test_a_waiter_keeps_its_turn_if_the_lease_is_lost_before_it_takes_it(waiters
         await hf.clock.advance(0)
         await first.release()
         take_from_engine(hf, kept)
-        hf.session.renewer.lose(kept, "a renewal was refused")
+        hf.session.registry.lose(kept, "a renewal was refused")
         await asyncio.wait_for(turns, 30)
         assert steps == sorted(2 * [*range(waiters)])
 
@@ -125,7 +125,7 @@ def test_a_lease_that_is_lost_just_after_a_late_renewal_holds_up_nobody(monkeypa
         def lose_and_hold(claim_state: Any) -> None:
             monkeypatch.undo()
             take_from_engine(hf, claim_state)
-            hf.session.renewer.lose(claim_state, "as another thread may find out at this moment")
+            hf.session.registry.lose(claim_state, "as another thread may find out at this moment")
             mark_held(claim_state)
 
         monkeypatch.setattr(hf.session, "mark_held", lose_and_hold)
@@ -151,7 +151,7 @@ def test_a_signal_handler_keeps_the_lock_that_it_takes_while_a_lost_lease_is_for
 
         monkeypatch.setattr(KeptLease, "forget", forget_and_handle)
         take_from_engine(hf, kept)
-        hf.session.renewer.lose(kept, "a renewal was refused")
+        hf.session.registry.lose(kept, "a renewal was refused")
         (lease,), theirs = taken, hf.other().lock("x")
         with pytest.raises(AcquireTimeout):
             theirs.acquire(timeout_s=10)

@@ -225,7 +225,7 @@ def test_a_claim_that_goes_between_its_signal_and_its_holders_waking_enters_agai
     def evicted() -> None:
         goes(runtime)()
         runtime.ask(runtime.engine.leave(LOCK, claim_state.claim.id, True))
-        runtime.session.renewer.lose(claim_state, "evicted")
+        runtime.session.registry.lose(claim_state, "evicted")
 
     runtime.at(1.0, evicted)
     take(runtime, claim_state)
@@ -242,7 +242,7 @@ def test_an_answer_from_before_its_admission_takes_no_token_from_a_holder(runtim
     take(runtime, claim_state)
     token, deadline = claim_state.token, claim_state.validity.deadline
     assert token
-    runtime.session.renewer.handle_reply(claim_state, ClaimStatus(State.WAITING, check_in_s=1.0), asked)
+    runtime.session.registry.handle_reply(claim_state, ClaimStatus(State.WAITING, check_in_s=1.0), asked)
     assert claim_state.token == token
     assert claim_state.validity.deadline <= deadline
 
@@ -273,7 +273,7 @@ def test_a_waiter_outlasts_its_timeout_by_no_more_than_one_try(runtime: Runtime)
     claim_state = new(runtime)
 
     def lost() -> None:
-        runtime.session.renewer.lose(claim_state, "gone")
+        runtime.session.registry.lose(claim_state, "gone")
         runtime.down = True
 
     runtime.at(1.0, lost)

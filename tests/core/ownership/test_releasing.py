@@ -38,7 +38,7 @@ class Records:
         if "settled" in facts:
             self.settle()
         if "lost" in facts:
-            self.stage.renewer.revoke(claim, "evicted")
+            self.stage.registry.revoke(claim, "evicted")
         if "released" in facts:
             lease._give_up()
         self.running = "me"

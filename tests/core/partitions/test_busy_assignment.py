@@ -47,7 +47,7 @@ async def with_a_weight_to_restore(hf: Any, share: Any) -> None:
     await go(share.change_weight(3))
     await go(hf.clock.advance(1))
     hold_the_lock(hf)
-    share._share.session.renewer.lose(share._share._membership._claim_state, "the test took it")
+    share._share.session.registry.lose(share._share._membership._claim_state, "the test took it")
 
 
 WRITES = [

@@ -217,7 +217,7 @@ def test_a_partition_that_is_lost_while_it_is_handed_over_is_revoked_once(client
 def take_away(engine: MemoryEngine, lease: Any) -> None:
     """Its holder hears that it is over, and so it is at the engine."""
     session, claim_state = lease._session, lease._claim_state
-    session.renewer.lose(claim_state, "taken away")
+    session.registry.lose(claim_state, "taken away")
     engine.blocking_link().call(engine.leave(claim_state.turnstile, claim_state.claim.id, True), 1.0)
 
 
@@ -576,7 +576,7 @@ def test_a_partition_lost_at_its_admission_is_claimed_again_and_not_assigned() -
         alone.holder_goes()
         ((_, claim_state),) = alone.share._entering.values()
         runtime.ask(runtime.engine.leave(alone.guard, claim_state.claim.id, True))
-        runtime.session.renewer.lose(claim_state, "evicted")
+        runtime.session.registry.lose(claim_state, "evicted")
 
     runtime.at(1.0, evicted)
     runtime.renewer_at(*range(5, 20, 5))

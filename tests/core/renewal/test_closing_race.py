@@ -17,5 +17,5 @@ def test_a_claim_that_moves_to_the_unreleased_ones_between_two_reads_is_found():
 
     live = MovesAfterRead(id=claim_state)
     unreleased = MovesAfterRead()
-    session = SimpleNamespace(claim_states=live, renewer=SimpleNamespace(unreleased=unreleased))
+    session = SimpleNamespace(claim_states=live, registry=SimpleNamespace(unreleased=unreleased))
     assert claim_state in _in_queues(session)

@@ -121,7 +121,7 @@ def test_every_claim_is_kept_whichever_request_fails(op: str, failure: Answer) -
 
 def test_others_can_remove_each_kind_of_claim_after_a_death_until_it_is_released(runtime: Runtime) -> None:
     noted: dict[str, Turnstile] = {}
-    runtime.session.renewer.liveness = Mock(note=noted.__setitem__, forget=lambda claim_id: noted.pop(claim_id, None))
+    runtime.session.set_liveness(Mock(note=noted.__setitem__, forget=lambda claim_id: noted.pop(claim_id, None)))
     claims = Claims(runtime)
     assert set(noted) == {claims.held.claim.id, claims.waiting.claim.id, claims.unreleased.claim.id}
     drive(runtime.session.release(claims.held))

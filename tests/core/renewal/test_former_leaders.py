@@ -74,12 +74,12 @@ def test_the_removal_is_tried_each_second_for_one_ttl(stage, back_at, leaves):
 
 @pytest.mark.parametrize("closes_at", [DEADLINE_S + 0.1, TTL_S + 0.5])
 def test_a_closing_client_neither_removes_the_claim_nor_waits(stage, closes_at):
-    stage.renewer._recent_releases._doubt_all()  # after a failover, a closing client repeats what is doubted
+    stage.renewer.recent_releases._doubt_all()  # after a failover, a closing client repeats what is doubted
     renewed_unawares(stage, stop_s=STOP_S)
     stage.until(DEADLINE_S)
     stage.down = True
     stage.until(closes_at)
-    assert not stage.renewer.unreleased, "the end of the process would release these at once"
+    assert not stage.registry.unreleased, "the end of the process would release these at once"
     stage.calls.clear()
     assert stage.outcome(stage.session.close()) == (None, round(closes_at, 6))
     stage.until(10 * TTL_S)

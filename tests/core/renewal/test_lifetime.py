@@ -38,9 +38,10 @@ def test_ctrl_c_while_an_idle_renewer_is_woken_does_not_leave_it_asleep(
     call: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with holdfast.connect("memory://") as hf:
+        registry = hf.session.registry
         renewer = hf.session.renewer
         hf.lock("first", ttl_s=0.1, renew=False).acquire()
-        eventually(lambda: not renewer.claim_states and not renewer.unreleased and renewer._wake_at == NEVER_S)
+        eventually(lambda: not registry.claim_states and not registry.unreleased and renewer._wake_at == NEVER_S)
         post = ThreadMailbox.post
 
         def interrupt_once(mailbox: ThreadMailbox, signal: Signal) -> None:

@@ -112,7 +112,7 @@ def test_a_waiter_gets_its_lock_within_a_second_after_an_operator_has_ended_the_
     waiter = stage.acquire(ttl_s=60)
     stage.until(6)
     assert len([call for call in stage.sent("renew") if waiter.claim_state.claim in call.args]) <= 2
-    stage.run(recovery.end_delay(stage.renewer))
+    stage.run(recovery.end_delay(stage.session))
     assert 6 <= stage.finish(waiter).ended_at <= 7
 
 

@@ -221,7 +221,7 @@ def test_closing_repeats_a_failed_leave_after_its_pause_and_ends_after_a_second(
 def test_background_releases_go_in_batches_and_none_is_sent_twice(stage, monkeypatch, closes):
     monkeypatch.setattr(releases, "BATCH_SIZE", 2)
     for held in [stage.hold(named(name)) for name in range(3)]:
-        stage.renewer.drop(held, 1)
+        stage.registry.drop(held, 1)
         assert held.pinned_session is stage.session
     stage.latency_s = 0.5
     stage.until(1.25)
@@ -240,7 +240,7 @@ def test_a_forked_child_neither_relies_on_its_parents_claims_nor_sends_anything_
     lease = leases.LeaseBase(stage.session, held)
     dropped = stage.hold(named("y"))
     stage.run(stage.session.watch(LOCK, Box()))
-    stage.renewer.drop(dropped, 1)
+    stage.registry.drop(dropped, 1)
     stage.calls.clear()
     stage.events.clear()
     session = stage.session
@@ -271,7 +271,7 @@ def test_a_cancelled_loop_starts_again_only_for_a_lease_in_use(stage, has_begun)
         stage.until(1)
     stage.cancel(loop)
     stage.renewer.recover(loop.protocol)
-    stage.renewer.drop(other)
+    stage.registry.drop(other)
     assert not stage.tasks
     stage.until(2)
     stage.renewer.resume()
@@ -310,7 +310,7 @@ def test_a_client_whose_renewals_are_late_takes_no_locks_until_it_has_caught_up(
     stage.until(10)
     assert (hasty.outcome, patient.outcome, batch.ended_at) == ((Unavailable, 9), (None, 9.25), 9.25)
     assert caplog.text.count("renewals are late") == 1
-    assert not stage.renewer.enters.under_way
+    assert not stage.session.enters.under_way
 
 
 def test_repeated_losses_of_signals_cost_one_check_at_once_and_one_after_the_pause(stage, monkeypatch):
@@ -330,11 +330,11 @@ def test_warnings_after_the_first_wait_for_a_second_or_for_the_clients_end(stage
     stage.hold()
     for at, name, lines in ((0, "a", 1), (0.25, "b", 1), (0.5, "c", 1), (0.75, "d", 1), (1.5, "e", 2)):
         stage.until(at)
-        stage.renewer.warn("%s: %s", name, "why")
+        stage.registry.warn("%s: %s", name, "why")
         stage.until(at)
         assert len(caplog.messages) == lines
     stage.run(stage.session.close())
-    stage.renewer.warn("%s: %s", "f", "why")
+    stage.registry.warn("%s: %s", "f", "why")
     assert caplog.messages == ["a: why", "b, c, d: why", "e: why", "f: why"]
 
 
@@ -425,7 +425,7 @@ def test_a_lease_is_still_renewed_after_a_schedule_full_of_outdated_entries_was_
 def test_no_timer_is_left_after_a_leave_in_the_background_is_confirmed(stage):
     held = stage.hold()
     stage.latency_s = 0.5
-    stage.renewer.drop(held)
+    stage.registry.drop(held)
     stage.until(1)
     assert stage.times("leave") == [0]
     assert stage.renewer._wake_at == NEVER_S

@@ -244,7 +244,7 @@ def test_a_lock_that_was_given_up_just_before_its_caller_learned_of_it_is_given_
     session = runtime.session
     claim_state = lease.new_claim_state(session, LockSpec(Turnstile("lock", "x", 1)))
     drive(session.enter(claim_state, nowait=True, give_up_at=NEVER_S))
-    session.renewer.drop(claim_state)
+    session.registry.drop(claim_state)
     session.mark_held(claim_state)
     assert (claim_state.ended, "lock:x" in runtime.engine.queues) == ("lost", True)
     drive(session.renewer._round())
@@ -275,7 +275,7 @@ def test_a_release_that_raises_is_tried_again_after_a_pause(
     (claim_state,) = take(runtime, "x")
     with monkeypatch.context() as broken:
         broken.setattr(runtime.engine, "leave", None)
-        runtime.session.renewer.release_unused(claim_state)
+        runtime.session.registry.release_unused(claim_state)
         drive(runtime.session.renewer._round())
     messages = [record.getMessage() for record in caplog.records]
     assert messages == ["a background request to release leases failed, and will be retried"]

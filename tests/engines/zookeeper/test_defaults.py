@@ -80,8 +80,8 @@ def test_a_release_after_the_timeout_fails_although_the_renewer_is_late(url: str
     lock = DistributedLock("x", url)
     assert lock.acquire(2)
     session, claim_state, _ = lock._taken
-    session.renewer.drop(claim_state, after_s=3600)  # this puts the renewer's leave off
+    session.registry.drop(claim_state, after_s=3600)  # this puts the renewer's leave off
     time.sleep(2)
     assert not lock.release()
-    session.renewer.drop(claim_state)
+    session.registry.drop(claim_state)
     eventually(lambda: not claim_state.owes_leave)

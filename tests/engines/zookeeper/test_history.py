@@ -170,7 +170,7 @@ def test_the_loss_board_is_open_if_an_anonymous_client_wins_the_race_to_create_t
 
     monkeypatch.setattr(ZooKeeperSession, "_create_parents", come_second)
     operator = connect(url.replace("://", "://bob:secret@"), patience_s=60.0)
-    drive(end_delay(operator.session.renewer))
+    drive(end_delay(operator.session))
     session = session_of(operator)
     acl, _ = session.client.get_acls(f"{session.state.space}/l")
     assert acl == OPEN_ACL_UNSAFE
@@ -188,7 +188,7 @@ def test_the_canary_and_the_loss_board_are_as_open_as_their_namespace(
     operator = connect(url.replace("://", "://bob:secret@"), patience_s=60.0)
     operator.ping()
     session = session_of(operator)
-    drive(end_delay(operator.session.renewer))
+    drive(end_delay(operator.session))
     board = f"{session.state.space}/l"
     for path in (session.history.seen().canary.path, board, f"{board}/ended"):
         acl, _ = session.client.get_acls(path)

@@ -74,7 +74,7 @@ class SharedAnswers[T]:
                 return answer.value
             silent_since = max(called_at, question.answered_at)
             has_failed = question.failed_at > silent_since
-            is_silent = sent >= max(silent_since, self._session.patience.continuity.progress_at) + SLOT_S
+            is_silent = sent >= max(silent_since, self._session.continuity.progress_at) + SLOT_S
             if has_failed or is_silent:  # in an outage, the wait for the slot has used up patience
                 give_up_at = self._session.patience.ends_at(silent_since, give_up_at)
                 if has_failed and sent >= give_up_at:

@@ -70,7 +70,7 @@ def check_taken(session: Session, local_queue: LocalQueue, since: float) -> None
             now = answers.checked_at = session.runtime.now()
             answers.checked = claim_state
             answers.note_request(now)
-            session.renewer.carry_out(claim_state, claim_state.check(now))
+            session.registry.carry_out(claim_state, claim_state.check(now))
             return
 
 
@@ -92,7 +92,7 @@ async def _run(session: Session, mailbox: Mailbox) -> None:
     runtime = session.runtime
     local_queues = session.local_queues
     try:
-        while local_queues.sweeper is mailbox and not session.renewer.closing:
+        while local_queues.sweeper is mailbox and not session.lifecycle.closing:
             local_queues.swept_until = runtime.now() + 4 * REST_S
             await runtime.wait_signal(mailbox, runtime.now() + SOON_S)
             local_queues.is_sweeper_resting = True  # before the sweep, which may miss a caller that comes from now on
@@ -100,7 +100,7 @@ async def _run(session: Session, mailbox: Mailbox) -> None:
             pause_s = min(pauses_s, default=NEVER_S)
             if pause_s == SOON_S:
                 local_queues.is_sweeper_resting = False
-            elif not session.renewer.closing:
+            elif not session.lifecycle.closing:
                 is_called = await runtime.wait_signal(mailbox, runtime.now() + REST_S - SOON_S)
                 if pause_s == NEVER_S and not is_called:
                     return
@@ -109,7 +109,7 @@ async def _run(session: Session, mailbox: Mailbox) -> None:
     except BaseException:
         # An event loop that ends cancels the renewer too, which would have sent these leaves.
         for address in [*local_queues]:
-            for claim_state in session.renewer.withdrawn(address):
+            for claim_state in session.registry.withdrawn(address):
                 await session.undo(claim_state, 0.0)
         raise
     finally:
@@ -171,7 +171,7 @@ async def _probe(session: Session, local_queue: LocalQueue) -> None:
             queue = await session.retry(request.op, partial(session.runtime.call, request), address=turnstile.address)
             is_taken = queue.waiting or sum(claim.weight for claim in queue.admitted) >= turnstile.capacity
             # On a slow backend, the enter ahead may lose races for a long time. That is a busy lock, and no outage.
-            if is_taken and session.patience.continuity.progress_at >= local_queue.answers.silent_since:
+            if is_taken and session.continuity.progress_at >= local_queue.answers.silent_since:
                 local_queue.end_silence(session.runtime.now(), taken_at=sent)
     finally:
         session.local_queues.probed_until = -NEVER_S

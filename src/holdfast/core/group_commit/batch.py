@@ -53,14 +53,14 @@ class ItemBatch[L: LeaseBase]:
         claim_state.users.discard(leader.strand)
         if isinstance(claim_state.reporter, ItemReporter):
             claim_state.reporter.take_over()
-        is_usable = self.lease.is_held and not session.renewer.closing
+        is_usable = self.lease.is_held and not session.lifecycle.closing
         if is_usable:
             self._take_items(runner)
         # The leader leaves last. Its turn goes to the next item, which this batch could then no longer take.
         leader.waiter.leave()
         leading.leave_queue(session, leader, None)
         if not is_usable:
-            session.renewer.release_unused(claim_state)
+            session.registry.release_unused(claim_state)
             leader.answer(outcomes.ItemError(self.why_not_begun()))
         return is_usable
 

@@ -125,7 +125,7 @@ class BatchedCall[L: LeaseBase]:
         if item.local_queue is not None and item in item.local_queue.turns:
             item.local_queue.remove(item, self._session.runtime.now())
         if item.claim_state.phase is not NEW:
-            self._session.renewer.drop(item.claim_state)
+            self._session.registry.drop(item.claim_state)
 
     async def _lead(self, *, is_alone: bool) -> None:
         """Acquire the lock, and start a batch."""

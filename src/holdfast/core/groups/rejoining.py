@@ -64,7 +64,7 @@ async def join(membership: MemberLeaseBase) -> None:
         replaced = next((other for other in alike if other.has_been_lost), None)
         alike.append(rejoiner)
     if replaced is not None:
-        session.renewer.release_unused(replaced.stop())
+        session.registry.release_unused(replaced.stop())
     rejoiner.follow(claim_state)
 
 
@@ -80,7 +80,7 @@ async def leave(membership: MemberLeaseBase) -> None:
         await session.release(membership._claim_state)
     finally:
         for notice in notices:
-            session.renewer.release_unused(notice)
+            session.registry.release_unused(notice)
 
 
 async def drain(membership: MemberLeaseBase, wait_s: float | None) -> None:
@@ -105,7 +105,7 @@ async def drain(membership: MemberLeaseBase, wait_s: float | None) -> None:
         # The notice may have ended, or `leave` may have run, before the two lines above. Neither has seen the other.
         if notice.ended or rejoiner.has_left:
             for ended in (member, notice):
-                session.renewer.release_unused(ended)
+                session.registry.release_unused(ended)
     await session.runtime.sleep(min(claim.ttl_s / 3, LOOK_S) if wait_s is None else wait_s)
 
 
@@ -159,7 +159,7 @@ class _Rejoiner(ClaimObserver):
     @override
     def on_ended(self, claim_state: ClaimState) -> None:
         if claim_state in self.notices and claim_state.ended == "lost":
-            self._session.renewer.release_unused(self._membership._claim_state)
+            self._session.registry.release_unused(self._membership._claim_state)
         with self._session.mutex:  # two threads may report the same end
             if self._followed is not claim_state:
                 return
@@ -172,7 +172,7 @@ class _Rejoiner(ClaimObserver):
 
     @property
     def _is_wanted(self) -> bool:
-        return not self._is_stopped and not self._session.renewer.closing
+        return not self._is_stopped and not self._session.lifecycle.closing
 
     async def _rejoin(self, lost: ClaimState) -> None:
         session = self._session

@@ -124,7 +124,7 @@ class Watch[T]:
         try:
             return await self.next_change()
         except HoldfastError as error:
-            if not self._session.renewer.closing:
+            if not self._session.lifecycle.closing:
                 warn(error)
                 await self._session.runtime.sleep(RETRY_S)
             return None
@@ -138,7 +138,7 @@ class Watch[T]:
     async def _rest(self, until: float) -> None:
         """Let signals gather, so that one listing answers them all."""
         session = self._session
-        while session.runtime.now() < until and not self.has_ended and not session.renewer.closing:
+        while session.runtime.now() < until and not self.has_ended and not session.lifecycle.closing:
             await self._wait(until)
 
     async def _wait(self, until: float) -> bool:
@@ -183,7 +183,7 @@ class BackgroundWatch(Watch[object]):
     async def _keep(self) -> None:
         warn = partial(log.warning, "cannot list the members of %s, will try again: %s", self._turnstile.address)
         try:
-            while not self.has_ended and not self._session.renewer.closing:
+            while not self.has_ended and not self._session.lifecycle.closing:
                 await self.next_or_rest(warn)
         finally:
             await self.stop()

@@ -290,7 +290,7 @@ def _handle_failed_undo(session: Session, old: ForeignLease, error: Exception) -
 
 async def _repeat_undo(session: Session, old: ForeignLease) -> None:
     until = session.runtime.now() + RELEASE_OLD_FOR_S
-    while session.runtime.now() < until and not session.renewer.closing:
+    while session.runtime.now() < until and not session.lifecycle.closing:
         await session.runtime.sleep(1.0)
         with contextlib.suppress(Exception):
             await old.undo()

@@ -92,4 +92,4 @@ def report_wait(session: Session, claim_state: ClaimState) -> None:
         claim = WaitedClaim(*claim_state.claim)
         claim.waited_s = now - asked_at
         claim_state.replace_claim(claim)
-        session.renewer.hurry(claim_state, now + REPORT_AFTER_S)
+        session.registry.hurry(claim_state, now + REPORT_AFTER_S)

@@ -62,7 +62,7 @@ def local_queue_for(session: Session, turnstile: Turnstile) -> LocalQueue:
 
 def _asks_singly(session: Session) -> bool:
     """Return whether each lock may have only one enter under way. Callers that subscribe together lose their order."""
-    return session.renewer.enters.is_full or must_listen_first(session)
+    return session.enters.is_full or must_listen_first(session)
 
 
 async def wait_among_others(
@@ -143,7 +143,7 @@ async def queue_in_turn(session: Session, local_queue: LocalQueue, caller: Local
         _ask_for_spare_tokens(local_queue, claim_state)
     await _wait_for_engine(session, local_queue, caller, has_place=has_place, trusts_signal=True)
     now = session.runtime.now()
-    if leads_cohort and Cohort.begin(session.renewer, local_queue, caller, now):
+    if leads_cohort and Cohort.begin(session.registry, local_queue, caller, now):
         sweeper.call(session, now)  # it ends the cohort on time if a holder works for long
 
 
@@ -168,7 +168,7 @@ def pass_place_on(session: Session, local_queue: LocalQueue, caller: LocalCaller
     # The heir may time out without any request of its own, so the lock must be known to have been taken for it.
     if would_overtake or local_queue.answers.taken_at < heir.arrived_at:
         return
-    if session.renewer.pass_on(caller.claim_state, heir.claim_state, now):
+    if session.registry.pass_on(caller.claim_state, heir.claim_state, now):
         local_queue.give_place(heir, now)
 
 

@@ -38,7 +38,7 @@ def move_end(session: Session, lease: LeaseBase, until: float) -> ClaimState:
             helper.update(claim_state)
         else:
             helper.add(claim_state)
-    session.renewer.carry_out(claim_state, effects)
+    session.registry.carry_out(claim_state, effects)
     return claim_state
 
 
@@ -53,7 +53,7 @@ async def _confirm(session: Session, claim_state: ClaimState, asked_at: float) -
             if claim_state.validity.deadline >= claim_state.deadline_from(asked_at):
                 return
             # This is repeated, since the reply to an earlier renewal puts the next one off.
-            session.renewer.hurry(claim_state, runtime.now())
+            session.registry.hurry(claim_state, runtime.now())
             if await runtime.wait_signal(mailbox, asked_at + session.patience_s) is None:
                 raise Unavailable(
                     f"{session.engine.capabilities.engine} did not confirm the lease on "

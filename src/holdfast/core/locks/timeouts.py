@@ -19,7 +19,7 @@ def fails_early_at(session: Session, claim_state: ClaimState, deadline: float) -
     """Return from when ``fail_fast_s`` ends a wait whose ``deadline`` is within a recovery delay, or infinity."""
     if claim_state not in session.fail_fast_waiters:
         return NEVER_S
-    continuity = session.renewer.continuity
+    continuity = session.continuity
     delay_s, _ = continuity.delay_of(claim_state.turnstile, claim_state.claim.ttl_s)
     if not delay_s or session.runtime.now() + delay_s <= deadline:
         return NEVER_S
@@ -39,13 +39,13 @@ def must_give_up(session: Session, claim_state: ClaimState, until: float, deadli
 
 def held_back(session: Session, turnstile: Turnstile, ttl_s: float) -> str:
     """Return a clause that says why a lock is held back and for how long, or nothing if it is not."""
-    wait_s, why = session.renewer.continuity.delay_of(turnstile, ttl_s)
+    wait_s, why = session.continuity.delay_of(turnstile, ttl_s)
     return f"is held back for {wait_s:.1f} s more, since a lost lease may still be in use ({why})" if wait_s else ""
 
 
 def held_back_error(session: Session, turnstile: Turnstile, ttl_s: float, ending: str = "") -> AcquireTimeout | None:
     """Return the error for a lock that is held back, or None if it is not. ``ending`` is added to the message."""
-    wait_s, _ = session.renewer.continuity.delay_of(turnstile, ttl_s)
+    wait_s, _ = session.continuity.delay_of(turnstile, ttl_s)
     held_back_text = wait_s and held_back(session, turnstile, ttl_s)
     if not held_back_text:
         return None

@@ -20,7 +20,7 @@ QUICK_POLLS = 20
 async def withdraw(session: Session, claim_state: ClaimState, error: BaseException) -> None:
     """Withdraw the claim of a caller that has failed or given up. Under overload, a timeout does not wait for that."""
     if error.args == (LEASE_LOST,):  # an outer block has to stop now, and the engine may be out of reach
-        session.renewer.drop(claim_state)
+        session.registry.drop(claim_state)
         return
     local_queue = session.local_queues.get(claim_state.turnstile.address)
     if local_queue is None or session.runtime.now() >= local_queue.overload.until:
@@ -35,7 +35,7 @@ async def withdraw(session: Session, claim_state: ClaimState, error: BaseExcepti
         claim_state.report("gave_up")
     else:
         claim_state.note_failure(error)
-        session.renewer.drop(claim_state)
+        session.registry.drop(claim_state)
     if not local_queue.callers and not isinstance(error, Unavailable | GeneratorExit):
         await session.runtime.shield(_outwait_leaves(session, local_queue), GRACE_S)
 
@@ -47,7 +47,7 @@ async def undo_after(
     would_hang = isinstance(error, Unavailable) and session.outages.open_breaker(claim_state.turnstile.address)
     if would_hang or isinstance(deadline, FirmDeadline):
         claim_state.note_failure(error)
-        session.renewer.drop(claim_state)
+        session.registry.drop(claim_state)
     else:
         await session.undo_after(claim_state, error)
 
@@ -57,6 +57,6 @@ async def _outwait_leaves(session: Session, local_queue: LocalQueue) -> None:
     until = session.runtime.now() + GRACE_S
     pauses = itertools.chain([0.0] * QUICK_POLLS, itertools.repeat(POLL_S))
     while not local_queue.callers and session.runtime.now() < until:
-        if not session.renewer.withdrawn(local_queue.turnstile.address):
+        if not session.registry.withdrawn(local_queue.turnstile.address):
             return
         await session.runtime.sleep(next(pauses))

@@ -75,7 +75,7 @@ class _BackgroundRemovals:
 
     def __init__(self, session: Session) -> None:
         self.running: set[_Removal] = set()
-        self._renewer = session.renewer
+        self._registry = session.registry
         self.left_to_renewer: set[SentRecord] = set()
 
     def records_left(self, name: str) -> list[SentRecord]:
@@ -83,7 +83,7 @@ class _BackgroundRemovals:
         for record in [*self.left_to_renewer]:
             if record.turnstile.name == name:
                 records.append(record)
-            if record.claim_id not in self._renewer.unreleased:
+            if record.claim_id not in self._registry.unreleased:
                 self.left_to_renewer.discard(record)
         return records
 

@@ -75,7 +75,7 @@ class BackgroundMember[L: LeaseBase](WorkSupervisor):
         try:
             await share.consume(self._step, on_tasks=self._on_tasks, survives_errors=True)
         except Misuse:
-            if not self._session.renewer.closing:  # closing the client is an ordinary end
+            if not self._session.lifecycle.closing:  # closing the client is an ordinary end
                 raise
         finally:
             share.stop()

@@ -132,7 +132,7 @@ class Consumer[L: LeaseBase]:
         return current is not None and current[1] is _enclosing_call.get()
 
     def _must_end(self) -> bool:
-        return self._is_leaving() or self._session.renewer.closing
+        return self._is_leaving() or self._session.lifecycle.closing
 
     async def _pause(self) -> None:
         if not self._must_end():
@@ -279,7 +279,7 @@ class Consumer[L: LeaseBase]:
         self._current = None
 
     def _log_refusal(self, held: HeldPartition[L], error: Exception) -> None:
-        if not self._session.renewer.closing and self._refusals.add(self._runtime.now()):
+        if not self._session.lifecycle.closing and self._refusals.add(self._runtime.now()):
             log.warning(
                 "a step on %s was refused, so the partition is acquired again if it is still assigned to this process "
                 "(refusal %d of this run): %s",
@@ -289,7 +289,7 @@ class Consumer[L: LeaseBase]:
             )
 
     def _log_outage(self, held: HeldPartition[L], error: Exception) -> None:
-        if not self._session.renewer.closing and self._outages.add(self._runtime.now()):
+        if not self._session.lifecycle.closing and self._outages.add(self._runtime.now()):
             log.warning(
                 "a step on %s has failed in an outage, and will be retried (failure %d of this run): %s",
                 held.claim_state.turnstile.address,
@@ -298,7 +298,7 @@ class Consumer[L: LeaseBase]:
             )
 
     def _log_error(self, held: HeldPartition[L], error: BaseException) -> None:
-        is_closed = self._session.renewer.closing and isinstance(error, Misuse)
+        is_closed = self._session.lifecycle.closing and isinstance(error, Misuse)
         errors = self._errors[held.partition]
         if not is_closed and errors.add(self._runtime.now()):
             log.error(
@@ -310,7 +310,7 @@ class Consumer[L: LeaseBase]:
 
     def _log_end(self, held: HeldPartition[L], error: BaseException) -> None:
         """Log the error that ends `run`, since nobody may be awaiting the task that gets it."""
-        if not self._session.renewer.closing and not self.has_refused_step:
+        if not self._session.lifecycle.closing and not self.has_refused_step:
             log.error(
                 "a step on %s has ended run() with an error, so this process gives up its partitions",
                 held.claim_state.turnstile.address,

@@ -246,7 +246,7 @@ class Membership:
         due = min((claim_state.agenda.renew_at for claim_state in claim_states), default=0.0)
         for claim_state in claim_states:
             if claim_state.agenda.renew_at > due:
-                session.renewer.hurry(claim_state, due)
+                session.registry.hurry(claim_state, due)
 
     async def undo(self) -> None:
         """Withdraw the claim after a failed attempt to join."""

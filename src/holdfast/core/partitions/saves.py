@@ -131,7 +131,7 @@ class SaveReporter:
             else:
                 pause_s = intervals.save_report_s(self._assigner.members, runtime.random())
             await runtime.wait_signal(self._mailbox, runtime.now() + pause_s)
-            if self._is_stopped or self._session.renewer.closing:
+            if self._is_stopped or self._session.lifecycle.closing:
                 return
             try:
                 was_busy = not await self._publish_if_changed()
@@ -158,7 +158,7 @@ class SaveReporter:
         return True
 
     def _report(self) -> SaveReport:
-        is_delayed = self._session.renewer.continuity.recovery_delay() is not None
+        is_delayed = self._session.continuity.recovery_delay() is not None
         given = frozenset(map(_checksum, self._owned_ids())) if is_delayed else None
         return SaveReport(self._saved_at, self._refused, given)
 

@@ -27,10 +27,12 @@ class BackgroundReleases:
         engine: Engine,
         runtime: Runtime,
         patience_s: float,
+        *,
+        claims: dict[str, ClaimState],
         confirm: Callable[[ClaimState], None],
         on_call_ended: Callable[[Sequence[ClaimState]], None],
     ) -> None:
-        self.claims: dict[str, ClaimState] = {}
+        self.claims = claims
         self._engine = engine
         self._runtime = runtime
         self._patience_s = patience_s

@@ -147,7 +147,7 @@ def _mark(task: Any, session: Session, key: FilledName, ttl_s: float, task_id: s
         mark_name = f"queued#{hashlib.sha256(mark_name.encode()).hexdigest()}"
     mark = drive(queued.mark_key(session, mark_name, key.ends, ttl_s, task_id))
     waiting_id = drive(queued.find_sent_task(session, mark))
-    is_being_removed = mark.id in session.renewer.unreleased
+    is_being_removed = mark.id in session.registry.unreleased
     if is_being_removed or (waiting_id is not None and _is_revoked(task, waiting_id)):
         drive(queued.free_key(session, mark))
         mark = drive(queued.mark_key(session, mark_name, key.ends, ttl_s, task_id))

@@ -73,7 +73,7 @@ class Recorder:
     def returned(self, lease: LeaseBase, since: float) -> None:
         """Record it if ``lease`` has ended, which an acquire call that began at ``since`` has just returned."""
         assert self.session is not None
-        if not lease.is_held and not self.session.renewer.closing:
+        if not lease.is_held and not self.session.lifecycle.closing:
             claim_state = claim_state_of(self.session, lease)
             key = claim_state.turnstile.address
             claim = claim_state.claim.id
