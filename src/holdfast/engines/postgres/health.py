@@ -9,6 +9,7 @@ from ..common.facts import ClockOffset, EngineFacts, NodeFacts, ServerAccess, cl
 from .connecting import make
 from .connection import ERROR, Call, PostgresConnection
 from .engine import PostgresEngine
+from .handshake import allows_transactions
 from .system import REAL
 from .target import Postgres
 
@@ -85,7 +86,7 @@ def read_facts(engine: PostgresEngine, timeout_s: float, measure_s: float) -> En
         if target.direct or pid == queries.connection.pg.backend_pid:  # behind a pooler, libpq is told another one
             says["pooler"] = "none"
         else:
-            allows = queries.connection.allows_transactions(monotonic() + timeout_s)
+            allows = allows_transactions(queries.connection, monotonic() + timeout_s)
             says["pooler"] = "transaction or session" if allows else "statement"
         if says["pooler"] == "statement":
             unread["a lock's calls"] = "the pooler allows no transactions"
