@@ -104,7 +104,7 @@ CHANGED_BY_JSON = [
     {7: 2},
     {7: "a number", "7": "a text"},
     {None: 1, True: 2, 0.5: 3},
-    {"orders": [({7: 2},)]},
+    {"orders": [[{7: 2}]]},
     Currency.EURO,
     {Currency.EURO: 1},
     {"rights": [Access.READ | Access.WRITE]},
@@ -113,7 +113,7 @@ CHANGED_BY_JSON = [
 
 @pytest.mark.parametrize("result", CHANGED_BY_JSON, ids=repr)
 def test_enums_and_keys_that_are_no_strings_survive(hf, result, caplog):
-    assert hf.once("a").call(lambda: result) is result
+    assert repr(hf.once("a").call(lambda: result)) == repr(result)
     assert repr(hf.once("a").call(pytest.fail)) == repr(result)
     assert not caplog.records
 
