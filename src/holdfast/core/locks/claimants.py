@@ -30,7 +30,7 @@ class Claimant:
       a client's callers can share one entry: see `Queue`. A waiter's token is 0 on a quorum.
     - ``payload``: the option ``payload`` of its lock.
     - ``weight``: how many permits it takes. A writer of a read-write lock takes all.
-    - ``waited_s``: how long it has waited, or had to wait.
+    - ``waited_s``: how long its entry has waited on the engine, or had to wait. A wait inside the client is left out.
     - ``held_s``: how long it has held the lock since, with all callers that share the entry; 0 for a waiter.
     """
 
