@@ -8,7 +8,7 @@ A task that is cancelled does so while a thread that it awaited may still work o
 until that thread has ended.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
 from typing import Any, override
 
 from ..._insides import executor_calls
@@ -154,6 +154,19 @@ class OwnedView[L: LeaseBase](Mapping[int, L]):
     def get(self, partition: int, default: Any = None, /) -> Any:
         return self._leases.get(partition, default)
 
+    # The views of a dict can be reversed, but those of `Mapping` cannot.
+    @override
+    def keys(self) -> KeysView[int]:
+        return _OwnedKeys(self)
+
+    @override
+    def values(self) -> ValuesView[L]:
+        return _OwnedValues(self)
+
+    @override
+    def items(self) -> ItemsView[int, L]:
+        return _OwnedItems(self)
+
     @override
     def __eq__(self, other: object) -> bool:
         return self._leases == other
@@ -172,3 +185,24 @@ class OwnedView[L: LeaseBase](Mapping[int, L]):
 
     def __ror__(self, other: Mapping[int, L]) -> dict[int, L]:
         return {**other, **self}
+
+
+class _OwnedKeys(KeysView[int]):
+    _mapping: OwnedView[Any]
+
+    def __reversed__(self) -> Iterator[int]:
+        return reversed(self._mapping)
+
+
+class _OwnedValues[L: LeaseBase](ValuesView[L]):
+    _mapping: OwnedView[L]
+
+    def __reversed__(self) -> Iterator[L]:
+        return (self._mapping[partition] for partition in reversed(self._mapping))
+
+
+class _OwnedItems[L: LeaseBase](ItemsView[int, L]):
+    _mapping: OwnedView[L]
+
+    def __reversed__(self) -> Iterator[tuple[int, L]]:
+        return ((partition, self._mapping[partition]) for partition in reversed(self._mapping))
