@@ -4,14 +4,17 @@ Optional: where it cannot be built (no compiler), the install goes on, and `_ker
 HOLDFAST_KERNEL=python leaves it out on purpose, for a wheel that fits every machine.
 """
 
+import re
 from os import environ
 from pathlib import Path
 from shutil import rmtree
 from sys import platform
 from sysconfig import get_config_var
+from typing import override
 
 from setuptools import Extension, setup
 from setuptools.command.build import build
+from setuptools.command.build_ext import build_ext
 
 HERE = "src/holdfast/placement/"
 PARTS = ("base", "batch", "change", "fill", "finders", "hash", "readers", "ring", "table")
@@ -36,13 +39,22 @@ kernel = Extension(
 class FreshBuild(build):
     """pip builds inside the clone. After a `git pull`, it would otherwise install modules that have been deleted."""
 
+    @override
     def run(self) -> None:
         rmtree(Path(self.build_lib, "holdfast"), ignore_errors=True)
         super().run()
+
+
+class PortableBuildExt(build_ext):
+    """Python 3.15 adds the platform to the name of a stable-ABI binary. Python 3.14 would not find that file."""
+
+    @override
+    def get_ext_filename(self, fullname: str) -> str:
+        return re.sub(r"\.abi3-[^.]+\.so$", ".abi3.so", super().get_ext_filename(fullname))
 
 
 if environ.get("HOLDFAST_KERNEL") == "python":
     setup(cmdclass={"build": FreshBuild})
 else:
     options = {"bdist_wheel": {"py_limited_api": "cp314"}} if limited else {}
-    setup(cmdclass={"build": FreshBuild}, ext_modules=[kernel], options=options)
+    setup(cmdclass={"build": FreshBuild, "build_ext": PortableBuildExt}, ext_modules=[kernel], options=options)
