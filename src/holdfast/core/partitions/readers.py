@@ -188,7 +188,7 @@ class OwnedView[L: LeaseBase](Mapping[int, L]):
 
 
 class _OwnedKeys(KeysView[int]):
-    _mapping: OwnedView[Any]
+    _mapping: OwnedView[LeaseBase]
 
     def __reversed__(self) -> Iterator[int]:
         return reversed(self._mapping)
